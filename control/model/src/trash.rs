@@ -106,7 +106,7 @@ impl Resource {
 
     /// The images that have to exist as long as it does.
     pub fn images(&self) -> impl Iterator<Item = ImageId> + use<> {
-        let base = Volume::of(&self.spec).and_then(|volume| volume.image);
+        let base = Volume::of(&self.spec).and_then(Volume::base_image);
         base.into_iter().chain(self.deleted_vm().and_then(|vm| vm.spec.base_image()))
     }
 }

@@ -11,3 +11,4 @@ pub mod log_owner;
 pub mod removal;
 pub mod renewal;
 pub mod second_server;
+mod wrapping;

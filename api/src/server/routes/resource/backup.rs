@@ -5,6 +5,7 @@ use scp_model::{
     Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
+    keys::KeyName,
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -149,7 +150,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         }
         return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
     }
-    let known = call.state.each::<BackupSchedule>().map(|(_, it)| (it.repository, it.key.clone())).collect();
+    let schedule = KeyName { project, resource: id };
     let every = every(body.every);
     let spec = BackupSchedule {
         volume: volume.flatten(),
@@ -159,6 +160,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         folder: body.folder.clone(),
         repository: Default::default(),
         key: String::new(),
+        wrapped_key: None,
         // The first ones are made at once.
         asked_at: Some(call.state.time.max(call.cluster().now())),
         run: None,
@@ -166,9 +168,9 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         has_all_disks: body.all_disks,
     };
     let barred = barred(&call.state, project, &spec);
-    let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, known, barred };
-    let OpenedFolder { repository, key: secret } = call.cluster().open_backup_folder(order).await?;
-    let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, ..spec });
+    let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, schedule, barred };
+    let OpenedFolder { repository, key: secret, wrapped_key } = call.cluster().open_backup_folder(order).await?;
+    let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, wrapped_key, ..spec });
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;
     let made = call.state.resources.get(&key);

@@ -265,9 +265,11 @@ impl Summary {
             return Self::EMPTY;
         }
         let clean = Self(XxHash3_64::oneshot(&Entry::encode(entries)) & !Self::HAS_DAMAGE | Self::IS_CLEAN);
-        if entries.iter().any(|entry| entry.is_damaged()) { clean.with_damage() } else { clean }
+        let has_damage = entries.iter().any(|entry| entry.is_damaged() || entry.is_unverified());
+        if has_damage { clean.with_damage() } else { clean }
     }
 
+    /// Whether a clean region has damaged or unverified blocks.
     pub(crate) fn has_damage(self) -> bool {
         !self.is_dirty() && self.0 & Self::HAS_DAMAGE != 0
     }
@@ -313,8 +315,13 @@ impl Entry {
     pub(crate) const ZERO: Self = Self(4);
     /// A damaged block whose checksum is unknown: its entry was damaged too, or a part of it was overwritten.
     pub(crate) const LOST: Self = Self(8 | Self::IS_DAMAGED);
+    /// Never stored. It stands for the image's block towards another replica, in which [`Self::UNWRITTEN`] may be zeros.
+    pub(crate) const IMAGE: Self = Self(Self::IS_DATA);
     const IS_DAMAGED: u64 = 1;
     const IS_DATA: u64 = 2;
+    /// An unverified block has neither of those bits. Its entry is its checksum or, if it is zero, one of these.
+    const UNVERIFIED_ZERO: Self = Self(12);
+    const UNVERIFIED_HOLE: Self = Self(16);
 
     /// Of a block as it is stored, that is, after encryption.
     pub(crate) fn of(stored: &[u8]) -> Self {
@@ -322,7 +329,30 @@ impl Entry {
     }
 
     pub(crate) fn is_data(self) -> bool {
-        self.0 & Self::IS_DATA != 0
+        self.accepted().0 & Self::IS_DATA != 0
+    }
+
+    pub(crate) fn is_unverified(self) -> bool {
+        self.0 & (Self::IS_DATA | Self::IS_DAMAGED) == 0 && self.0 > Self::ZERO.0
+    }
+
+    /// A damaged block stays damaged.
+    pub(crate) fn unverified(self) -> Self {
+        match self {
+            Self::ZERO => Self::UNVERIFIED_ZERO,
+            Self::UNWRITTEN => Self::UNVERIFIED_HOLE,
+            _ if self.is_damaged() => self,
+            _ => Self(self.0 & !Self::IS_DATA),
+        }
+    }
+
+    pub(crate) fn accepted(self) -> Self {
+        match self {
+            _ if !self.is_unverified() => self,
+            Self::UNVERIFIED_ZERO => Self::ZERO,
+            Self::UNVERIFIED_HOLE => Self::UNWRITTEN,
+            _ => Self(self.0 | Self::IS_DATA),
+        }
     }
 
     pub(crate) fn is_damaged(self) -> bool {
@@ -331,11 +361,12 @@ impl Entry {
 
     /// A damaged block keeps its checksum: that identifies an intact copy of it.
     pub(crate) fn damaged(self) -> Self {
-        if self.is_data() { Self(self.0 | Self::IS_DAMAGED) } else { Self::LOST }
+        if self.is_data() { Self(self.accepted().0 | Self::IS_DAMAGED) } else { Self::LOST }
     }
 
+    /// Neither damaged nor unverified.
     pub(crate) fn intact(self) -> Self {
-        if self.is_data() { Self(self.0 & !Self::IS_DAMAGED) } else { self }
+        if self.is_data() { Self(self.accepted().0 & !Self::IS_DAMAGED) } else { self.accepted() }
     }
 
     /// Padded to whole pages.
@@ -349,9 +380,9 @@ impl Entry {
         numbers(bytes).take(count).map(Self).collect()
     }
 
-    /// Equal for entries of equal contents, whether or not the blocks are damaged; 0 for unwritten blocks.
+    /// Equal for entries of equal contents, whether or not the blocks are damaged or unverified; 0 for unwritten blocks.
     pub(crate) fn digest(entries: &[Self]) -> u64 {
-        if entries.iter().all(|entry| *entry == Self::UNWRITTEN) {
+        if entries.iter().all(|entry| entry.accepted() == Self::UNWRITTEN) {
             return 0;
         }
         let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.intact().0.to_le_bytes()).collect();

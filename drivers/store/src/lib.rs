@@ -19,8 +19,8 @@
 //! - One thread uses a store, and polls each of its futures to completion. Dropping them all is like a crash of the process.
 //!
 //! # Caveats
-//! - Data and checksums are not written atomically. After a crash, the checksums of the *dirty* parts are computed again from
-//!   their data, so damage in such a part that nobody had found yet becomes undetectable.
+//! - Data and checksums are not written atomically. After a crash, a block of a *dirty* part that does not match its checksum
+//!   may be a write or damage. It gets a new checksum and is *unverified*: the caller consults another replica, or accepts it.
 //! - The image under a clone has no checksums, and is not encrypted.
 //! - Encryption hides neither which blocks are zero nor, from someone who sees the file twice, which 16 bytes have changed.
 
@@ -38,7 +38,7 @@ pub use buffer::Buffer;
 pub use cipher::Cipher;
 pub use layout::{BLOCK_BYTES, Header, REGION_BYTES, Scrub};
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};
-pub use store::{Extent, Source, Store};
+pub use store::{Extent, Source, Store, contradicted};
 
 /// Whether an operation failed because stored data does not match its checksum.
 pub fn is_damage(error: &io::Error) -> bool {

@@ -121,6 +121,10 @@ impl Replica {
     }
 
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
+        // A snapshot could not save the damaged block, and needs the intact one.
+        if self.snapshot().is_some() && self.store.is_repair(offset, &data).await {
+            return self.store.write(offset, data).await;
+        }
         self.change(offset..offset.saturating_add(data.len() as u64), self.store.write(offset, data)).await
     }
 
@@ -131,6 +135,11 @@ impl Replica {
     /// See [`Store::expect`].
     pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
         self.change(offset..offset.saturating_add(1), self.store.expect(offset, checksum)).await
+    }
+
+    /// See [`Store::replace`].
+    pub async fn replace(&self, offset: u64, data: Buffer) -> io::Result<()> {
+        self.change(offset..offset.saturating_add(1), self.store.replace(offset, data)).await
     }
 
     async fn change(

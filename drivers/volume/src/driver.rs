@@ -336,6 +336,7 @@ impl Volumes {
         let (volume, running) = (order.volume, self.paths().running(order.volume));
         make_dir(&running)?;
         let socket = self.paths().head_socket(volume);
+        let is_successor = socket.exists();
         for left in [&socket, &self.paths().guest_socket(volume)] {
             let _ = fs::remove_file(left);
         }
@@ -348,6 +349,7 @@ impl Volumes {
             run: self.paths().run.clone(),
             identity: self.config.identity.clone(),
             gate_port: self.config.gate.port(),
+            is_successor,
         };
         let mut command = Command::new(&self.config.program);
         command.arg(HEAD).arg(serde_json::to_string(&config)?);

@@ -45,7 +45,7 @@ impl Store {
                 continue;
             }
             for (block, entry) in part.clone().zip(self.region(index).await?.get(&part)) {
-                let source = match entry {
+                let source = match entry.accepted() {
                     Entry::UNWRITTEN if self.is_in_image(block) => Source::Image,
                     Entry::UNWRITTEN => Source::Hole,
                     Entry::ZERO => Source::Zeroed,

@@ -73,7 +73,7 @@ impl Store {
             if !is_intact && !entry.is_damaged() {
                 // The fault may have been on the way from the disk.
                 bytes.copy_from_slice(&self.read_stored(self.position(block), BLOCK).await?.buffer);
-                is_intact = Entry::of(bytes) == entry;
+                is_intact = Entry::of(bytes) == entry.intact();
             }
             bad.extend((!is_intact).then_some(block));
             if is_intact == entry.is_damaged() {
@@ -126,7 +126,12 @@ impl Store {
         Ok((padded, lost))
     }
 
-    async fn write_blocks(&self, blocks: Range<u64>, mut data: Buffer, lost: &[u64]) -> io::Result<()> {
+    pub(super) async fn write_blocks(
+        &self,
+        blocks: Range<u64>,
+        mut data: Buffer,
+        lost: &[u64],
+    ) -> io::Result<()> {
         let encode = |(block, bytes): (u64, &mut [u8])| {
             if let Some(cipher) = self.cipher.as_ref().filter(|_| !is_zero(bytes)) {
                 cipher.encrypt(block, bytes);

@@ -11,13 +11,15 @@
 //! become damaged or intact.
 //!
 //! Recovery cannot distinguish damage from a write, so as little as possible is dirty: parts of 64 KiB, for ten seconds. Only
-//! under many writes is a whole region set dirty, which saves syncs. What is dirty is verified in the background.
+//! under many writes is a whole region set dirty, which saves syncs. What is dirty is verified in the background, and each
+//! checkpoint writes some changed entries. A block that still differs from its entry after a crash is *unverified*.
 
 mod compare;
 mod data;
 mod journal;
 mod regions;
 mod scrub;
+mod unverified;
 
 use std::{
     cell::{Cell, RefCell},
@@ -29,7 +31,10 @@ use std::{
 
 use tokio::sync::Mutex;
 
-pub use self::compare::{Extent, Source};
+pub use self::{
+    compare::{Extent, Source},
+    unverified::contradicted,
+};
 use self::{journal::Journal, regions::Region};
 use crate::{
     Buffer, Cipher, damage,
@@ -39,6 +44,9 @@ use crate::{
     },
     locks::Locks,
 };
+
+/// Pages of entries that a checkpoint writes, each for 2 MiB of the volume. Flushes wait for them.
+const CHECKPOINT_PAGES_MAX: usize = 32;
 
 /// One open file.
 pub struct Store {
@@ -189,13 +197,7 @@ impl Store {
     async fn flush_locked(&self) -> io::Result<()> {
         let (changes, urgent) = (self.changes.get(), self.urgent.take());
         // Copied before the sync: an entry must not become durable before its block.
-        let pages = urgent.iter().map(|(region, page)| {
-            let regions = self.regions.borrow();
-            let entries = regions.get(region).expect("a dirty region stays in memory").entries.borrow();
-            let part = entries.chunks(PAGE_ENTRIES).nth(*page).expect("the page is within its region");
-            (self.header().entries_offset(*region) + (page * BLOCK) as u64, Entry::encode(part))
-        });
-        let pages: Vec<(u64, Buffer)> = pages.collect();
+        let pages: Vec<_> = urgent.iter().map(|(region, page)| self.encode_page(*region, *page)).collect();
         self.sync().await?;
         if !pages.is_empty() {
             if let Err(error) = self.write_all(pages).await {
@@ -209,6 +211,29 @@ impl Store {
             self.journal.iter().for_each(Journal::clear);
         }
         Ok(())
+    }
+
+    /// A page of a dirty region's entries, and its position in the file.
+    fn encode_page(&self, region: u64, page: usize) -> (u64, Buffer) {
+        let regions = self.regions.borrow();
+        let entries = regions.get(&region).expect("a dirty region stays in memory").entries.borrow();
+        let part = entries.chunks(PAGE_ENTRIES).nth(page).expect("the page is within its region");
+        (self.header().entries_offset(region) + (page * BLOCK) as u64, Entry::encode(part))
+    }
+
+    /// Pages of entries that may be written before their blocks are durable. Their blocks are then verified after a crash.
+    fn take_changed_pages(&self) -> Vec<(u64, Buffer)> {
+        let (urgent, mut pages) = (self.urgent.borrow(), Vec::new());
+        for (index, region) in self.regions.borrow().iter().filter(|(it, _)| self.summary(**it).is_dirty()) {
+            let mut changed = region.changed_pages.borrow_mut();
+            for (page, is_changed) in changed.iter_mut().enumerate() {
+                if *is_changed && pages.len() < CHECKPOINT_PAGES_MAX && !urgent.contains(&(*index, page)) {
+                    *is_changed = false;
+                    pages.push(self.encode_page(*index, page));
+                }
+            }
+        }
+        pages
     }
 
     /// Waits for all writes, also after one has failed.
@@ -235,6 +260,8 @@ impl Store {
     pub async fn checkpoint(&self) -> io::Result<u64> {
         self.flush().await?;
         let _metadata = self.metadata.lock().await;
+        // The header's sync covers them. Recovery does not need them, so a failure is harmless.
+        let _ = self.write_all(self.take_changed_pages()).await;
         self.write_header(self.header()).await.map(|()| self.header().generation)
     }
 

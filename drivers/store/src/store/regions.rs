@@ -44,6 +44,8 @@ pub(super) struct Region {
     pub(super) index: u64,
     first_block: u64,
     pub(super) entries: RefCell<Vec<Entry>>,
+    /// Which pages of the entries have changed since they were written.
+    pub(super) changed_pages: RefCell<Vec<bool>>,
     pub(super) stored: Cell<Stored>,
     /// What is durably dirty, and so may be changed.
     marked: Cell<Summary>,
@@ -62,6 +64,11 @@ impl Region {
         let at = |block: u64| (block - self.first_block) as usize;
         self.entries.borrow()[at(blocks.start)..at(blocks.end)].to_vec()
     }
+
+    pub(super) fn has_unverified(&self, blocks: &Range<u64>) -> bool {
+        let at = |block: u64| (block - self.first_block) as usize;
+        self.entries.borrow()[at(blocks.start)..at(blocks.end)].iter().any(|entry| entry.is_unverified())
+    }
 }
 
 /// The right to change a region's data and entries. The region stays dirty meanwhile.
@@ -78,6 +85,7 @@ impl Writer<'_> {
         for (block, entry) in (first_block..).zip(entries) {
             let at = (block - region.first_block) as usize;
             let before = std::mem::replace(&mut known[at], *entry);
+            region.changed_pages.borrow_mut()[at / PAGE_ENTRIES] |= before != *entry;
             let covers_image = before == Entry::UNWRITTEN && store.is_in_image(block);
             if before != *entry && (covers_image || before.is_damaged() || entry.is_damaged()) {
                 store.urgent.borrow_mut().insert((region.index, at / PAGE_ENTRIES));
@@ -141,6 +149,7 @@ impl Store {
         let region = Rc::new(Region {
             index,
             first_block: index * self.header().region_blocks(),
+            changed_pages: RefCell::new(vec![false; entries.len().div_ceil(PAGE_ENTRIES)]),
             entries: RefCell::new(entries),
             stored: Cell::new(stored),
             marked: Cell::new(if was_dirty { self.summary(index) } else { Summary::EMPTY }),
@@ -177,12 +186,14 @@ impl Store {
         for page in bytes.unreadable {
             entries.iter_mut().skip(page * PAGE_ENTRIES).take(PAGE_ENTRIES).for_each(|it| *it = Entry::LOST);
         }
-        if summary == Summary::DIRTY {
-            self.recompute_region(index, &mut entries).await?;
-            return Ok((entries, Stored::Intact));
-        }
         if summary.is_dirty() {
-            self.recompute_parts(index, &mut entries).await?;
+            let stored = entries.clone();
+            match summary {
+                Summary::DIRTY => self.recompute_region(index, &mut entries).await?,
+                _ => self.recompute_parts(index, &mut entries).await?,
+            }
+            let differing = entries.iter_mut().zip(stored).filter(|(entry, stored)| **entry != *stored);
+            differing.for_each(|(entry, _)| *entry = entry.unverified());
             return Ok((entries, Stored::Intact));
         }
         if Summary::of(&entries).checksum() == summary.checksum() {
@@ -340,7 +351,10 @@ impl Store {
             regions.iter().map(|it| (header.entries_offset(it.index), Entry::encode(&it.entries.borrow())));
         self.write_all(writes.collect()).await?;
         self.sync().await?;
-        regions.iter().for_each(|region| region.stored.set(Stored::Intact));
+        for region in regions {
+            region.stored.set(Stored::Intact);
+            region.changed_pages.borrow_mut().fill(false);
+        }
         Ok(())
     }
 
@@ -425,6 +439,15 @@ impl Store {
     /// Makes all checksums durable, except those of regions that are being written to or have not been recovered.
     pub async fn clean(&self) -> io::Result<()> {
         let _metadata = self.metadata.lock().await;
+        self.clean_locked(self.idle_dirty_regions()).await
+    }
+
+    /// The same, but fails if a region is in use. The next process then finds no write of this one unverified.
+    pub async fn clean_all(&self) -> io::Result<()> {
+        let _metadata = self.metadata.lock().await;
+        if self.regions.borrow().values().any(|region| region.writers.get() > 0) {
+            return Err(io::Error::other("a region is being written to"));
+        }
         self.clean_locked(self.idle_dirty_regions()).await
     }
 }

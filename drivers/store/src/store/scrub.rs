@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     damage,
-    layout::{BLOCK_BYTES, Entry, Summary},
+    layout::{BLOCK, BLOCK_BYTES, Entry, Summary},
     locks::Mode,
 };
 
@@ -69,6 +69,16 @@ impl Store {
         let block = self.block_at(offset)?;
         let entry = self.region_of(block.start).await?.get(&block)[0];
         if entry.is_data() { Ok(entry.intact().0) } else { Err(damage("the block has no checksum")) }
+    }
+
+    /// Whether this write gives a damaged block the contents that it should have.
+    pub(crate) async fn is_repair(&self, offset: u64, data: &[u8]) -> bool {
+        if self.damaged.borrow().is_empty() || data.len() != BLOCK || !offset.is_multiple_of(BLOCK_BYTES) {
+            return false;
+        }
+        let mut stored = data.to_vec();
+        self.cipher.iter().for_each(|cipher| cipher.encrypt(offset / BLOCK_BYTES, &mut stored));
+        self.checksum(offset).await.is_ok_and(|checksum| checksum == Entry::of(&stored).0)
     }
 
     /// For a block that a resync cannot copy, because it is damaged at the source. If this replica has the block with that

@@ -30,6 +30,8 @@ pub(super) struct Evidence {
     pub(super) is_refused: bool,
     /// It may lack more than the writes that it missed under this head.
     pub(super) needs_comparison: bool,
+    /// It is a witness even while it is stale.
+    pub(super) is_witness: bool,
 }
 
 impl Evidence {
@@ -43,6 +45,7 @@ impl Evidence {
             is_superseded: false,
             is_refused: false,
             needs_comparison: true,
+            is_witness: false,
         }
     }
 }
@@ -118,6 +121,8 @@ impl Core {
         for node in ready {
             let evidence = &mut self.replicas.get_mut(&node).expect("it was just listed").evidence;
             let proof = evidence.offer.take().expect("only an offer is admitted");
+            self.review_witnesses(node, proof);
+            let evidence = &mut self.replicas.get_mut(&node).expect("it was just listed").evidence;
             (evidence.mark, evidence.stores_marks) = (proof.mark, proof.trust != Trust::Unknown);
             self.marking.is_due = true;
             self.connected(node);

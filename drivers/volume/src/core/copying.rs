@@ -204,6 +204,8 @@ impl Core {
             && replica.role == Role::Sealing
         {
             (replica.role, replica.unflushed) = (Role::InSync, Blocks::default());
+            replica.evidence.is_witness = true;
+            self.dismiss_stale_witnesses();
         }
     }
 

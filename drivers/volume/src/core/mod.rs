@@ -21,7 +21,8 @@
 //!   reported as resynced only after a final flush. From then on it counts as in sync, even before the city records that.
 //! - **A replica that lost data is neither read nor a source.** Each connection starts with a [`Proof`]; a replica whose
 //!   proof fails counts as lost, and is resynced in full once it is stale.
-//! - **A damaged block is neither returned nor copied**, and is repaired from a replica that has it intact: see `repair`.
+//! - **A damaged block is neither returned nor copied**, and is repaired from a replica that has it intact: see `repair`. For blocks
+//!   that a crash has left in doubt, see `witness`.
 //!
 //! # Revisions
 //! A report to the city is valid only for the revision of the current order. The city rejects outdated reports, and the head
@@ -34,6 +35,7 @@ pub mod proof;
 mod repair;
 mod replica;
 mod requests;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -54,6 +56,7 @@ pub use self::{
     blocks::{BLOCK_BYTES, Blocks},
     proof::Proof,
     repair::{DAMAGED, IO_ERROR},
+    witness::{UNVERIFIED, Witnesses},
 };
 
 /// Tells requests apart; later ones have higher numbers.
@@ -204,6 +207,7 @@ pub struct Core {
     /// Parts of writes that a replica gets again, and of which write each is.
     replays: BTreeMap<Ticket, (Ticket, Command)>,
     marking: Marking,
+    requirement: witness::Requirement,
     is_opening: bool,
     is_ready: bool,
     actions: Vec<Action>,
@@ -225,6 +229,7 @@ impl Core {
             copies: BTreeMap::new(),
             replays: BTreeMap::new(),
             marking: Marking::default(),
+            requirement: witness::Requirement::default(),
             is_opening: false,
             is_ready: false,
             actions: Vec::new(),

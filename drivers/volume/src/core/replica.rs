@@ -63,7 +63,11 @@ impl Replica {
             was_connected: false,
             is_in_sync_by_order: copied.is_in_sync,
             role,
-            evidence: Evidence { is_away: copied.is_away, ..Evidence::new(required) },
+            evidence: Evidence {
+                is_away: copied.is_away,
+                is_witness: copied.is_in_sync,
+                ..Evidence::new(required)
+            },
             unflushed: Blocks::default(),
             todo: VecDeque::new(),
             owed: BTreeSet::new(),

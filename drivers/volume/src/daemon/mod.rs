@@ -233,7 +233,7 @@ impl Daemon {
             return Err(io::Error::other("the replica serves another head, a snapshot or a conversion"));
         }
         self.serve(None).await?;
-        let stored = async { self.store().clean().await.and(self.store().checkpoint().await) };
+        let stored = async { self.store().clean_all().await.and(self.store().checkpoint().await) };
         if let Err(error) = stored.await {
             return self.serve(Some(head)).await.and(Err(error));
         }

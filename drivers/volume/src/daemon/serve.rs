@@ -8,12 +8,13 @@ use tokio::{
     net::{UnixListener, UnixStream},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::spawn_local,
+    time::{Instant, sleep},
 };
 
 use super::Daemon;
 use crate::{
     copy::export_of,
-    core::{BLOCK_BYTES, DAMAGED, Errno, IO_ERROR},
+    core::{BLOCK_BYTES, DAMAGED, Errno, IO_ERROR, UNVERIFIED},
     frozen,
     native::convert,
     nbd::{
@@ -29,8 +30,17 @@ const IN_FLIGHT_MAX: usize = 160;
 const BUFFER_BYTES: usize = 128 << 10;
 /// Block status describes at most so much at a time.
 const STATUS_BYTES_MAX: u64 = 1 << 30;
+/// So long a snapshot's reader waits for the repair of a damaged block. That takes a few seconds.
+const REPAIRED_WITHIN: Duration = Duration::from_secs(20);
+const REPAIR_POLL: Duration = Duration::from_millis(250);
+/// Those of one region.
+const ENTRIES_MAX: u32 = (scp_store::REGION_BYTES / scp_store::BLOCK_BYTES) as u32;
 /// The flag of a request for the status of one extent only.
 const ONE_EXTENT: u8 = 1 << 3;
+
+#[derive(Debug, thiserror::Error)]
+#[error("a block is unverified since a crash")]
+struct Unverified;
 
 pub(super) enum Export {
     /// With the number of cuts when it was chosen.
@@ -57,7 +67,7 @@ pub(super) async fn next_client(listener: &UnixListener) -> UnixStream {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
             // Too many open files, as a rule.
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            Err(_) => sleep(Duration::from_millis(100)).await,
         }
     }
 }
@@ -120,10 +130,10 @@ async fn read_requests(
         let request = Request::from_bytes(&header)?;
         let payload = match request.kind {
             Kind::Disconnect => return Ok(()),
-            Kind::Write | Kind::Expect if request.bytes > REQUEST_BYTES_MAX => {
+            kind if kind.has_payload() && request.bytes > REQUEST_BYTES_MAX => {
                 return Err(io::Error::other("a write is too long"));
             }
-            Kind::Write | Kind::Expect => Buffer::read_from(&mut from, request.bytes as usize).await?,
+            kind if kind.has_payload() => Buffer::read_from(&mut from, request.bytes as usize).await?,
             _ => Buffer::default(),
         };
         let answers = answers.clone();
@@ -203,9 +213,15 @@ impl Connection {
         let (replica, store) = (&self.daemon.replica, self.daemon.store());
         let (range, count) = (from..from.saturating_add(bytes.into()), bytes / 8);
         let nothing = |()| Buffer::default();
+        // Only a head can consult the other replicas.
+        for needed in kind.needs(range.clone()).filter(|_| matches!(offer.export, Export::Head(_))) {
+            if store.has_unverified(needed).await? {
+                return Err(io::Error::other(Unverified));
+            }
+        }
         match (kind, &offer.export) {
             (Kind::Read, _) if bytes > REQUEST_BYTES_MAX => Err(io::ErrorKind::InvalidInput.into()),
-            (Kind::Read, Export::Snapshot(snapshot)) => snapshot.read(store, from, bytes as usize).await,
+            (Kind::Read, Export::Snapshot(snapshot)) => self.read_snapshot(snapshot, from, bytes).await,
             (Kind::Read, _) => store.read(from, bytes as usize).await,
             (Kind::Flush, _) => store.flush().await.map(nothing),
             (Kind::BlockStatus, _) => self.status(from, u64::from(bytes).min(STATUS_BYTES_MAX)).await,
@@ -230,8 +246,34 @@ impl Connection {
                 offsets.resize(count as usize, u64::MAX);
                 Ok(numbers(offsets))
             }
-            (Kind::RegionDigests | Kind::Damage | Kind::Disconnect, _) => {
-                Err(io::ErrorKind::InvalidInput.into())
+            (Kind::UnverifiedRegions, _) if count <= NUMBERS_MAX => {
+                let mut offsets = store.unverified_regions(from, count as usize).await?;
+                offsets.resize(count as usize, u64::MAX);
+                Ok(numbers(offsets))
+            }
+            (Kind::Entries, _) if count <= ENTRIES_MAX => {
+                store.entries(from, count as usize).await.map(numbers)
+            }
+            (Kind::Replace, _) => replica.replace(from, payload).await.map(nothing),
+            (Kind::Accept, _) => store.accept(range).await.map(nothing),
+            (
+                Kind::RegionDigests
+                | Kind::Damage
+                | Kind::UnverifiedRegions
+                | Kind::Entries
+                | Kind::Disconnect,
+                _,
+            ) => Err(io::ErrorKind::InvalidInput.into()),
+        }
+    }
+
+    /// A read records the damage that it meets. The city then has a head repair it from another replica.
+    async fn read_snapshot(&self, snapshot: &Snapshot, from: u64, bytes: u32) -> io::Result<Buffer> {
+        let deadline = Instant::now() + REPAIRED_WITHIN;
+        loop {
+            match snapshot.read(self.daemon.store(), from, bytes as usize).await {
+                Err(error) if is_damage(&error) && Instant::now() < deadline => sleep(REPAIR_POLL).await,
+                result => return result,
             }
         }
     }
@@ -296,6 +338,7 @@ impl Connection {
     pub(super) fn errno(&self, error: &io::Error) -> Errno {
         match error.kind() {
             _ if is_damage(error) => DAMAGED,
+            _ if error.get_ref().is_some_and(|cause| cause.is::<Unverified>()) => UNVERIFIED,
             io::ErrorKind::InvalidInput => 22,
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => 28,
             // The next start restores a truncated image, or reports it.

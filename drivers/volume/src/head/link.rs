@@ -14,14 +14,14 @@ use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::UnixStream,
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, oneshot},
     time::{Instant, timeout},
 };
 
-use super::{Event, host::Local};
+use super::{Event, host::Local, unverified::Progress};
 use crate::{
     copy,
-    core::{Blocks, Command, Errno, Proof, Range, Ticket},
+    core::{Blocks, Command, Errno, Proof, Range, Ticket, UNVERIFIED},
     daemon::direct::{Direct, Outcome},
     gate, marks,
     nbd::{
@@ -60,6 +60,8 @@ pub(super) struct Sent {
     pub(super) bytes: Bytes,
     /// What the replica stores after this flush.
     pub(super) mark: Option<Mark>,
+    /// Who gets the answer, if not the core.
+    pub(super) caller: Option<oneshot::Sender<Result<Bytes, Errno>>>,
 }
 
 impl Sent {
@@ -72,15 +74,16 @@ impl Sent {
             Command::Zero(range) => (Kind::Zero, range),
             Command::Flush => (Kind::Flush, Range { from: 0, to: 0 }),
         };
-        Self { ticket, kind, range, bytes, mark }
+        Self { ticket, kind, range, bytes, mark, caller: None }
     }
 
     /// Records the request as pending.
     fn begin(self, under_way: &UnderWay) -> io::Result<(Request, Bytes)> {
-        let Self { ticket, kind, range, bytes, mark } = self;
+        let (ticket, kind, range, bytes) = (self.ticket, self.kind, self.range, self.bytes.clone());
         let length = u32::try_from(range.bytes()).map_err(io::Error::other)?;
-        let expected = if matches!(kind, Kind::Read | Kind::Checksum) { length as usize } else { 0 };
-        locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, mark });
+        let has_data = matches!(kind, Kind::Read | Kind::Checksum | Kind::Entries);
+        let expected = if has_data { length as usize } else { 0 };
+        locked(under_way).insert(ticket, Pending { since: Instant::now(), length: expected, request: self });
         under_way.begun.notify_one();
         Ok((Request { kind, handle: ticket, from: range.from, bytes: length }, bytes))
     }
@@ -104,12 +107,11 @@ struct Connection {
 }
 
 /// A request that is not answered yet.
-#[derive(Clone, Copy)]
 struct Pending {
     since: Instant,
     /// How many bytes the answer has.
     length: usize,
-    mark: Option<Mark>,
+    request: Sent,
 }
 
 /// Where a copy is, and who asks for it.
@@ -255,6 +257,11 @@ impl Link {
         Allocation::read(|| self.look(), &copy::export_of(self.epoch)).await
     }
 
+    /// None: the replica cannot be compared by checksums.
+    pub(super) async fn checksums(&self) -> io::Result<Option<Checksums<Box<dyn Stream>>>> {
+        Checksums::open_to_compare(self.look().await?, &copy::export_of(self.epoch)).await
+    }
+
     pub(super) async fn damage(&self, offset: u64) -> io::Result<Vec<u64>> {
         Checksums::open(self.look().await?, &copy::export_of(self.epoch)).await?.damage(offset).await
     }
@@ -303,13 +310,19 @@ impl Link {
         let under_way = UnderWay::default();
         let (flushed, to_mark) = mpsc::unbounded_channel();
         let complete = |(ticket, result): Outcome| {
-            let mark = locked(&under_way).get(&ticket).and_then(|pending| pending.mark);
+            let mark = locked(&under_way).get(&ticket).and_then(|pending| pending.request.mark);
             if let Some(mark) = mark.filter(|_| result.is_ok()) {
                 return flushed.send((ticket, mark)).map_err(io::Error::other);
             }
-            locked(&under_way).remove(&ticket);
+            let node = self.node;
             // A head that has ended has dropped its sender too.
-            drop(events.send(Event::Answered { node: self.node, ticket, result }));
+            match locked(&under_way).remove(&ticket).map(|pending| pending.request) {
+                Some(Sent { caller: Some(caller), .. }) => drop(caller.send(result)),
+                Some(request) if matches!(result, Err(UNVERIFIED)) => {
+                    drop(events.send(Event::Unverified(Progress::Refused { node, request })));
+                }
+                Some(_) | None => drop(events.send(Event::Answered { node, ticket, result })),
+            }
             Ok(())
         };
         let transfer = async {
@@ -437,9 +450,8 @@ async fn watch(mut ping: Option<Box<dyn Stream>>, under_way: &UnderWay) -> io::R
 
 /// Blocks in which two replicas may differ. Writes that arrive meanwhile go to both.
 pub(super) async fn compare(one: Link, other: Link) -> io::Result<Blocks> {
-    let export = copy::export_of(one.epoch);
-    if let Some(mut own) = Checksums::open_to_compare(one.look().await?, &export).await?
-        && let Some(mut others) = Checksums::open_to_compare(other.look().await?, &export).await?
+    if let Some(mut own) = one.checksums().await?
+        && let Some(mut others) = other.checksums().await?
     {
         return own.differences(&mut others).await;
     }

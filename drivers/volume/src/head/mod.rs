@@ -15,10 +15,11 @@ mod limits;
 mod link;
 pub mod orders;
 mod traffic;
+mod unverified;
 mod zero_damaged;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
     path::PathBuf,
     time::Duration,
@@ -71,6 +72,9 @@ pub struct Config {
     pub identity: PathBuf,
     /// TCP port of the gates of all nodes.
     pub gate_port: u16,
+    /// An earlier head has run since the node was started, so its guest may still be running.
+    #[serde(default)]
+    pub is_successor: bool,
 }
 
 impl Config {
@@ -104,6 +108,7 @@ enum Event {
         node: NodeId,
         offsets: Vec<u64>,
     },
+    Unverified(unverified::Progress),
     /// A guest asks for something, and is answered under its own number.
     Asked {
         command: Command,
@@ -141,6 +146,8 @@ struct Head {
     senders: BTreeMap<NodeId, (mpsc::UnboundedSender<Sent>, u64)>,
     /// A task for each replica that the order calls damaged.
     damage_listers: tokio::task::JoinSet<()>,
+    /// Connected replicas that may have unverified blocks which nothing is settling.
+    unswept: BTreeSet<NodeId>,
     /// The newest order.
     order: Option<Box<EnsureHead>>,
     /// In bytes, as the guest is told.
@@ -180,14 +187,19 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
     let paths = config.paths();
     orders::serve(&paths.head_socket(config.volume), events.clone(), said.subscribe())?;
     let (volume, (size, sized)) = (config.volume, watch::channel(config.size_mib << 20));
+    let mut core = Core::new(config.me);
+    if config.is_successor {
+        core.expect_surviving_guest();
+    }
     let mut head = Head {
-        core: Core::new(config.me),
+        core,
         config,
         events: events.clone(),
         links: BTreeMap::new(),
         local,
         senders: BTreeMap::new(),
         damage_listers: tokio::task::JoinSet::new(),
+        unswept: BTreeSet::new(),
         order: None,
         size,
         kept: HashMap::new(),
@@ -224,6 +236,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         if head.act() {
             return Ok(());
         }
+        head.sweep();
         head.grow();
         head.tell();
         if !is_served && head.said.borrow().sync.is_ready {
@@ -240,6 +253,7 @@ impl Head {
             Event::Connected { node, sender, size, proof } => {
                 self.core.lost(node);
                 self.senders.insert(node, (sender, size));
+                self.unswept.insert(node);
                 self.core.offered(node, proof);
             }
             Event::Lost { node } => {
@@ -256,6 +270,7 @@ impl Head {
             }
             Event::Compared { node, differing } => self.core.compared(node, differing),
             Event::Damaged { node, offsets } => self.core.repair(node, offsets),
+            Event::Unverified(progress) => self.follow_settlement(progress),
             // QEMU repeats it with the next head.
             Event::Asked { .. } | Event::ReadOrZero { .. } if self.closing.is_some() => {}
             Event::Asked { .. } | Event::ReadOrZero { .. } if self.hold.is_some() => {
@@ -375,13 +390,8 @@ impl Head {
     fn send_checksum(&self, node: NodeId, ticket: Ticket, kind: Kind, offset: u64) {
         let bytes = self.kept.get(&ticket).map(|kept| kept.bytes.clone()).unwrap_or_default();
         if let Some((sender, _)) = self.senders.get(&node) {
-            let _ = sender.send(Sent {
-                ticket,
-                kind,
-                range: Range { from: offset, to: offset + 8 },
-                bytes,
-                mark: None,
-            });
+            let range = Range { from: offset, to: offset + 8 };
+            let _ = sender.send(Sent { ticket, kind, range, bytes, mark: None, caller: None });
         }
     }
 
@@ -406,9 +416,14 @@ impl Head {
     fn compare(&self, node: NodeId, with: NodeId) {
         let of = |node: NodeId| self.links.get(&node).map(|(link, _)| link.clone());
         let Some((one, other)) = of(node).zip(of(with)) else { return };
-        let events = self.events.clone();
+        let (events, settlement) = (self.events.clone(), self.settlement(with));
         tokio::spawn(async move {
-            let compared = link::compare(one, other).await;
+            let compared = async {
+                // First: the source's blocks must not change after they have been compared.
+                settlement.ok_or(io::ErrorKind::NotConnected)?.sweep(&other).await?;
+                link::compare(one, other).await
+            };
+            let compared = compared.await;
             if let Err(error) = &compared {
                 tracing::warn!(%node, %error, "a copy cannot be compared; it is tried again");
                 tokio::time::sleep(Duration::from_secs(1)).await;

@@ -13,6 +13,11 @@ pub const COMPARED: &str = "/compared";
 /// The most numbers in one reply.
 pub const NUMBERS_MAX: u32 = 1024;
 
+/// The numbers in a reply.
+pub fn numbers(bytes: &[u8]) -> Vec<u64> {
+    bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect()
+}
+
 /// A connection to a replica that has checksums.
 pub struct Checksums<S> {
     stream: S,
@@ -42,10 +47,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Checksums<S> {
         }
         let mut bytes = vec![0; count as usize * 8];
         self.stream.read_exact(&mut bytes).await?;
-        Ok(bytes
-            .chunks_exact(8)
-            .map(|it| u64::from_be_bytes(it.try_into().expect("it has eight bytes")))
-            .collect())
+        Ok(numbers(&bytes))
+    }
+
+    /// The offset of the next region from `offset` on that has unverified blocks.
+    pub async fn next_unverified_region(&mut self, offset: u64) -> io::Result<Option<u64>> {
+        Ok(self.request(Kind::UnverifiedRegions, offset, 1).await?.pop().filter(|it| *it != u64::MAX))
     }
 
     /// The offsets of the next damaged blocks from `offset` on; at most [`NUMBERS_MAX`].

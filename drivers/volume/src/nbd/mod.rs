@@ -7,8 +7,9 @@ pub mod exports;
 pub mod map;
 pub mod server;
 
-use std::io;
+use std::{io, ops::Range};
 
+use scp_store::BLOCK_BYTES;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The largest request: QEMU makes none that is larger.
@@ -62,17 +63,40 @@ pub enum Kind {
     Checksum = 0x5304,
     /// The request has such a checksum, and the reply has no data: see [`scp_store::Store::expect`].
     Expect = 0x5305,
+    /// The offsets of the regions from `from` on that have unverified blocks, padded with `u64::MAX`.
+    UnverifiedRegions = 0x5306,
+    /// See [`scp_store::Store::entries`].
+    Entries = 0x5307,
+    /// Like a write: see [`scp_store::Store::replace`].
+    Replace = 0x5308,
+    /// Like a trim: see [`scp_store::Store::accept`].
+    Accept = 0x5309,
 }
 
 impl Kind {
     /// Whether data follows the request.
     pub fn has_payload(self) -> bool {
-        matches!(self, Self::Write | Self::Expect)
+        matches!(self, Self::Write | Self::Expect | Self::Replace)
+    }
+
+    /// The bytes whose blocks must be read for a request with this range: a write needs those that it covers only in part.
+    pub fn needs(self, range: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let changes = matches!(self, Self::Write | Self::Zero | Self::Trim);
+        let edges = [range.start, range.end].into_iter();
+        let edges = edges.filter(move |edge| changes && !edge.is_multiple_of(BLOCK_BYTES));
+        (self == Self::Read).then_some(range).into_iter().chain(edges.map(|edge| edge - 1..edge))
     }
 
     /// Whether it only describes a replica. That can take long, and fencing need not wait for it.
     pub fn is_query(self) -> bool {
-        matches!(self, Self::BlockStatus | Self::RegionDigests | Self::BlockDigests | Self::Damage)
+        matches!(
+            self,
+            Self::BlockStatus
+                | Self::RegionDigests
+                | Self::BlockDigests
+                | Self::Damage
+                | Self::UnverifiedRegions
+        )
     }
 }
 
@@ -112,7 +136,7 @@ impl Request {
     }
 
     pub fn from_bytes(bytes: &[u8; REQUEST_BYTES]) -> io::Result<Self> {
-        let number = |range: std::ops::Range<usize>| {
+        let number = |range: Range<usize>| {
             bytes[range].iter().fold(0u64, |number, byte| number << 8 | u64::from(*byte))
         };
         if number(0..4) != u64::from(REQUEST_MAGIC) {
@@ -131,6 +155,10 @@ impl Request {
             0x5303 => Kind::Damage,
             0x5304 => Kind::Checksum,
             0x5305 => Kind::Expect,
+            0x5306 => Kind::UnverifiedRegions,
+            0x5307 => Kind::Entries,
+            0x5308 => Kind::Replace,
+            0x5309 => Kind::Accept,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");

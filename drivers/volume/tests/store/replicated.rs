@@ -1,5 +1,7 @@
 //! A volume with two replicas and a head: damage, resyncs, conversions and limits. The guest is `qemu-io`.
 
+mod witnesses;
+
 use std::{
     fs,
     os::unix::fs::FileExt,
@@ -8,13 +10,14 @@ use std::{
     time::Duration,
 };
 
+use futures::TryStreamExt;
 use scp_drivers::{Driver, domain_xml::EXPORT, process};
 use scp_model::{
     Epoch, Fact, NodeId, Op, ProjectId, Unit,
     fact::{HeadRun, HeadSync, ReplicaFile},
     keys::KeyName,
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
-    volume::{IoLimits, Mark, ReplicaFormat},
+    volume::{Contents, IoLimits, Mark, ReplicaFormat},
 };
 use scp_volume::head::orders;
 use tokio::time::Instant;
@@ -142,6 +145,53 @@ impl City {
         self.hosted().await;
     }
 
+    /// Writes ones to the first MiB, which stays dirty, and ends all processes once its checksums are stored.
+    async fn write_and_cut_power(&self) {
+        self.hosted().await;
+        assert!(self.guest(&["write -P 1 0 1M"]));
+        for node in 0..2 {
+            let file = fs::File::open(self.path(node)).expect("a replica");
+            let at = scp_store::Header::read(&file).expect("a header").entries_offset(0);
+            let is_stored =
+                |mut entry: [u8; 8]| file.read_exact_at(&mut entry, at).is_ok() && entry != [0; 8];
+            eventually(async || is_stored([0; 8])).await;
+        }
+        for Node { config, .. } in &self.nodes {
+            process::kill(&config.paths.copy_pid(VOLUME)).await.expect("it ends");
+        }
+        // A restart empties /run.
+        fs::remove_file(self.nodes[0].config.paths.head_socket(VOLUME)).expect("the head had a socket");
+    }
+
+    /// Opens the volume with these nodes up. Returns the node that is stale then.
+    async fn open_after_crash(&mut self, up: &[usize]) -> usize {
+        (self.head.epoch.0, self.head.opened_as) = (self.head.epoch.0 + 1, Some(Contents::MayDiffer));
+        for node in 0..2 {
+            let replica = self.head.replicas.get_mut(&self.nodes[node].config.me).expect("it has one");
+            replica.is_away = !up.contains(&node);
+            if up.contains(&node) {
+                self.order_replica(node, StorageOrder::default()).await;
+            }
+        }
+        self.order_head(|_| ()).await;
+        eventually(async || self.sync().await.lost.len() == 1).await;
+        let stale = usize::from(self.sync().await.lost.contains(&self.nodes[1].config.me));
+        self.set_in_sync(stale, false).await;
+        eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
+        stale
+    }
+
+    /// Waits for the resync of a replica. Then the guest reads from both replicas, and from that one alone.
+    async fn reads_after_resync(&mut self, stale: usize, reads: &[&str]) {
+        let node = self.nodes[stale].config.me;
+        eventually(async || self.sync().await.level.contains(&node)).await;
+        self.set_in_sync(stale, true).await;
+        assert!(self.guest(reads));
+        assert_eq!(self.check(1).await, [0, 0]);
+        self.order_head(|head| head.replicas.retain(|other, _| *other == node)).await;
+        assert!(self.guest(reads));
+    }
+
     fn path(&self, node: usize) -> PathBuf {
         self.nodes[node].config.paths.copy(VOLUME, EPOCH).join("disk.raw")
     }
@@ -226,6 +276,49 @@ async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_o
     assert_eq!(city.check(1).await, [2, 1]);
     city.repair().await;
     eventually(async || city.file(0).await.storage.damaged_blocks == 1).await;
+}
+
+#[tokio::test]
+async fn damage_in_what_was_dirty_at_a_power_cut_is_replaced_and_not_resynced() {
+    let mut city = City::new(ReplicaFormat::Encrypted).await;
+    city.write_and_cut_power().await;
+    for (node, offset) in [(0, 100), (1, 5000), (0, 700_000), (1, 800_000)] {
+        city.flip(node, offset);
+    }
+    let stale = city.open_after_crash(&[0, 1]).await;
+    assert!(city.guest(&["write -P 1 1k 512", "read -P 1 0 8k"]));
+    city.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
+}
+
+#[tokio::test]
+async fn a_replica_that_returns_late_from_a_power_cut_corrects_damage_and_undoes_no_write() {
+    let mut city = City::new(ReplicaFormat::Plain).await;
+    city.write_and_cut_power().await;
+    [100, 5000, 9000].into_iter().for_each(|offset| city.flip(0, offset));
+    assert_eq!(city.open_after_crash(&[0]).await, 1);
+    // Nothing can correct the third block now, so what the guest has read must stay.
+    let seen = "read -P 0 -s 808 -l 1 8k 4k";
+    assert!(city.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", seen]));
+    city.order_replica(1, StorageOrder::default()).await;
+    let reads = ["read -P 1 0 4k", "read -P 2 4k 4k", seen, "read -P 3 12k 4k", "read -P 1 16k 1008k"];
+    city.reads_after_resync(1, &reads).await;
+}
+
+#[tokio::test]
+async fn a_snapshot_waits_for_the_repair_of_a_damaged_block() {
+    let mut city = City::new(ReplicaFormat::Encrypted).await;
+    city.hosted().await;
+    assert!(city.guest(&["write -P 1 0 1M"]));
+    city.flip(0, 5000);
+    let (driver, config) = (city.nodes[0].driver.clone(), city.nodes[0].config.clone());
+    let (_, contents) = driver.read(VOLUME, (config.me, config.gate.ip())).await.expect("a snapshot");
+    let repair = async {
+        eventually(async || city.file(0).await.storage.damaged_blocks == 1).await;
+        assert!(city.guest(&["write -P 2 512k 4k"]));
+        city.repair().await;
+    };
+    let (read, ()) = tokio::join!(contents.try_collect::<Vec<_>>(), repair);
+    assert!(read.expect("it is repaired")[0][..1 << 20].iter().all(|byte| *byte == 1));
 }
 
 #[tokio::test]

@@ -1,0 +1,147 @@
+//! Two replicas, damage beside and in recent writes, and a power cut on both after every disk operation.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
+
+use scp_store::{Store, contradicted};
+
+use crate::{
+    BLOCK, ENCRYPTED, IMAGE, SMALL, Shape,
+    disk::{SECTOR, SimDisk},
+    filled, run,
+};
+
+const BLOCKS: u64 = 45;
+
+/// The bytes of which each block's sectors may consist: the last flushed version, and later ones.
+type Versions = Vec<Vec<u8>>;
+
+/// What a head does.
+async fn settle(store: &Store, witness: &Store) {
+    let mut own = store.entries(0, BLOCKS as usize).await.unwrap();
+    for offset in contradicted(0, &mut own, &witness.entries(0, BLOCKS as usize).await.unwrap()) {
+        // The witness's block may be damaged in a part that was clean.
+        if let Ok(block) = witness.read(offset, BLOCK as usize).await {
+            store.replace(offset, block).await.unwrap();
+        }
+    }
+    store.accept(0..BLOCKS * BLOCK).await.unwrap();
+    assert!(store.unverified_regions(0, 1).await.unwrap().is_empty());
+}
+
+/// The blocks that a resync would copy with wrong contents. It does not copy one that is known to be damaged.
+async fn wrong_blocks(store: &Store, versions: &Versions) -> Vec<u64> {
+    let mut wrong = Vec::new();
+    for (block, versions) in (0..).zip(versions) {
+        let is_version = |sector: &[u8]| versions.iter().any(|byte| sector == [*byte; SECTOR]);
+        match store.read(block * BLOCK, BLOCK as usize).await {
+            Ok(found) => wrong.extend((!found.chunks(SECTOR).all(is_version)).then_some(block)),
+            Err(_) => assert!([2, 3, 5, 41].contains(&block), "block {block} was never damaged"),
+        }
+    }
+    wrong
+}
+
+/// Returns whether the source alone would have had wrong contents.
+async fn cut(shape: Shape, disks: &[Rc<SimDisk>; 2], versions: Versions, seed: u64) -> bool {
+    let (disk, other) = (disks[0].after_power_cut(seed), disks[1].after_power_cut(!seed));
+    let witness = Rc::new(shape.open(other).await.unwrap());
+    let source = shape.open(disk.clone()).await.unwrap();
+    let was_wrong = !wrong_blocks(&source, &versions).await.is_empty();
+    if seed.is_multiple_of(4) {
+        // A second power cut at every operation of the recovery and the settlement.
+        let (witness, versions) = (witness.clone(), versions.clone());
+        disk.observer.replace(Some(Box::new(move |disk| {
+            let source = run(shape.open(disk.after_power_cut(seed + disk.operations()))).unwrap();
+            run(settle(&source, &witness));
+            assert_eq!(run(wrong_blocks(&source, &versions)), [0; 0], "second cut, seed {seed}");
+        })));
+        source.clean().await.unwrap();
+    }
+    settle(&source, &witness).await;
+    assert_eq!(wrong_blocks(&source, &versions).await, [0; 0], "seed {seed}");
+    was_wrong
+}
+
+/// Returns the number of power cuts, and of those after which the source had damage with a valid checksum.
+async fn history(shape: Shape) -> (u64, u64) {
+    let ((one, source), (other, witness)) = (shape.create(1).await, shape.create(2).await);
+    let first = |block: u64| vec![if (block + 1) * BLOCK <= shape.image { IMAGE } else { 0 }];
+    let versions = Rc::new(RefCell::new((0..BLOCKS).map(first).collect::<Versions>()));
+    let write = async |block: u64, count: u64, byte: u8| {
+        versions.borrow_mut()[block as usize..][..count as usize].iter_mut().for_each(|it| it.push(byte));
+        // Either replica may be ahead.
+        for store in if block.is_multiple_of(2) { [&source, &witness] } else { [&witness, &source] } {
+            match byte {
+                0 => store.zero(block * BLOCK..(block + count) * BLOCK).await.unwrap(),
+                _ => store.write(block * BLOCK, filled(byte, count * BLOCK)).await.unwrap(),
+            }
+        }
+    };
+    let checkpoint = async || {
+        source.checkpoint().await.and(witness.checkpoint().await).unwrap();
+        versions.borrow_mut().iter_mut().for_each(|it| drop(it.drain(..it.len() - 1)));
+    };
+    write(0, 8, 1).await;
+    write(40, 4, 1).await;
+    checkpoint().await;
+    source.clean().await.and(witness.clean().await).unwrap();
+    let position = |block: u64| source.header().data_offset(block * BLOCK);
+    one.flip(position(3) + 9);
+    one.flip(position(41) + 600);
+    (0..8).for_each(|sector| one.corrupt(position(5) + sector * SECTOR as u64, |bytes| bytes.fill(0)));
+
+    let counts = Rc::new(Cell::new((0, 0)));
+    for disk in [&one, &other] {
+        let (disks, versions, counts) = ([one.clone(), other.clone()], versions.clone(), counts.clone());
+        disk.observer.replace(Some(Box::new(move |_| {
+            let (cuts, wrong) = counts.get();
+            let was_wrong = run(cut(shape, &disks, versions.borrow().clone(), cuts));
+            counts.set((cuts + 1, wrong + u64::from(was_wrong)));
+        })));
+    }
+    for (block, count, byte) in [(2, 1, 2), (4, 1, 2), (9, 2, 2), (7, 1, 0)] {
+        write(block, count, byte).await;
+    }
+    checkpoint().await;
+    // In a block that was written while its part has been dirty.
+    one.flip(position(2));
+    // The whole region becomes dirty.
+    for (block, count, byte) in [(4, 1, 3), (11, 28, 3), (0, 2, 0), (9, 4, 4)] {
+        write(block, count, byte).await;
+    }
+    checkpoint().await;
+    write(6, 2, 5).await;
+    source.clean().await.and(witness.clean().await).unwrap();
+    [one, other].iter().for_each(|disk| drop(disk.observer.take()));
+    counts.get()
+}
+
+#[test]
+fn damage_in_what_is_dirty_at_a_power_cut_loses_against_the_other_replica() {
+    for (shape, image) in [(SMALL, 19 * BLOCK), (ENCRYPTED, 19 * BLOCK), (ENCRYPTED, 0)] {
+        let (cuts, wrong) =
+            run(history(Shape { size: BLOCKS * BLOCK, region: 1024 * BLOCK, image, ..shape }));
+        println!("{cuts} power cuts, {wrong} with damage that only the other replica reveals");
+        assert!(wrong > cuts / 2);
+    }
+}
+
+#[test]
+fn a_replacement_undoes_neither_a_write_nor_an_acceptance() {
+    run(async {
+        let (disk, store) = Shape { image: 0, ..SMALL }.create(1).await;
+        store.write(0, filled(1, 3 * BLOCK)).await.unwrap();
+        let store = Shape { image: 0, ..SMALL }.open(disk).await.unwrap();
+        let digests = (store.region_digest(0).await.unwrap(), store.digests(0, BLOCK).await.unwrap());
+        store.accept(0..1).await.unwrap();
+        assert_eq!((store.region_digest(0).await.unwrap(), store.digests(0, BLOCK).await.unwrap()), digests);
+        store.write(BLOCK, filled(2, BLOCK)).await.unwrap();
+        for (block, expected) in [(0, 1), (1, 2), (2, 9)] {
+            store.replace(block * BLOCK, filled(9, BLOCK)).await.unwrap();
+            assert_eq!(store.read(block * BLOCK, 1).await.unwrap()[0], expected);
+        }
+    });
+}

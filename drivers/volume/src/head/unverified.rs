@@ -1,0 +1,214 @@
+//! Settles a replica's unverified blocks: each is replaced with the version that a [witness](crate::core::Witnesses) has
+//! verified, or else accepted.
+//!
+//! A replica refuses to read such a block, for the guest and for a resync alike. The head then settles it, and repeats the
+//! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected.
+//!
+//! Nothing is locked: a write makes its block verified, and a replica replaces only unverified ones. All requests use the
+//! connections that the core had when it named the witnesses, so none reaches a replica that has restarted since.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use scp_model::NodeId;
+use scp_store::{BLOCK_BYTES, REGION_BYTES};
+use tokio::sync::{mpsc::WeakUnboundedSender, oneshot};
+
+use super::{
+    Event, Head,
+    link::{Link, Sent},
+};
+use crate::{
+    core::{Errno, Range},
+    nbd::{Kind, checksums::numbers},
+};
+
+/// Blocks that are replaced together, and so share their syncs.
+const REPLACED_MAX: usize = 32;
+/// After a connection has broken: the head learns of that meanwhile.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const SWEEP_PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) enum Progress {
+    /// The replica has answered [`UNVERIFIED`](crate::core::UNVERIFIED).
+    Refused {
+        node: NodeId,
+        request: Sent,
+    },
+    Settled {
+        replica: Connection,
+        request: Sent,
+        result: Result<(), Failure>,
+    },
+    SweepFailed(NodeId),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("the connection to a replica has ended")]
+    Disconnected,
+    #[error("a replica has answered with error {0}")]
+    Refused(Errno),
+}
+
+/// One connection to a replica. It does not keep that open.
+#[derive(Clone)]
+pub(super) struct Connection {
+    node: NodeId,
+    sender: WeakUnboundedSender<Sent>,
+}
+
+impl Connection {
+    async fn call(&self, kind: Kind, from: u64, length: u64, bytes: Bytes) -> Result<Bytes, Failure> {
+        /// Beyond the core's tickets.
+        static NEXT: AtomicU64 = AtomicU64::new(1 << 63);
+        let (ticket, (caller, answer)) = (NEXT.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let range = Range { from, to: from + length };
+        let request = Sent { ticket, kind, range, bytes, mark: None, caller: Some(caller) };
+        self.sender.upgrade().and_then(|sender| sender.send(request).ok()).ok_or(Failure::Disconnected)?;
+        answer.await.map_err(|_| Failure::Disconnected)?.map_err(Failure::Refused)
+    }
+
+    async fn entries(&self, range: Range) -> Result<Vec<u64>, Failure> {
+        let length = range.bytes() / BLOCK_BYTES * 8;
+        self.call(Kind::Entries, range.from, length, Bytes::new()).await.map(|bytes| numbers(&bytes))
+    }
+}
+
+/// None: the witness has nothing to offer. Its block is damaged, or it is a qcow2 replica.
+fn offered<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match answer {
+        Err(Failure::Refused(_)) => Ok(None),
+        Ok(_) | Err(Failure::Disconnected) => answer.map(Some),
+    }
+}
+
+/// A replica and its witnesses.
+pub(super) struct Settlement {
+    replica: Connection,
+    witnesses: Vec<Connection>,
+    /// [`REGION_BYTES`], or a block while a witness is absent: as little as possible is accepted without it.
+    unit: u64,
+}
+
+impl Settlement {
+    /// Whole blocks of one region.
+    async fn settle(&self, range: Range) -> Result<(), Failure> {
+        let mut own =
+            if self.witnesses.is_empty() { Vec::new() } else { self.replica.entries(range).await? };
+        for witness in &self.witnesses {
+            let Some(entries) = offered(witness.entries(range).await)? else { continue };
+            let offsets = scp_store::contradicted(range.from, &mut own, &entries);
+            let replacements = stream::iter(offsets).map(|offset| self.replace(witness, offset));
+            let replaced: Vec<Option<u64>> = replacements.buffered(REPLACED_MAX).try_collect().await?;
+            let replaced: Vec<u64> = replaced.into_iter().flatten().collect();
+            if let Some(first_offset) = replaced.first() {
+                tracing::warn!(
+                    node = %self.replica.node, from = %witness.node, blocks = replaced.len(), first_offset,
+                    "blocks that were damaged or unflushed at a crash were replaced with verified ones"
+                );
+            }
+        }
+        self.replica.call(Kind::Accept, range.from, range.bytes(), Bytes::new()).await.map(drop)
+    }
+
+    /// Returns the offset, unless the witness cannot read the block.
+    async fn replace(&self, witness: &Connection, offset: u64) -> Result<Option<u64>, Failure> {
+        let read = witness.call(Kind::Read, offset, BLOCK_BYTES, Bytes::new()).await;
+        let Some(block) = offered(read)? else { return Ok(None) };
+        self.replica.call(Kind::Replace, offset, BLOCK_BYTES, block).await.map(|_| Some(offset))
+    }
+
+    /// Settles the blocks whose contents a request needs.
+    async fn prepare(&self, kind: Kind, range: Range) -> Result<(), Failure> {
+        for needed in kind.needs(range.from..range.to) {
+            let (mut from, end) =
+                (needed.start - needed.start % self.unit, needed.end.next_multiple_of(self.unit));
+            while from < end {
+                let to = (from + 1).next_multiple_of(REGION_BYTES).min(end);
+                self.settle(Range { from, to }).await?;
+                from = to;
+            }
+        }
+        Ok(())
+    }
+
+    /// Settles all unverified blocks. `link` is the replica's.
+    pub(super) async fn sweep(&self, link: &Link) -> io::Result<()> {
+        let Some(mut lister) = link.checksums().await? else { return Ok(()) };
+        let mut offset = 0;
+        while let Some(from) = lister.next_unverified_region(offset).await? {
+            offset = from + REGION_BYTES;
+            self.settle(Range { from, to: offset }).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+impl Head {
+    /// None: the replica is not connected.
+    pub(super) fn settlement(&self, node: NodeId) -> Option<Settlement> {
+        let connection = |node| Some(Connection { node, sender: self.senders.get(&node)?.0.downgrade() });
+        let witnesses = self.core.witnesses(node);
+        Some(Settlement {
+            replica: connection(node)?,
+            witnesses: witnesses.connected.into_iter().filter_map(connection).collect(),
+            unit: if witnesses.are_all { REGION_BYTES } else { BLOCK_BYTES },
+        })
+    }
+
+    pub(super) fn follow_settlement(&mut self, progress: Progress) {
+        match progress {
+            Progress::Refused { node, request } => {
+                // Otherwise the core repeats the request on the next connection.
+                let Some(settlement) = self.settlement(node) else { return };
+                let events = self.events.clone();
+                tokio::spawn(async move {
+                    let result = settlement.prepare(request.kind, request.range).await;
+                    if result.is_err() {
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
+                    let settled = Progress::Settled { replica: settlement.replica, request, result };
+                    drop(events.send(Event::Unverified(settled)));
+                });
+            }
+            Progress::Settled { replica, request, result } => match (replica.sender.upgrade(), result) {
+                (None, _) => {}
+                (Some(_), Err(Failure::Refused(errno))) => {
+                    self.core.answered(replica.node, request.ticket, Err(errno))
+                }
+                // If a witness was lost, the replica refuses the request again.
+                (Some(sender), Ok(()) | Err(Failure::Disconnected)) => drop(sender.send(request)),
+            },
+            Progress::SweepFailed(node) => {
+                self.unswept.extend(self.senders.contains_key(&node).then_some(node))
+            }
+        }
+    }
+
+    /// Starts to settle all blocks of each replica in sync that has newly connected, once its witnesses are there.
+    pub(super) fn sweep(&mut self) {
+        let is_due = |node: &&NodeId| self.core.is_current(**node) && self.core.witnesses(**node).are_all;
+        let due: BTreeSet<NodeId> = self.unswept.iter().filter(is_due).copied().collect();
+        for node in due {
+            self.unswept.remove(&node);
+            let Some((settlement, (link, _))) = self.settlement(node).zip(self.links.get(&node)) else {
+                continue;
+            };
+            let (link, events) = (link.clone(), self.events.clone());
+            tokio::spawn(async move {
+                if let Err(error) = settlement.sweep(&link).await {
+                    tracing::debug!(%node, %error, "unverified blocks are settled later");
+                    tokio::time::sleep(SWEEP_PAUSE).await;
+                    drop(events.send(Event::Unverified(Progress::SweepFailed(node))));
+                }
+            });
+        }
+    }
+}

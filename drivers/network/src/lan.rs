@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! LAN ── eth0 ── nft: for a guest's MAC and address, or for all ─▶ scpl17 ═══ lan ── br17 ── p-… ── guest
-//!         ▲ └──◀ tc: to the wire ◀───────────────────────────────────┤
+//!         ▲ └──◀ nft: to the wire ◀──────────────────────────────────┤
 //!         └────◀ tc: for the server's own MAC, and ARP ◀─────────────┘
 //! ```
 //! The uplink joins no bridge, and keeps its addresses and routes. It only becomes promiscuous and gets two nftables hooks,
@@ -77,15 +77,15 @@ impl Lans {
             tools::run("nft", &["-f", "-"], REMOVE_RULES)?;
         }
         self.set_promiscuous(&attachments, &rows)?;
+        if !attachments.is_empty() && self.load(rules(&attachments))? {
+            repairs.push("rules of the bridged networks were changed".into());
+        }
         for attachment in &attachments {
             let link = attachment.link;
             // A new link still has a random MAC.
             if attachment.redirect()? && link.mac() == attachment.uplink.mac() {
                 repairs.push(format!("link {} was changed", link.name()));
             }
-        }
-        if !attachments.is_empty() && self.load(rules(&attachments))? {
-            repairs.push("rules of the bridged networks were changed".into());
         }
         match missing {
             None => Ok(repairs),
@@ -133,29 +133,26 @@ impl Lans {
 }
 
 impl Attachment<'_> {
-    /// Sends what guests transmit to the wire or to the server. nftables cannot inject a frame into an interface's ingress.
+    /// Delivers to the server what guests send to it, and their ARP broadcasts: nftables cannot inject a frame into an
+    /// interface's ingress. The rest is left to nftables, because a frame that tc redirects skips the egress hook.
     /// Returns whether anything had to change.
     fn redirect(&self) -> Result<bool, NetworkError> {
         let (link, uplink) = (self.link.name(), self.uplink.name());
         let mac = names::mac(self.uplink.mac().unwrap_or_default());
         let filters = [
-            format!(
-                "protocol arp u32 match u8 1 1 at -14 action mirred ingress mirror dev {uplink} action mirred egress"
-            ),
-            format!("protocol all u32 match ether dst {mac} action mirred ingress"),
-            "protocol all u32 match u32 0 0 action mirred egress".to_owned(),
+            "protocol arp u32 match u8 1 1 at -14 action mirred ingress mirror".to_owned(),
+            format!("protocol all u32 match ether dst {mac} action mirred ingress redirect"),
         ];
         let listed = tools::run("tc", &["filter", "show", "dev", link, "ingress"], "")?;
-        let is_complete = listed.matches(&format!("to device {uplink})")).count() == filters.len() + 1;
+        let is_complete = listed.matches(&format!("to device {uplink})")).count() == filters.len();
         if is_complete && self.link.has_flag("UP") && self.link.mac() == self.uplink.mac() {
             return Ok(false);
         }
-        // Without its filters the link would deliver to the server's own stack.
         tools::batch("ip", &[format!("link set dev {link} down addrgenmode none")])?;
         let mut lines =
             ["replace", "del", "add"].map(|verb| format!("qdisc {verb} dev {link} ingress")).to_vec();
         lines.extend((1..).zip(filters).map(|(priority, filter)| {
-            format!("filter add dev {link} ingress pref {priority} {filter} redirect dev {uplink}")
+            format!("filter add dev {link} ingress pref {priority} {filter} dev {uplink}")
         }));
         tools::batch("tc", &lines)?;
         // With the uplink's MAC, frames for the server are classified as its own.
@@ -215,6 +212,10 @@ fn rules(attachments: &[Attachment<'_>]) -> String {
         // The egress hook has distributed what this node's guests send.
         lines.extend(with_set("ether saddr {} accept", attachments.iter().flat_map(|it| macs(it))));
         lines.extend([jump, "}".into()]);
+        lines.extend(attachments.iter().map(|it| it.link.name()).map(|link| {
+            let hook = format!("type filter hook ingress device \"{link}\" priority 0; policy drop;");
+            format!("chain from_{link} {{\n{hook}\nfwd to \"{uplink}\"\n}}")
+        }));
     }
     lines.join("\n") + "\n}\n"
 }

@@ -212,10 +212,6 @@ impl Links {
                 format!("dev {bridge} scope link"),
             );
         }
-        // A guest need not answer ARP from outside its subnet.
-        for local in &segment.here {
-            local.addresses.iter().for_each(|address| self.neighbour(*address, local.mac, &bridge));
-        }
         let place = BridgePort { flood: true, ..port_of(&bridge) };
         self.links.insert(names::LAN.into(), Link { kind: Kind::Lan(router), ..port(place) });
         self.links.insert(bridge, Link { is_filtered: true, ..link(Kind::Bridge, Some(names::GATEWAY_MAC)) });

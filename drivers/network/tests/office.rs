@@ -268,6 +268,7 @@ fn pair(network: u32, address: &str) -> [Port; 2] {
     let rules = vec![
         Rule { protocol: Protocol::Number(112), from: Source::Group(group(1)) },
         Rule { protocol: Protocol::Tcp { first: 80, last: 80 }, from: Source::Range(range("0.0.0.0/0")) },
+        Rule { protocol: Protocol::Tcp { first: 80, last: 80 }, from: Source::Range(range("::/0")) },
     ];
     [Port::new("one", 0, network, 21), Port::new("two", 1, network, 22)].map(|mut port| {
         port.filter.pairs = [(range(address), port.mac())].into();

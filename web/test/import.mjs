@@ -1,4 +1,4 @@
-// `cargo xtask nightly import`: an imported guest is operated through noVNC, before and after the loss of its server.
+// `cargo xtask demo import`: an imported guest is operated through noVNC, before and after the loss of its server.
 import assert from "node:assert/strict";
 import { chromium } from "playwright-core";
 import { power, scpctl, shell, until } from "./city.mjs";

@@ -12,6 +12,7 @@ use std::{
     os::unix::fs::MetadataExt,
 };
 
+use scp_client::client::ClientError;
 use tokio::task::JoinSet;
 
 use crate::{
@@ -53,10 +54,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
                 let _ = stream.set_nodelay(true);
                 viewers.spawn(async move { client.screen(&id, None).await?.carry(stream).await });
             }
-            Some(Ok(ended)) = viewers.join_next() => match ended.map_err(CliError::from) {
+            Some(Ok(ended)) = viewers.join_next() => match ended {
                 Ok(()) => {}
-                Err(error) if error.exit == Exit::Denied => return Err(error),
-                Err(error) => app.out.talk(format!("A viewer was disconnected: {}", error.what)),
+                Err(ClientError::Lost { why, .. }) => app.out.talk(format!("A viewer was disconnected: {why}")),
+                Err(error) => match CliError::from(error) {
+                    error if error.exit == Exit::Denied => return Err(error),
+                    error => app.out.talk(format!("A viewer could not be connected: {}", error.what)),
+                },
             },
         }
     }

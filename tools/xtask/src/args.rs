@@ -151,6 +151,8 @@ pub enum Part {
     Pilots,
     /// Flipped bits, a search for plain text on the disks, a power cut on all servers, and an iSCSI failover
     Storage,
+    /// An OVA without virtio drivers is imported, operated through noVNC in Chromium, and loses its server
+    Import,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

@@ -78,7 +78,9 @@ const NIGHTLY: &[TestStep] = &[
     ("storage", || {
         demo::demo(args::Demo { part: args::Part::Storage, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
-    ("import", || demo::browser::import().map(|()| ONE_PASSED)),
+    ("import", || {
+        demo::demo(args::Demo { part: args::Part::Import, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
     ("whole-console", || {
         demo::demo(args::Demo { part: args::Part::Console, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

@@ -90,16 +90,13 @@ pub fn check() -> Result<()> {
     city.servers.end().and(checked).map(drop)
 }
 
-/// The nightly step `import`.
-pub fn import() -> Result<()> {
-    packages::install(&[Step::Browser, Step::Servers])?;
-    let ova = guest::foreign::ova()?;
-    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
-    let checked = fs::copy(ova, city.share().join("registry.ova"))
-        .context("the OVA cannot be copied")
-        .and_then(|_| super::found_quietly(&mut city))
-        .and_then(|()| drive(&mut city, "import"));
-    city.servers.end().and(checked).map(drop)
+/// `demo import`, on servers that are still off.
+pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
+    packages::install(&[Step::Browser])?;
+    fs::copy(guest::foreign::ova()?, city.share().join("registry.ova"))
+        .context("the OVA cannot be copied")?;
+    super::found_quietly(city)?;
+    drive(city, "import").map(drop)
 }
 
 /// Three for the city, and one for its partner.

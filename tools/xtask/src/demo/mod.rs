@@ -70,6 +70,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         args::Part::Server => Some((Options { count: 1, libvirt: true }, |city, _| found_quietly(city))),
         args::Part::Console => Some((browser::servers(), browser::play)),
         args::Part::Storage => Some((Options::default(), storage::play)),
+        args::Part::Import => Some((Options::default(), browser::import)),
         _ => None,
     };
     if let Some((servers, play)) = apart {
@@ -86,6 +87,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         | args::Part::Pilots
         | args::Part::Console
         | args::Part::Storage
+        | args::Part::Import
         | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
         args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),

@@ -148,7 +148,9 @@ fn disks_and_vms_of_other_hypervisors_are_imported_whole_or_refused() {
 /// The slow rows need `SCP_INSTALLER`, the file of `cargo xtask guest --installer`.
 #[test]
 fn a_guest_gets_its_hardware_and_keeps_its_variables_and_tpm_through_a_failover() {
-    play(&Options { count: 3, libvirt: true }, &["hardware"]);
+    // The installed disk of the slow rows.
+    const DATA_MIB: u64 = 64;
+    table::play_with_data(&Options { count: 3, libvirt: true }, &["hardware"], DATA_MIB);
 }
 
 #[test]

@@ -16,7 +16,8 @@ if grep -q from=cd /proc/cmdline; then
     if findfs LABEL=SCPGUEST >/dev/null 2>&1; then
         say "rescue system"
     else
-        dd if=/cd/disk.raw of=/dev/sda bs=1M conv=fsync 2>/dev/null && say "installed"
+        # The rest of the disk is unused, and emulated SATA is slow.
+        dd if=/cd/disk.raw of=/dev/sda bs=1M count=24 conv=fsync 2>/dev/null && say "installed"
     fi
     umount /cd
 else

@@ -344,6 +344,9 @@ async fn create(mut request: v1::VmCreate, disks: &[Disk], app: &App) -> Result<
         Ok(vm) => return Ok(vm),
         Err(error) => error,
     };
+    if error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: ")) {
+        error = error.remedy("repeat the import with --new-mac, or with another --network");
+    }
     // After any other failure the VM may exist.
     if matches!(error.exit, Exit::Usage | Exit::NotFound | Exit::Denied | Exit::Refused) {
         for v1::VmVolume { volume, .. } in &request.volumes {

@@ -32,7 +32,7 @@ stored_data() { dd if="$(echo "/var/lib/scp/volumes/$(volume_id "$1")"/*/disk.ra
 
 # Has an scpd that starts afterwards leave restic's last password in folder.key.
 note_folder_key() {
-    mkdir -p bin && printf '#!/bin/sh\nprintf %%s "$RESTIC_PASSWORD" >%s/folder.key\nexec %s "$@"\n' "$PWD" "$(command -v restic)" >bin/restic
+    mkdir -p bin && printf '#!/bin/sh\nprintf %%s "$RESTIC_PASSWORD" >%s/key.$$ && mv %s/key.$$ %s/folder.key\nexec %s "$@"\n' "$PWD"{,,} "$(command -v restic)" >bin/restic
     chmod +x bin/restic && PATH=$PWD/bin:$PATH
 }
 

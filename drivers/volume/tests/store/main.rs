@@ -1,5 +1,6 @@
 //! The contract suite of replica storage. The client is `qemu-io`, which knows nothing of the back end.
 
+mod flatten;
 mod native;
 mod pair;
 mod replicated;

@@ -191,8 +191,18 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
         return Some(report);
     }
     let what = line.subject(1);
-    if !["sync", "blocks", "truncated", "missing", "head-lost", "head-closed", "head-gone", "copy-gone"]
-        .contains(&what)
+    if ![
+        "sync",
+        "proof",
+        "blocks",
+        "truncated",
+        "missing",
+        "head-lost",
+        "head-closed",
+        "head-gone",
+        "copy-gone",
+    ]
+    .contains(&what)
     {
         return None;
     }
@@ -218,6 +228,10 @@ pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
                 ..Default::default()
             };
             Report::ReplicaStorage { volume, epoch: replica.map_or(Epoch(0), |it| it.epoch), storage }
+        }
+        "proof" => {
+            let mark = scp_model::volume::Mark { epoch, flush: 1 };
+            Report::VolumeProof { volume, epoch, mark, refused: BTreeSet::new() }
         }
         "head-lost" => Report::HeadLost { volume, epoch },
         "head-closed" => Report::HeadClosed { volume, epoch },

@@ -55,7 +55,7 @@ fn only_the_latest_placement_of_a_vm_changes_its_tpm_state() {
     assert_eq!(after(world, "a", first), b"1");
     ok(world, "drain a\n evacuate web");
     assert_eq!(after(world, "a", at_shutdown), b"2");
-    ok(world, "down a\n bind web b");
+    ok(world, "report a gone web\n bind web b");
     assert_eq!(after(world, "a", late), b"2");
 }
 

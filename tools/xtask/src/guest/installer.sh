@@ -29,7 +29,7 @@ variables=/sys/firmware/efi/efivars
 if mount -t efivarfs efivarfs $variables 2>/dev/null; then
     found=$(ls $variables | grep -c ^Scp)
     printf '\7\0\0\0yes' >"$variables/Scp$found-0c1e5f0a-7d1b-4c55-9a0e-5c9d3b1f2a77"
-    say "secure boot $(od -An -j4 -tu1 $variables/SecureBoot-* | tr -d ' '), variables of $found boots"
+    say "secure boot $(cat $variables/SecureBoot-* | tail -c 1 | od -An -tu1 | tr -d " "), variables of $found boots"
 fi
 
 # tpm LENGTH COMMAND HANDLES PARAMETERS: in hexadecimal, with the owner's empty password. Prints the response.

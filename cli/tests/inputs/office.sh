@@ -2,3 +2,8 @@
 
 # office_ssh COMMAND…: on the VM files, straight through the LAN.
 office_ssh() { ssh -i me -o ConnectTimeout=5 -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error root@10.77.0.25 "$@"; }
+
+node_of() { scpctl vm show "$1" --output json | grep -A2 '"node"' | field name; }
+
+# Whether a router of this server sends broadcasts to another server.
+floods() { ip -all netns exec bridge fdb show | grep '^00:00:00:00:00:00'; }

@@ -21,6 +21,15 @@ flip_written_block() {
     head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + $2)) conv=notrunc,fsync status=none
 }
 
+# crash_and_damage SECTOR: ends the boot disk's processes while scpd is down. A restart would also remove the head's socket.
+crash_and_damage() {
+    local run file && run=/run/scp/volumes/$(cat web.id) && file=$(echo "/var/lib/scp/volumes/$(cat web.id)"/*/disk.raw)
+    signal KILL "$run/copy.pid" && { signal KILL "$run/head.pid" 2>/dev/null; rm -f "$run/head.sock"; } &&
+        head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + $1)) conv=notrunc,fsync status=none
+}
+# is_undamaged SNAPSHOT: takes one from this server's replica.
+is_undamaged() { scpctl volume snapshot web "$1" && [ -z "$(sector "$1" 140008)$(sector "$1" 140016)" ] && scpctl image delete "$1"; }
+
 # slow_replica SECONDS: the replica of data cannot be frozen meanwhile.
 slow_replica() { flock "/run/scp/volumes/$(volume_id data)/lock" sleep "$1" >/dev/null 2>&1 & }
 

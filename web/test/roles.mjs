@@ -19,7 +19,7 @@ export async function asReader(reader) {
   const screens = await crawl(reader, { check });
   assert.ok(["vms-detail", "apps-detail-releases", "databases-detail-backups"].every((it) => screens.includes(it)));
   assert.deepEqual(
-    screens.filter((it) => CITY_SCREENS.test(it) || /-(log|console)$/.test(it)),
+    screens.filter((it) => CITY_SCREENS.test(it) || /-(log|console|screen)$/.test(it)),
     [],
   );
 }

@@ -50,6 +50,8 @@ const SITES: [Site; 2] = [
 const ASK_EVERY_MS: u64 = 120;
 const CHANGE_EVERY_MS: u64 = 800;
 const BORDER_EVERY_MS: u64 = 6_000;
+/// Mean time until the next treaty is offered. Only a new one changes the terms, or follows one that was left.
+const SIGN_EVERY_MS: u64 = 3_000;
 /// What is possible succeeds within this: a leader dials every 30 s, and one attempt may just have failed.
 const PATIENCE_MS: u64 = 90_000;
 /// A city that is whole takes a write within this, an election included.
@@ -198,8 +200,10 @@ impl Federation {
     fn troubles(&mut self, signed: &[Value]) -> Result<(), Violation> {
         let mut faulters = [(); 2].map(|()| Faulter::new(self.rng.fork()));
         let end_us = self.now_us() + self.cities[0].options.safety_ms * 1000;
+        let mut signing = None;
         while self.now_us() < end_us {
             faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.step(city));
+            signing = self.continue_signing(signing)?;
             let server = self.any_server();
             let other = SITES[1 - server.0];
             if self.is_due(ASK_EVERY_MS) {
@@ -218,8 +222,23 @@ impl Federation {
             self.tick()?;
         }
         faulters.iter_mut().zip(&mut self.cities).for_each(|(faulter, city)| faulter.heal(city));
+        self.pending.extend(signing.map(|(_, pending)| pending));
         self.cut([false; 2]);
         self.settle()
+    }
+
+    /// The three steps of [`Self::sign`], without waiting. A step that fails ends the attempt.
+    fn continue_signing(
+        &mut self,
+        signing: Option<(usize, Pending)>,
+    ) -> Result<Option<(usize, Pending)>, Violation> {
+        let Some((step, mut pending)) = signing else {
+            let offer = self.is_due(SIGN_EVERY_MS).then(|| Order::draw_offer(&mut self.rng, SITES[1].name));
+            return Ok(offer.map(|offer| (0, self.begin((0, 0), offer))));
+        };
+        let Some(reply) = self.poll(&mut pending)? else { return Ok(Some((step, pending))) };
+        let accept = (reply.is_ok && step < 2).then(|| Order::accept(&reply.field("document")));
+        Ok(accept.map(|accept| (step + 1, self.begin((1 - step, 0), accept))))
     }
 
     /// Every server takes a write at the end of a cut, and says which city it is that does not answer.

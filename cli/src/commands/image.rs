@@ -271,7 +271,7 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
     let client = app.client().await?;
     let mut image = send(app, parts, &files::shown(given), &about).await?;
     match &image.boot_obstacle {
-        None if image.format == v1::ImageFormat::Iso => app.out.talk(format!(
+        None if image.is_iso => app.out.talk(format!(
             "Image {0} is usable. Install from it: scpctl vm create NAME --cdrom {0}",
             image.name
         )),
@@ -388,11 +388,11 @@ fn state(image: &v1::Image) -> String {
     image.pending.clone().unwrap_or_else(|| phase.into())
 }
 
-fn format(format: v1::ImageFormat) -> &'static str {
-    match format {
+fn format(image: &v1::Image) -> &'static str {
+    match image.format {
+        v1::ImageFormat::Raw if image.is_iso => "iso",
         v1::ImageFormat::Raw => "raw",
         v1::ImageFormat::Qcow2 => "qcow2",
-        v1::ImageFormat::Iso => "iso",
     }
 }
 
@@ -422,7 +422,7 @@ fn rows(images: &[v1::Image]) -> String {
             [
                 it.name.clone(),
                 state(it),
-                format(it.format).into(),
+                format(it).into(),
                 bytes(it.size_bytes),
                 bytes(it.virtual_size_bytes),
                 visibility(it.visibility).into(),
@@ -445,7 +445,7 @@ pub(super) fn show(it: &v1::Image) -> String {
         ("id", it.id.clone()),
         ("project", it.project.name.clone()),
         ("phase", state(it)),
-        ("format", format(it.format).into()),
+        ("format", format(it).into()),
         ("size", bytes(it.size_bytes)),
         ("disk", bytes(it.virtual_size_bytes)),
         ("starts", format!("by {firmware}")),

@@ -102,7 +102,7 @@ export const images = screenOf<Api["Image"]>({
       </p>
     ) : null,
   facts: (it) => [
-    [t("Size"), `${bytes(it.size_bytes)} (${it.format})`],
+    [t("Size"), `${bytes(it.size_bytes)} (${it.is_iso ? "iso" : it.format})`],
     [t("Disk"), bytes(it.virtual_size_bytes)],
     [t("Visibility"), word(it.visibility)],
     [t("Firmware"), it.firmware?.toUpperCase()],

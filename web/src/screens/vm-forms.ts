@@ -50,7 +50,7 @@ export const imageField = (kinds: "disks" | "disks and installers" = "disks"): F
     path: () => "/v1/images",
     choice(it: Api["Image"], values) {
       if (it.visibility !== "public" && it.project.id !== values.project) return false;
-      if (it.format !== "iso") return { value: it.name, text: it.name };
+      if (!it.is_iso) return { value: it.name, text: it.name };
       const text = t("{name} (install on a blank disk)", { name: it.name });
       return kinds !== "disks" && { value: ISO + it.name, text, rank: 1 };
     },

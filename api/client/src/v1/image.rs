@@ -30,8 +30,6 @@ pub enum Firmware {
 pub enum ImageFormat {
     Raw,
     Qcow2,
-    /// A CD or DVD.
-    Iso,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -73,6 +71,9 @@ pub struct Image {
     pub project: Reference,
     pub visibility: Visibility,
     pub format: ImageFormat,
+    /// It is a CD or DVD; its `format` is `raw`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_iso: bool,
     /// Bytes of the file.
     pub size_bytes: u64,
     /// Bytes of the disk that a guest sees.

@@ -126,8 +126,8 @@ pub(super) async fn take(
     let bytes = Box::pin(source.contents(wanted));
     let content = match about.format {
         // It may be a copy of a disk, whose guest can write any header.
-        v1::ImageFormat::Raw => call.cluster().take_disk(image, bytes).await?,
-        v1::ImageFormat::Qcow2 | v1::ImageFormat::Iso => call.cluster().take_image(image, bytes).await?,
+        v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,
+        v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => call.cluster().take_image(image, bytes).await?,
     };
     if content.digest.to_string() != about.digest {
         return Err(broken("the bytes are not those of the image"));

@@ -191,10 +191,10 @@ pub(crate) fn image(state: &State, image: &Image) -> v1::Image {
             Visibility::Public => v1::Visibility::Public,
         },
         format: match image.content.format {
-            ImageFormat::Raw => v1::ImageFormat::Raw,
+            ImageFormat::Raw | ImageFormat::Iso => v1::ImageFormat::Raw,
             ImageFormat::Qcow2 => v1::ImageFormat::Qcow2,
-            ImageFormat::Iso => v1::ImageFormat::Iso,
         },
+        is_iso: image.content.format == ImageFormat::Iso,
         size_bytes: image.content.size_bytes,
         virtual_size_bytes: image.content.virtual_size_bytes,
         digest: image.content.digest.to_string(),

@@ -7,13 +7,14 @@ use scp_model::{
     ProjectId, PublicKey, ResourceId, ResourceKey, Resources, SessionId, Subject, Timestamp, UserId, VmId,
     backup::{BackupRun, BackupSchedule, Every, VolumeBackup, VolumeBackups},
     command::{
-        Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, ChangeDirectory, ChangeEgress,
-        ChangeResource, ConfirmErasure, CreateApiToken, CreateDepartment, CreateFlavor, CreateJoinToken,
-        CreateKeypair, CreateProject, CreateResource, CreateUser, DeleteDepartment, DeleteFlavor,
-        DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, EndSession, MoveToTrash, RecordAccess,
-        RecordApiTokenUse, ReplacePrimary, RequestJoin, RestoreFromTrash, RevokeApiToken, RevokeJoinToken,
-        SetController, SetDataClass, SetDataRules, SetJoinApproval, SetLegalBasis, SetOvercommit,
-        SetProtection, SetResourceQuota, SetTotp, SetTrashRetention, UpdateUser,
+        Access, AdmitNode, AllowDatabaseExtension, Amend, ApproveJoin, Attempt, ChangeDirectory,
+        ChangeEgress, ChangeResource, ConfirmErasure, CreateApiToken, CreateDepartment, CreateFlavor,
+        CreateJoinToken, CreateKeypair, CreateProject, CreateResource, CreateUser, DeleteDepartment,
+        DeleteFlavor, DeleteKeypair, DeleteProject, DeleteResource, DeleteUser, EndSession, MoveToTrash,
+        RecordAccess, RecordApiTokenUse, RecordAttempt, ReplacePrimary, RequestJoin, RestoreFromTrash,
+        RevokeApiToken, RevokeJoinToken, SetController, SetDataClass, SetDataRules, SetJoinApproval,
+        SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp, SetTrashRetention,
+        UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     directory::{Blob, Credential, Entry, EntryKind},
@@ -359,6 +360,13 @@ fn law(rng: &mut SplitMix, number: u128) -> (Command, Vec<Command>) {
     let last = match rng.below(8) {
         0 => Command::ConfirmErasure(ConfirmErasure { copies: vec![1 + rng.below(4)], node: None }),
         1 => Command::SetController(SetController { controller: format!("Town hall {number}") }),
+        2 => Command::RecordAttempt(Box::new(RecordAttempt {
+            attempt: Attempt::Request("GET /v1/vms".into()),
+            subject: vm,
+            who: None,
+            failure: Some("denied".into()),
+            omitted: 0,
+        })),
         _ => Command::RecordAccess(Box::new(look)),
     };
     (first, vec![last])
@@ -480,7 +488,7 @@ mod tests {
             CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
             SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
             RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
-            ConfirmErasure SetController
+            ConfirmErasure SetController RecordAttempt
             RecordVmSnapshot RevertVm AcceptReplica ControlVm
             RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
             MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
@@ -489,6 +497,8 @@ mod tests {
             CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
         // The simulation in `scp-keys` plays these, with the real cryptography.
         keys: SetRecoveryKey DealSecret AddProjectKey;
+        // Not simulated: the table `audit` exchanges these between two real cities.
+        partners: CountersignAudit;
     }
 
     #[test]

@@ -71,7 +71,6 @@ fn with_ready_databases(state: &mut State, node: NodeId) {
             sequence: 0,
             health: MemberHealth { configured: generation, ..MemberHealth::default() },
             is_encrypted: false,
-            flattening: Default::default(),
             oom_killed_at: None,
         };
         (status.primary, status.generation) = (Some(node), generation);

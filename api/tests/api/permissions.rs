@@ -95,7 +95,7 @@ impl Row {
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
             // A denial is an entry of the audit log, and changes nothing else.
             let entries = std::mem::take(&mut *city.cluster.audit.lock().expect("no panic"));
-            let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, scp_model::Command::RecordAttempt(_)));
+            let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, Command::RecordAttempt(_)));
             assert!(
                 *may || after.index <= before.index + u64::from(is_denial),
                 "{} by {user:?} was proposed",

@@ -88,7 +88,6 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
         health: MemberHealth::default(),
         oom_killed_at: None,
         is_encrypted: false,
-        flattening: Default::default(),
         disk: None,
     };
     let has = |current: usize| {

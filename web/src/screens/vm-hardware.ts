@@ -59,7 +59,7 @@ export const cdFields = (project: string, now?: Hardware) => ({
     source: {
       path: () => "/v1/images",
       choice: (it: Api["Image"]) =>
-        it.is_iso &&
+        it.is_iso === true &&
         (it.visibility === "public" || it.project.id === project) && { value: it.name, text: it.name },
     },
   },

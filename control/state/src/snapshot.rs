@@ -306,6 +306,12 @@ fn insert_vm_eviction(state: &mut State, eviction: VmEviction) -> bool {
     state.evictions.insert((node, unit), Eviction { unit, node, epoch, takes, disk: None, since }).is_none()
 }
 
+/// A row of a list is always new.
+fn append<T: Clone>(list: &mut imbl::Vector<T>, row: T) -> bool {
+    list.push_back(row);
+    true
+}
+
 /// Whether the row was new.
 fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
     let new = match row {
@@ -362,10 +368,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
                 && at > Timestamp(0)
         }
         Row::Holding(node, holding, held) => state.residency.holdings.insert((node, holding), held).is_none(),
-        Row::PastHolding(past) => {
-            state.residency.past_holdings.push_back(*past);
-            true
-        }
+        Row::PastHolding(past) => append(&mut state.residency.past_holdings, *past),
         Row::OutsideCopy(number, copy) => state.residency.outside.insert(number, *copy).is_none(),
         Row::LeftTreaty(city, at) => state.residency.left_treaties.insert(city, at).is_none(),
         Row::Controller(text) => state.residency.controller.replace(text).is_none(),
@@ -373,10 +376,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),
         Row::Request(request, answer) => state.requests.remember(request, answer),
-        Row::Event(event) => {
-            state.events.push_back(event);
-            true
-        }
+        Row::Event(event) => append(&mut state.events, event),
         Row::End { .. } => return Err(inconsistent("its end is not at its end")),
     };
     Ok(new)

@@ -53,13 +53,7 @@ impl From<Rejection> for Problem {
             Rejection::DataForbidden { .. } => Problem::new(Code::DataForbidden, detail).remedy(
                 "See the project's policy, which an administrator can change: scpctl project policy PROJECT",
             ),
-            Rejection::DataMisplaced { .. } if detail.contains("transferred to the city") => {
-                Problem::new(Code::DataForbidden, detail).remedy(
-                    "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that.",
-                )
-            }
-            Rejection::DataMisplaced { .. } => Problem::new(Code::DataForbidden, detail)
-                .remedy("Repeat it with --move, and the data is moved first."),
+            Rejection::DataMisplaced { .. } => misplaced(detail),
             Rejection::DiskNeeded { volume, is_faulty, .. } => {
                 let first = match is_faulty {
                     true => "Bring the disk back.",
@@ -81,6 +75,16 @@ impl From<Rejection> for Problem {
             ),
         }
     }
+}
+
+fn misplaced(detail: String) -> Problem {
+    let remedy = match detail.contains("transferred to the city") {
+        true => {
+            "Have that city erase it, then: scpctl where --confirm-erased NUMBER. With --move the policy waits for that."
+        }
+        false => "Repeat it with --move, and the data is moved first.",
+    };
+    Problem::new(Code::DataForbidden, detail).remedy(remedy)
 }
 
 fn unprotect(subject: &Subject) -> String {

@@ -169,8 +169,7 @@ fn verb(command: &Command) -> &'static str {
         Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
         | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_) | Command::RetireImage(_)
         | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
-        Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_)
-        | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
+        Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_) | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
         Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
         Command::RecordApiTokenUse(_) => "begin to use",
         Command::EndSession(_) => "log out",
@@ -215,8 +214,7 @@ fn verb(command: &Command) -> &'static str {
         Command::CancelTask(_) => "cancel task of",
         Command::ServeShare(_) => "place server of",
         Command::MoveRouterAddress(_) => "move router address of",
-        Command::ChangeDirectory(it) if it.entry.is_none() => "delete",
-        Command::ChangeDirectory(it) => it.version.map_or("create", |_| "change"),
+        Command::ChangeDirectory(it) => if it.entry.is_none() { "delete" } else { it.version.map_or("create", |_| "change") },
         Command::RebootVm(_) => "reboot",
         Command::FillImage(_) => "upload",
         Command::ControlVm(it) => super::vm_control::verb(&it.action),

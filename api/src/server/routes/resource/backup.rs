@@ -169,7 +169,8 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
     };
     let barred = barred(&call.state, project, &spec);
     let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, schedule, barred };
-    let OpenedFolder { repository, key: secret, wrapped_key } = call.cluster().open_backup_folder(order).await?;
+    let OpenedFolder { repository, key: secret, wrapped_key } =
+        call.cluster().open_backup_folder(order).await?;
     let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, wrapped_key, ..spec });
     let create = CreateResource { id, name: valid(name), project: Some(project), spec };
     call.commit(Command::CreateResource(Box::new(create))).await?;

@@ -90,11 +90,12 @@ impl Row {
 
     async fn wrong_at_home(&self, city: &City) -> Vec<String> {
         let (before, mut wrong) = (city.cluster.snapshot(), Vec::new());
+        let audited = city.cluster.audit.lock().expect("no panic").len();
         for (user, may) in USERS.into_iter().map(Some).chain([None]).zip(&self.may) {
             wrong.extend(self.wrong(user.unwrap_or("anybody"), *may, self.by(city, user)).await);
             let after = std::mem::replace(&mut *city.cluster.state.lock().expect("no panic"), before.clone());
             // A denial is an entry of the audit log, and changes nothing else.
-            let entries = std::mem::take(&mut *city.cluster.audit.lock().expect("no panic"));
+            let entries = city.cluster.audit.lock().expect("no panic").split_off(audited);
             let is_denial = matches!(entries.last(), Some(it) if matches!(it.proposal.command, Command::RecordAttempt(_)));
             assert!(
                 *may || after.index <= before.index + u64::from(is_denial),

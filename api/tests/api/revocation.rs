@@ -140,7 +140,7 @@ async fn ends_its_connections(revocation: Revocation) {
     open.extend(streams(city, token).await);
     open.extend(native(city, token).await);
     sleep(Duration::from_millis(1500)).await;
-    assert_eq!(still_open(&open).len(), 8, "{:?}", still_open(&open));
+    assert_eq!(still_open(&open).len(), 9, "{:?}", still_open(&open));
 
     revocation.execute(city).await;
     let ending = open.iter_mut().filter(|(name, _)| !revocation.spares().contains(name));

@@ -1,7 +1,7 @@
 //! `scpctl vm screen`: a VM's screen at a local port, for any VNC viewer.
 //!
 //! ```text
-//!   viewer ── 127.0.0.1:PORT ── scpctl ── any node ── the VM's node ── QEMU's VNC server
+//!   viewer ── 127.0.0.1:PORT ── this command ── any node ── the VM's node ── QEMU's VNC server
 //! ```
 //! Each viewer is a session of its own, which the city authorises and audits. The port has no password, so on Linux it admits
 //! only the user who runs `scpctl`, and root.

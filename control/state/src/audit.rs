@@ -34,7 +34,7 @@ use sha2::{Digest as _, Sha256};
 
 use self::redact::Digester;
 pub use self::{
-    anchors::{AuditAnchors, AuditContent, RETENTION_MS},
+    anchors::{AuditAnchors, RETENTION_MS},
     redact::DIGEST_PREFIX,
 };
 use crate::State;

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use scp_api::local::LocalRemnant;
 
 /// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
@@ -91,7 +91,15 @@ pub fn remnants(data_dir: &Path) -> Result<Vec<LocalRemnant>> {
 /// Removes the server's identity and all tenants' data, durably. The folders themselves stay: they may be mount points.
 pub fn erase(data_dir: &Path) -> Result<()> {
     let first = ["identity", "city"].map(|name| data_dir.join(name)).into_iter().filter(|path| path.exists());
-    for path in first.chain(places(data_dir)?.into_iter().map(|(path, _)| path)) {
+    let paths: Vec<PathBuf> = first.chain(places(data_dir)?.into_iter().map(|(path, _)| path)).collect();
+    if let Some(link) = paths.iter().find(|path| path.is_symlink()) {
+        bail!(
+            "nothing was erased: {0} is a link, and its target may have others' files. Erase this server's files there, and \
+             then: rm {0} && scpctl leave --erase",
+            link.display()
+        );
+    }
+    for path in paths {
         let erased = match path.is_dir() {
             true => empty(&path).and_then(|()| fs::File::open(&path)?.sync_all()),
             false => fs::remove_file(&path).and_then(|()| fs::File::open(data_dir)?.sync_all()),
@@ -119,4 +127,18 @@ fn empty(dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_erased_through_a_link() {
+        let (data, nas) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(nas.path().join("other"), "kept").unwrap();
+        std::os::unix::fs::symlink(nas.path(), data.path().join("backups")).unwrap();
+        assert!(erase(data.path()).unwrap_err().to_string().contains("is a link"));
+        assert!(nas.path().join("other").exists());
+    }
 }

@@ -16,7 +16,7 @@ use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
-use scp_model::NodeId;
+use scp_model::{Level, NodeId};
 
 use crate::{
     admit::Admitter,
@@ -243,7 +243,15 @@ impl Parts {
             }
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),
-            PeerRequest::GetStanding(it) => it.reply(&self.contacts.own()),
+            PeerRequest::GetStanding(it) => {
+                let mut own = self.contacts.own();
+                // Release 0.2 cannot decode these.
+                if state().level < Level::THIRD {
+                    own.cut_links.clear();
+                    own.failing_services.clear();
+                }
+                it.reply(&own)
+            }
             PeerRequest::AnnounceRestart(it) => {
                 self.server_checks.announce(from, proposer.clock.now());
                 it.reply(&())

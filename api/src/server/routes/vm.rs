@@ -159,7 +159,8 @@ fn base_image(
 ) -> Option<ImageId> {
     let has_cd = body.hardware.cdrom.as_ref().is_some_and(|image| !image.is_empty());
     if body.boot_volume.is_some() || (body.image.is_empty() && has_cd) {
-        return boot?.image;
+        // A flattened volume outlives its image.
+        return boot?.image.filter(|id| state.compute.images.contains_key(id));
     }
     let image = state.find_image(project, &body.image).map(|image| image.id);
     invalid.take("image", image.ok_or_else(|| Unusable::missing("image", &body.image)))

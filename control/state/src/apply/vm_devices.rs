@@ -95,7 +95,7 @@ impl Change<'_> {
     pub(super) fn attach_root(&mut self, vm: VmId, root: AttachedVolume) -> Verdict {
         let spec = self.state.known_vm(vm)?.spec.clone();
         let volume = self.attach_volume(vm, root)?;
-        if volume.image != spec.base_image() {
+        if volume.image.filter(|id| self.state.compute.images.contains_key(id)) != spec.base_image() {
             return Err(invalid("boot_volume", "did not begin as the VM's image"));
         }
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");

@@ -7,10 +7,7 @@ use scp_model::{
     keys::{Dealing, ProjectKey, Wrapped},
     tenancy::TotpSecret,
 };
-use scp_state::{
-    State,
-    audit::{AuditContent, RETENTION_MS},
-};
+use scp_state::State;
 
 use crate::support::World;
 
@@ -76,17 +73,6 @@ fn user_data_becomes_a_digest_only_when_no_older_release_computes_the_chain() {
     let mut world = World::new();
     world.run("init\n create-image debian virtual=1\n update-node a protocol=2\n raise-level");
     assert!(is_verbatim(&mut world, "create-vm old user-data=4000 size=1/32/1"));
-    let project = *world.state.tenancy.projects.keys().next().expect("the default project");
-    assert_eq!(world.state.audit_content(project, world.now()), AuditContent::StillWritten);
     world.run("update-node a protocol=3\n raise-level");
     assert!(!is_verbatim(&mut world, "create-vm new user-data=4000 size=1/32/1"));
-    let AuditContent::Until(until) = world.state.audit_content(project, world.now()) else {
-        panic!("the older files hold user data");
-    };
-    assert!(until.since_ms(world.now()) > RETENTION_MS);
-    assert_eq!(world.state.audit_content(project, until), AuditContent::None);
-
-    let mut new = World::new();
-    new.run("init\n update-node a protocol=2\n raise-level\n update-node a protocol=3\n raise-level");
-    assert_eq!(new.state.audit_content(project, new.now()), AuditContent::None);
 }

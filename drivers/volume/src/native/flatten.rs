@@ -3,7 +3,7 @@
 //! The file's header says whether it needs an image. The links to the image are removed when a file that needs none is started,
 //! which is after the switch is durable.
 
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, process::Command};
 
 use scp_drivers::disk::sync_dir;
 use scp_model::op::EnsureReplica;
@@ -22,8 +22,22 @@ pub(super) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> 
     let mut hash = Sha256::new();
     io::copy(&mut io::BufReader::with_capacity(1 << 20, fs::File::open(dir.join(BASE))?), &mut hash)?;
     match hash.finalize()[..] == digest.0 {
-        true => Ok(()),
+        true => verify_unpacked(dir),
         false => Err(io::Error::other("the image under the replica does not match its digest")),
+    }
+}
+
+/// The data of a qcow2 image is read from its unpacked copy.
+fn verify_unpacked(dir: &Path) -> io::Result<()> {
+    let unpacked = dir.join(image::UNPACKED);
+    if !unpacked.try_exists()? {
+        return Ok(());
+    }
+    let mut compare = Command::new("qemu-img");
+    compare.args(["compare", "-U", "-f", "qcow2", "-F", "raw"]).args([dir.join(BASE), unpacked]);
+    match compare.output()?.status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other("the unpacked copy of the image under the replica is damaged")),
     }
 }
 

@@ -48,7 +48,8 @@ function Countries({ holdings }: { holdings: Api["Holding"][] }) {
             <p class="sentence">{country(code)}</p>
             <p class="muted">{basis(here[0]?.legal_basis ?? "none")}</p>
             <p class="muted">
-              {t("Servers")}: {new Set(here.filter((it) => !it.outside).map((it) => it.node.id)).size} · {t("Replicas")}: {here.length}
+              {t("Servers")}: {new Set(here.filter((it) => !it.outside).map((it) => it.node.id)).size} · {t("Replicas")}
+              : {here.length}
             </p>
             {isForbidden && <p>{t("A policy forbids some of the data here.")}</p>}
           </li>

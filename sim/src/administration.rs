@@ -503,17 +503,23 @@ mod tests {
 
     #[test]
     fn clients_ask_for_every_command_that_people_can_give() {
-        let mut rng = SplitMix::new(7);
-        let mut ledger = Ledger::default();
-        ledger.apps = Some(Default::default());
+        let (_, expected) = PLAYED[0];
         let mut asked = BTreeSet::new();
-        for _ in 0..60_000 {
-            if let What::Write(command) = ledger.draw(&mut rng, 0, &[NodeId(1)]) {
-                asked.insert(name_of(&command));
-                ledger.suppose(&command);
+        // Some commands are rare: seeds are played until each one has occurred.
+        for seed in 7..15 {
+            let mut rng = SplitMix::new(seed);
+            let mut ledger = Ledger::default();
+            ledger.apps = Some(Default::default());
+            for _ in 0..60_000 {
+                if let What::Write(command) = ledger.draw(&mut rng, 0, &[NodeId(1)]) {
+                    asked.insert(name_of(&command));
+                    ledger.suppose(&command);
+                }
+            }
+            if expected.iter().all(|command| asked.contains(command)) {
+                break;
             }
         }
-        let (_, expected) = PLAYED[0];
         let missing: Vec<_> = expected.iter().filter(|command| !asked.contains(*command)).collect();
         assert!(missing.is_empty(), "nobody asks for {missing:?}");
     }

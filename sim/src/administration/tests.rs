@@ -1,0 +1,59 @@
+//! Checks that the simulator plays every command.
+
+use super::*;
+use crate::workload::{Ledger, What};
+
+macro_rules! played {
+    ($($who:ident: $($command:ident)*;)*) => {
+        /// Without a wildcard: a new command does not compile until somebody plays it.
+        fn name_of(command: &Command) -> &'static str {
+            match command {
+                $($(Command::$command { .. } => stringify!($command),)*)*
+            }
+        }
+        const PLAYED: &[(&str, &[&str])] = &[$((stringify!($who), &[$(stringify!($command)),*])),*];
+    };
+}
+
+played! {
+    clients: CreateProject SetQuota DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair
+        CreateFlavor DeleteFlavor CreateImage DeleteImage CreateVm SetVmPower RebootVm DeleteVm ChangeVm Amend
+        CreateDepartment DeleteDepartment CreateJoinToken RevokeJoinToken SetOvercommit SetNodeSchedulable DrainNode
+        CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
+        SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
+        RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
+        ConfirmErasure SetController RecordAttempt
+        RecordVmSnapshot RevertVm AcceptReplica ControlVm
+        RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
+        MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
+        CreateArchive RunTask CancelTask EndSession SetTotp;
+    city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
+        CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
+    // The simulation in `scp-keys` plays these, with the real cryptography.
+    keys: SetRecoveryKey DealSecret AddProjectKey;
+    // Not simulated: the table `audit` exchanges these between two real cities.
+    partners: CountersignAudit;
+}
+
+#[test]
+fn clients_ask_for_every_command_that_people_can_give() {
+    let (_, expected) = PLAYED[0];
+    let mut asked = BTreeSet::new();
+    // Some commands are rare: seeds are played until each one has occurred.
+    for seed in 7..15 {
+        let mut rng = SplitMix::new(seed);
+        let mut ledger = Ledger::default();
+        ledger.apps = Some(Default::default());
+        for _ in 0..60_000 {
+            if let What::Write(command) = ledger.draw(&mut rng, 0, &[NodeId(1)]) {
+                asked.insert(name_of(&command));
+                ledger.suppose(&command);
+            }
+        }
+        if expected.iter().all(|command| asked.contains(command)) {
+            break;
+        }
+    }
+    let missing: Vec<_> = expected.iter().filter(|command| !asked.contains(*command)).collect();
+    assert!(missing.is_empty(), "nobody asks for {missing:?}");
+}

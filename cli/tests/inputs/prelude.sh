@@ -2,7 +2,11 @@
 cd "$FOLDER" || exit
 
 # eventually COMMAND…: until it succeeds.
-eventually() { until "$@" >/dev/null 2>&1; do sleep 0.1; done; }
+eventually() {
+    # A long wait polls seldom, and leaves the processors to the work that it waits for.
+    local slow_from=$((SECONDS + 40))
+    until "$@" >/dev/null 2>&1; do if ((SECONDS < slow_from)); then sleep 0.1; else sleep 2; fi; done
+}
 
 # shows TEXT WORDS…: whether scpctl prints that.
 shows() { scpctl "${@:2}" | grep -- "$1"; }

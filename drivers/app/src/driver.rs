@@ -206,6 +206,12 @@ impl Instances {
             let dir = File::open(&paths.run)?;
             match UnixStream::connect(through(&dir).join(TERMINAL_SOCKET)).await {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => sleep(POLL_INTERVAL).await,
+                // The socket refuses between `bind` and `listen`, and again once it has a client, whose start is recorded.
+                Err(error)
+                    if error.kind() == io::ErrorKind::ConnectionRefused && !paths.outcome().exists() =>
+                {
+                    sleep(POLL_INTERVAL).await;
+                }
                 Err(_) => return Err(io::Error::other("the instance's terminal is in use")),
                 Ok(stream) => return Ok(stream),
             }

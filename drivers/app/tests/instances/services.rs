@@ -166,7 +166,11 @@ async fn a_terminal_runs_its_command_for_the_user_who_attaches() {
     assert_eq!(talk(&piped, "a\nb\n").await, ("a\r\nb\r\n2\r\n".into(), InstanceRun::Succeeded));
     assert!(node.driver.attach(piped.order.key).await.is_err());
     node.ensure(&closed).await;
-    drop(node.driver.attach(closed.order.key).await.unwrap());
+    let first = node.driver.attach(closed.order.key).await.unwrap();
+    // Until the supervisor has accepted the first client, the kernel queues further ones.
+    let refusal = until("a refusal", async || node.driver.attach(closed.order.key).await.err()).await;
+    assert_eq!(refusal.to_string(), "the instance's terminal is in use");
+    drop(first);
     assert!(node.failure(&closed).await.contains("terminal was closed"));
 
     let impatient = Node::with(Limits { attach: Duration::from_millis(10), ..Limits::default() });

@@ -114,6 +114,10 @@ fn a_bridged_guest_is_a_host_of_the_lan_and_the_server_stays_as_it_was() {
     desk.serve(80);
     let state =
         || ["-o address show dev eth0", "-o link show dev eth0", "route"].map(|words| city.ip(0, words));
+    until("duplicate address detection has ended", || {
+        let addresses = city.ip(0, "-o address show dev eth0");
+        addresses.contains("fe80::") && !addresses.contains("tentative")
+    });
     let (before, pings) = (state(), Pings::begin(&desk, SERVER));
     let ports = vec![
         Port::new("files", 0, 101, 20),

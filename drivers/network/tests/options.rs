@@ -73,7 +73,8 @@ fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
         vpn.ip(&format!("address add dev eth0 {address}"));
     }
     for address in ["10.0.0.50", "10.9.0.7", "fd53:9::7"] {
-        assert_eq!(app.asks(address, 80).as_deref(), Some("vpn"), "{address}");
+        // The kernel starts to answer for a new IPv6 address in the background.
+        until(&format!("vpn answers at {address}"), || app.asks(address, 80).as_deref() == Some("vpn"));
     }
     assert!(!app.pings("10.9.0.7"), "no rule admits a ping");
     assert!(

@@ -55,6 +55,11 @@ fn what_somebody_else_changed_is_repaired_and_told() {
     ];
     for (command, told) in broken {
         city.in_router(0, 1, command);
+        if let Some(pid) = command.strip_prefix("kill -9 ") {
+            // A process that is still dying would be reported as one that does not answer.
+            let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
+            until("dnsmasq has ended", || stat().is_none_or(|stat| stat.contains(") Z ")));
+        }
         let repairs = city.apply_to(0, &tenants);
         assert!(repairs.iter().any(|repair| repair == told), "{command}: {repairs:?}");
         until(&format!("all works after `{command}`"), works);

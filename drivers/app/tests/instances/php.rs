@@ -86,7 +86,8 @@ async fn a_broken_page_fails_the_instance_with_its_cause() {
         [("<?php missing();", "GET / returned 500 Internal Server Error"), ("<?php ", "an empty page")];
     let fails = async |(page, cause): (&str, &str)| {
         let mut app = node.app(Runtime::Php, &[("index.php", page)]);
-        app.order.program.health.timeout_s = 5;
+        // Includes the start of Apache and PHP, from a cold disk on a loaded machine.
+        app.order.program.health.timeout_s = 10;
         let why = node.failure(&app).await;
         assert!(why.contains(cause), "{why}");
         app

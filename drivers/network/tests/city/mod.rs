@@ -95,6 +95,11 @@ impl City {
         ip(&format!("-n {network} link set {link} master br0 up"));
         guest.ip(&format!("address add {address} dev eth0"));
         guest.ip("link set eth0 up");
+        // The kernel enables the port in the background, and a lost ARP request is repeated only after a second.
+        let switch = Guest { name: "switch".into(), namespace: network };
+        until(&format!("{link} forwards"), || {
+            switch.says(&format!("ip -d link show {link}")).contains("state forwarding")
+        });
         guest
     }
 
@@ -408,6 +413,8 @@ struct Heard {
 
 impl Pings {
     pub fn begin(guest: &Guest, to: &str) -> Self {
+        // Requests that wait for ARP are answered in one burst, which can overflow the small buffer of `ping`.
+        until(&format!("{to} answers {}", guest.name), || guest.pings(to));
         let mut command = guest.command(&format!("busybox ping -i 0.02 {to}"));
         let mut child = command.stdout(Stdio::piped()).spawn().expect("busybox is installed");
         let (heard, said) =
@@ -417,8 +424,9 @@ impl Pings {
             let number = |line: &str| line.split_once("seq=")?.1.split(' ').next()?.parse().ok();
             for line in BufReader::new(said).lines().map_while(Result::ok) {
                 if let Some(number) = number(&line) {
-                    counted.last.store(number, Ordering::SeqCst);
+                    // In this order, or `lost` could see an answer's number before its count.
                     counted.answers.fetch_add(1, Ordering::SeqCst);
+                    counted.last.store(number, Ordering::SeqCst);
                 }
             }
         });

@@ -196,6 +196,13 @@ impl City {
         self.nodes[node].config.paths.copy(VOLUME, EPOCH).join("disk.raw")
     }
 
+    /// The mark that a replica has stored.
+    fn mark(&self, node: usize) -> Option<Mark> {
+        let stamp = fs::read(self.path(node).with_file_name("stamp")).expect("a stamp");
+        let stamp: serde_json::Value = serde_json::from_slice(&stamp).ok()?;
+        Some(serde_json::from_value(stamp["mark"].clone()).expect("a mark"))
+    }
+
     fn flip(&self, node: usize, offset: u64) {
         let file = fs::File::options().read(true).write(true).open(self.path(node)).expect("a replica");
         let (at, mut byte) = (scp_store::Header::read(&file).expect("a header").data_offset(offset), [0]);
@@ -380,6 +387,9 @@ async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
     city.next_head().await;
     assert!(city.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
 
+    // If only the other replica stored the last mark, this one would need a resync. A fenced replica stores no more marks.
+    city.order_replica_for(1, Epoch(city.head.epoch.0 + 1), StorageOrder::default()).await;
+    eventually(async || city.mark(0) >= city.mark(1)).await;
     process::kill(&paths.head_pid(VOLUME)).await.expect("the head crashes");
     city.next_head().await;
     assert!(city.guest(&["read -P 2 0 4k", "read -P 1 4k 4k"]));

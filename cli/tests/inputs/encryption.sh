@@ -36,6 +36,9 @@ note_folder_key() {
     chmod +x bin/restic && PATH=$PWD/bin:$PATH
 }
 
+# Has an scpd that starts afterwards run restic at normal priority. At the lowest, a backup takes minutes on a busy machine.
+hurry_backups() { mkdir -p bin && printf '#!/bin/sh\nshift 2\nexec "$@"\n' >bin/nice && chmod +x bin/nice && PATH=$PWD/bin:$PATH; }
+
 # dump_state DATA_DIR COMMAND…: restarts scpd with that command. It then writes its state, which is copied to state.bin.
 dump_state() {
     kill_scpd "$1" && rm -f "$1"/backups/*.backup && "${@:2}" && eventually compgen -G "$1/backups/*.backup"

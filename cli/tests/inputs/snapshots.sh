@@ -27,6 +27,9 @@ crash_and_damage() {
     signal KILL "$run/copy.pid" && { signal KILL "$run/head.pid" 2>/dev/null; rm -f "$run/head.sock"; } &&
         head -c 512 /dev/urandom | dd of="$file" bs=512 seek=$((65 * 2048 + $1)) conv=notrunc,fsync status=none
 }
+in_sync_since() { scpctl volume show web --output json | grep '"since"'; }
+# Whether a replica has been stale since web.since was written, and is in sync again. Just after a crash both still count as in sync.
+was_resynced() { local now && now=$(in_sync_since) && [ "$now" != "$(cat web.since)" ] && shows '2 of 2' volume show web; }
 # is_undamaged SNAPSHOT: takes one from this server's replica.
 is_undamaged() { scpctl volume snapshot web "$1" && [ -z "$(sector "$1" 140008)$(sector "$1" 140016)" ] && scpctl image delete "$1"; }
 

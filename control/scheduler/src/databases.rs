@@ -5,6 +5,7 @@
 //!   if all members that may have unique data are present. If only `scpd` is down, the primary stays while it has followers.
 //! - Switchover: if its node drains or may no longer store the data, the primary stops gracefully and another member continues.
 //!   So does a primary that is the last member with an unencrypted disk: it converts its disk as a replica.
+//!   It begins only when replicas follow: open transactions need them to commit, and the successor needs the end of the log.
 //! - A member leaves a disk that is being removed, or has been missing or failing for [`REBUILD_MS`]. If no other node fits, it
 //!   is recreated on another disk of its node, provided that commits do not need it meanwhile.
 
@@ -26,8 +27,10 @@ use crate::{
 
 /// A process that was killed is back in a second, and a disk that stood still for a moment goes on.
 const FAILING_MS: u64 = 10_000;
-/// So long a primary may take to stop in order; then it is taken for lost.
+/// After this long, a switchover that cannot succeed becomes a failover.
 const STOP_MS: u64 = 10_000;
+/// The same for one whose members are still stopping. Clients may take 4 s, and moving sessions wait for 30 s.
+const SLOW_STOP_MS: u64 = 20_000;
 /// A database in the trash stays awake for so long after its last change: its primary moves and reports its backups.
 const AWAKE_MS_MIN: u64 = 90_000;
 
@@ -127,7 +130,7 @@ fn replacement(
     let is_there = |id: NodeId| node(id).is_some_and(|node| node.is_up()) && !round.is_suspected(id);
     let Some(primary) = status.primary else {
         let former = status.former.filter(|_| status.is_planned)?;
-        let is_late = round.view.now.since_ms(status.since) >= STOP_MS;
+        let is_late = round.view.now.since_ms(status.since) >= switchover_limit_ms(status, former);
         return (is_late || !is_there(former)).then_some(false);
     };
     let waits = database.durability != Durability::Local;
@@ -146,14 +149,28 @@ fn replacement(
     };
     let is_deserted = !known.is_up() && status.members.values().filter(|it| it.is_confirmed).all(is_alone);
     let leaves = |it: &Node| round.must_leave(Unit::Member(id), it) || leaves_disk(round, status, it.id);
+    let replicas = || status.confirmed().filter_map(node).filter(|it| it.is_up());
     // Members that all have to go would hand over to each other without end.
-    let has_heir = status.confirmed().filter_map(node).any(|it| it.is_up() && !leaves(it));
+    let has_heir = replicas().any(|it| !leaves(it) && has_phase(status, it.id, MemberPhase::Following));
+    // The commits of a new primary may wait for just that one.
+    let awaits_replica = replicas().any(|it| has_phase(status, it.id, MemberPhase::Starting));
     let hands_over = leaves(known) || is_last_to_encrypt(database, status, primary);
-    match (is_lost || is_failing || is_deserted, known.is_up() && hands_over && has_heir) {
+    match (is_lost || is_failing || is_deserted, known.is_up() && hands_over && has_heir && !awaits_replica) {
         (true, _) => Some(false),
         (false, true) => Some(true),
         (false, false) => None,
     }
+}
+
+fn has_phase(status: &DatabaseStatus, node: NodeId, phase: MemberPhase) -> bool {
+    status.members.get(&node).is_some_and(|member| member.phase == phase)
+}
+
+/// A switchover cannot succeed if the former primary fails, or if the replicas have halted before the end of its log.
+fn switchover_limit_ms(status: &DatabaseStatus, former: NodeId) -> u64 {
+    let has_halted = |node: NodeId| status.members.get(&node).is_some_and(|member| member.position.is_some());
+    let is_stuck = has_phase(status, former, MemberPhase::Failing) || status.confirmed().all(has_halted);
+    if is_stuck { STOP_MS } else { SLOW_STOP_MS }
 }
 
 fn is_last_to_encrypt(database: &Database, status: &DatabaseStatus, primary: NodeId) -> bool {

@@ -1,0 +1,140 @@
+//! A switchover begins when replicas follow the primary, and becomes a failover only when it is stuck or very slow.
+
+#[path = "town/mod.rs"]
+mod town;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    Command, Digest, NodeId, Report, ResourceId, Resources, Timestamp,
+    command::{CreateResource, DrainNode},
+    database::{Backup, Database, Durability, Engine, Position},
+    fact::{MemberFact, MemberRun},
+    op::Role,
+    resource::Spec,
+};
+use scp_scheduler::View;
+use town::{PROJECT, Town};
+
+const SHOP: ResourceId = ResourceId::from_u128(1);
+
+fn plan(town: &Town) -> Vec<Command> {
+    let (now, me) = (town.now, town.node("n1"));
+    let (suspicions, heard, servers_there) = Default::default();
+    let view = View { now, me, leader_since: Timestamp(0), suspicions, heard, servers_there };
+    scp_scheduler::plan(&town.state, &view)
+}
+
+fn carry_out_plan(town: &mut Town) {
+    plan(town).into_iter().for_each(|command| town.lead(command).expect("it fits"));
+}
+
+/// Whether the primary is to be replaced, and if so, whether by a switchover.
+fn replacement(town: &Town) -> Option<bool> {
+    plan(town).into_iter().find_map(|command| match command {
+        Command::ReplacePrimary(replace) => Some(replace.is_planned),
+        _ => None,
+    })
+}
+
+fn report(town: &mut Town, node: NodeId, run: MemberRun) {
+    let status = &town.state.storage.databases[&SHOP];
+    let (epoch, revision, health) = (status.members[&node].epoch, status.revision, Default::default());
+    let fact = MemberFact { database: SHOP, epoch, generation: 1, revision, run, sequence: 0, health };
+    let name = town.node_name(node).to_owned();
+    town.report(&name, vec![Report::Member(fact)]);
+}
+
+fn following() -> MemberRun {
+    MemberRun::Following(Position::default())
+}
+
+fn failing() -> MemberRun {
+    MemberRun::Failing("it does not answer".into())
+}
+
+/// A database whose primary's node has just begun to drain, with that node and those of its two confirmed replicas.
+fn draining() -> (Town, NodeId, [NodeId; 2]) {
+    let mut town = Town::new(&town::node("n1"));
+    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
+    town.rise();
+    town.rise_to(3);
+    for name in ["n1", "n2", "n3"] {
+        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
+    }
+    let spec = Spec::Database(Database {
+        engine: Engine::Postgres,
+        members: 3,
+        resources: Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
+        durability: Durability::Replicated,
+        network: None,
+        addresses: BTreeSet::new(),
+        users: BTreeMap::new(),
+        schemas: BTreeSet::new(),
+        extensions: BTreeSet::new(),
+        secret: Digest([7; 32]),
+        restarts: 0,
+        outside: None,
+        full_after: Timestamp(0),
+        from: None,
+        locale: None,
+        settings: BTreeMap::new(),
+        encryption: Default::default(),
+    });
+    let create = CreateResource { id: SHOP, name: town::name("shop"), project: Some(PROJECT), spec };
+    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    for _ in 0..10 {
+        town.pass_ms(1_000);
+        carry_out_plan(&mut town);
+        let nodes: Vec<NodeId> = town.state.storage.databases[&SHOP].members.keys().copied().collect();
+        for node in nodes {
+            let (lost, backup) = (BTreeSet::new(), Backup::default());
+            let run = match town.state.role_of(SHOP, node) {
+                Some(Role::Primary { others: level, .. }) => {
+                    MemberRun::Serving { settled: 1, warning: None, level, lost, backup }
+                }
+                _ => following(),
+            };
+            report(&mut town, node, run);
+        }
+    }
+    let status = town.state.storage.databases[&SHOP].clone();
+    let (node, replicas) = (status.primary.expect("it has one"), status.confirmed().collect::<Vec<_>>());
+    town.lead(Command::DrainNode(DrainNode { node })).expect("it is a node");
+    (town, node, replicas.try_into().expect("both are confirmed"))
+}
+
+#[test]
+fn a_switchover_waits_until_the_replicas_follow() {
+    let (mut town, _, [first, second]) = draining();
+    report(&mut town, first, MemberRun::Starting);
+    assert_eq!(replacement(&town), None, "commits may wait for the one that starts");
+    report(&mut town, first, failing());
+    report(&mut town, second, failing());
+    assert_eq!(replacement(&town), None, "nobody would get the end of the log");
+    report(&mut town, second, following());
+    assert_eq!(replacement(&town), Some(true));
+}
+
+#[test]
+fn a_slow_switchover_has_more_time_than_one_that_is_stuck() {
+    let (mut town, former, replicas) = draining();
+    carry_out_plan(&mut town);
+    town.pass_ms(11_000);
+    assert_eq!(replacement(&town), None);
+
+    let mut failed = town.clone();
+    report(&mut failed, former, failing());
+    assert_eq!(replacement(&failed), Some(false));
+
+    let mut behind = town.clone();
+    report(&mut behind, former, MemberRun::Halted(Position { timeline: 1, offset: 5 }));
+    assert_eq!(replacement(&behind), None, "the replicas are still halting");
+    for node in replicas {
+        report(&mut behind, node, MemberRun::Halted(Position { timeline: 1, offset: 4 }));
+    }
+    assert_eq!(replacement(&behind), Some(false));
+
+    town.pass_ms(10_000);
+    assert_eq!(replacement(&town), Some(false));
+}

@@ -167,11 +167,8 @@ impl Ends {
         let Self { client, engine, .. } = self;
         loop {
             engine.pass(P::size, &mut client.output, |message, to| session.answer(message, to))?;
-            if stops(session)
-                && client.is_between_messages()
-                && engine.is_between_messages()
-                && client.is_sent()
-            {
+            let is_stopping = stops(session) && client.is_between_messages() && engine.is_between_messages();
+            if is_stopping && client.is_sent() {
                 return Ok(());
             }
             client.pass(P::size, &mut engine.output, |message, to| session.request(message, to))?;
@@ -184,6 +181,10 @@ impl Ends {
             }
             poll_fn(|context| {
                 let mut went_on = client.poll_send(context) | engine.poll_send(context);
+                // A quick client's next request would otherwise pass before its answer is flushed, and the moment would be missed.
+                if is_stopping && went_on {
+                    return Poll::Ready(());
+                }
                 went_on |= engine.has_room() && client.poll_receive(context);
                 went_on |= client.has_room() && engine.poll_receive(context);
                 if went_on { Poll::Ready(()) } else { Poll::Pending }

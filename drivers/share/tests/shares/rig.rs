@@ -211,7 +211,7 @@ impl Rig {
             .arg("--image-opts")
             .arg(format!("driver=file,locking=off,filename={}", image(volume).display()));
         self.heads.push(command.spawn().unwrap());
-        wait_until("the head listens", || head_socket.exists());
+        wait_until("the head listens", || net::UnixStream::connect(&head_socket).is_ok());
         Server { volume, epoch: Epoch(self.heads.len() as u64), size_mib, head_socket }
     }
 

@@ -80,7 +80,8 @@ impl Copies {
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
         process::start_holding(&command, &pid, &running.join("copy.log"), tripwire)?;
         let up = async {
-            while !(monitor.exists() && socket.exists()) {
+            // A socket's file exists before it listens. The monitor's comes first.
+            while tokio::net::UnixStream::connect(&socket).await.is_err() {
                 if process::find(&pid).is_none() {
                     let log = fs::read_to_string(running.join("copy.log")).unwrap_or_default();
                     let said = log.lines().last().unwrap_or("it ended at once").to_owned();

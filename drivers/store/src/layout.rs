@@ -34,6 +34,10 @@ const SECTOR_NUMBERS: usize = SECTOR / 8 - 1;
 pub(crate) const TABLE_PAGE_REGIONS: usize = SECTOR_NUMBERS * (BLOCK / SECTOR);
 pub(crate) const PAGE_ENTRIES: usize = BLOCK / 8;
 
+/// Identifies the replicas that may decide about the unverified blocks. The store does not interpret the numbers.
+pub type WitnessRecord = [u64; 12];
+pub const NO_WITNESSES: WitnessRecord = [0; 12];
+
 /// The first sector of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
@@ -49,6 +53,8 @@ pub struct Header {
     /// Damaged blocks that have been overwritten or have become readable again.
     pub repaired_blocks: u64,
     pub scrub: Scrub,
+    /// See [`Store::record_witnesses`](crate::Store::record_witnesses).
+    pub witnesses: WitnessRecord,
 }
 
 /// The progress of scrubbing. The store only keeps it.
@@ -74,6 +80,7 @@ impl Header {
             generation: 1,
             repaired_blocks: 0,
             scrub: Scrub::default(),
+            witnesses: NO_WITNESSES,
         }
     }
 
@@ -98,11 +105,12 @@ impl Header {
     }
 
     pub(crate) fn encode(&self) -> Buffer {
-        let Self { size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks, scrub } = *self;
+        let Self { size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks, scrub, .. } =
+            *self;
         let fixed = [MAGIC, VERSION, size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks];
         let scrub = [scrub.offset, scrub.ended_at, scrub.requested, scrub.completed];
         let mut page = Buffer::zeroed(BLOCK);
-        seal(&mut page[..SECTOR], 0, &[&fixed[..], &scrub].concat());
+        seal(&mut page[..SECTOR], 0, &[&fixed[..], &scrub[..], &self.witnesses[..]].concat());
         page
     }
 
@@ -125,6 +133,7 @@ impl Header {
                 requested: numbers[10],
                 completed: numbers[11],
             },
+            witnesses: std::array::from_fn(|at| numbers[12 + at]),
         })
     }
 

@@ -21,6 +21,7 @@
 //! # Caveats
 //! - Data and checksums are not written atomically. After a crash, a block of a *dirty* part that does not match its checksum
 //!   may be a write or damage. It gets a new checksum and is *unverified*: the caller consults another replica, or accepts it.
+//!   While the file has a [`WitnessRecord`] from an earlier crash, such a block counts as written instead.
 //! - The image under a clone has no checksums, and is not encrypted.
 //! - Encryption hides neither which blocks are zero nor, from someone who sees the file twice, which 16 bytes have changed.
 
@@ -36,7 +37,7 @@ use std::io;
 
 pub use buffer::Buffer;
 pub use cipher::Cipher;
-pub use layout::{BLOCK_BYTES, Header, REGION_BYTES, Scrub};
+pub use layout::{BLOCK_BYTES, Header, NO_WITNESSES, REGION_BYTES, Scrub, WitnessRecord};
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};
 pub use store::{Extent, Source, Store, contradicted};
 

@@ -1,16 +1,17 @@
 //! The connection through which a head reads a replica's proof and has it store marks.
 //!
 //! ```text
-//!  head ── "marks VOLUME EPOCH" ──▶ gateway       ◀── the proof, as one line of JSON
+//!  head ── "marks VOLUME EPOCH" ──▶ gateway       ◀── the proof and the recorded witnesses, as one line of JSON
 //!       ── flush number, 8 bytes ──▶              ◀── one byte, once the mark is durable      (repeated)
 //! ```
 //! The gateway closes the connection at any error. A gateway of release 0.2 answers the request with `ok` or `no`.
 
 use std::{fs, io};
 
-use scp_host::gateway;
 use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use scp_store::WitnessRecord;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
 use crate::{
     copy::{self, Turn},
@@ -21,16 +22,32 @@ use crate::{
     stamp::ReplicaFiles,
 };
 
+/// About twice the longest [`Greeting`].
+const LINE_BYTES_MAX: u64 = 768;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    #[serde(flatten)]
+    pub(crate) proof: Proof,
+    #[serde(default)]
+    pub(crate) witnesses: WitnessRecord,
+}
+
 /// None: the gateway does not know marks.
 pub(crate) async fn request_proof(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     volume: ResourceId,
     epoch: Epoch,
-) -> io::Result<Option<Proof>> {
+) -> io::Result<Option<Greeting>> {
     stream.write_all(format!("marks {volume} {}\n", epoch.0).as_bytes()).await?;
     stream.flush().await?;
-    let line = gateway::read_request(stream).await?;
-    if line == "ok" || line.starts_with("no ") {
+    let mut line = String::new();
+    // The buffer loses nothing: the gateway sends no more until it gets a flush number.
+    BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line).await?;
+    if line.is_empty() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if line == "ok\n" || line.starts_with("no ") {
         return Ok(None);
     }
     Ok(Some(serde_json::from_str(&line)?))
@@ -52,8 +69,9 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let daemon = fs::read(paths.running(volume).join("copy.pid"))?;
     let session = Session { paths, volume, head, daemon };
-    let proof = session.run(|files| files.proof()).await?;
-    stream.write_all(format!("{}\n", serde_json::to_string(&proof)?).as_bytes()).await?;
+    let greeting =
+        session.run(|files| Ok(Greeting { proof: files.proof()?, witnesses: files.witnesses()? })).await?;
+    stream.write_all(format!("{}\n", serde_json::to_string(&greeting)?).as_bytes()).await?;
     loop {
         stream.flush().await?;
         let mark = Mark { epoch: head.1, flush: stream.read_u64().await? };

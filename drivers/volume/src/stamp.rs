@@ -17,6 +17,7 @@ use scp_model::{
     Epoch, ResourceId,
     volume::{Defect, Mark},
 };
+use scp_store::{NO_WITNESSES, WitnessRecord};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::json;
 
@@ -262,6 +263,11 @@ impl ReplicaFiles {
 
     pub(crate) fn proof(&self) -> io::Result<Proof> {
         self.verify()?.ok_or_else(|| io::Error::other("the replica's file was deleted, changed or replaced"))
+    }
+
+    pub(crate) fn witnesses(&self) -> io::Result<WitnessRecord> {
+        let file = file_in(&self.dir);
+        Ok(if native::is_native(&file) { native::header_of(&file)?.witnesses } else { NO_WITNESSES })
     }
 
     /// Stores a mark durably. The replica has flushed, and holds what the mark stands for.

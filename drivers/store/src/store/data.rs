@@ -160,6 +160,9 @@ impl Store {
         let before = region.get(blocks);
         let covers_image = self.is_in_image(blocks.start) && before.contains(&Entry::UNWRITTEN);
         writer.set(blocks.start, entries);
+        if self.settles_durably.get() && before.iter().any(|entry| entry.is_unverified()) {
+            return self.flush_settled().await;
+        }
         // Recovery would keep the old entry of a damaged block.
         if before.into_iter().any(Entry::is_damaged) {
             return self.flush().await;

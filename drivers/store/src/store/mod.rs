@@ -20,6 +20,7 @@ mod journal;
 mod regions;
 mod scrub;
 mod unverified;
+mod witnesses;
 
 use std::{
     cell::{Cell, RefCell},
@@ -40,7 +41,8 @@ use crate::{
     Buffer, Cipher, damage,
     disk::{Disk, Operation},
     layout::{
-        BLOCK, BLOCK_BYTES, Entry, Header, PAGE_ENTRIES, Scrub, Summary, TABLE_PAGE_REGIONS, table_offset,
+        BLOCK, BLOCK_BYTES, Entry, Header, NO_WITNESSES, PAGE_ENTRIES, Scrub, Summary, TABLE_PAGE_REGIONS,
+        table_offset,
     },
     locks::Locks,
 };
@@ -68,6 +70,12 @@ pub struct Store {
     /// Pages of entries that the next flush must write, by region and page.
     urgent: RefCell<BTreeSet<(u64, usize)>>,
     journal: Option<Journal>,
+    /// The header had a record of witnesses when the file was opened.
+    had_witnesses: bool,
+    /// The header has such a record, or is about to.
+    settles_durably: Cell<bool>,
+    /// Held while that record is changed.
+    recording: Mutex<()>,
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
     repaired_blocks: Cell<u64>,
@@ -134,6 +142,9 @@ impl Store {
             markings: Cell::new(0),
             urgent: RefCell::default(),
             journal: None,
+            had_witnesses: header.witnesses != NO_WITNESSES,
+            settles_durably: Cell::new(header.witnesses != NO_WITNESSES),
+            recording: Mutex::new(()),
             damaged: RefCell::default(),
             repaired_blocks: Cell::new(header.repaired_blocks),
             block_locks: Locks::default(),

@@ -87,7 +87,8 @@ impl Writer<'_> {
             let before = std::mem::replace(&mut known[at], *entry);
             region.changed_pages.borrow_mut()[at / PAGE_ENTRIES] |= before != *entry;
             let covers_image = before == Entry::UNWRITTEN && store.is_in_image(block);
-            if before != *entry && (covers_image || before.is_damaged() || entry.is_damaged()) {
+            let settles = before.is_unverified() && store.settles_durably.get();
+            if before != *entry && (covers_image || settles || before.is_damaged() || entry.is_damaged()) {
                 store.urgent.borrow_mut().insert((region.index, at / PAGE_ENTRIES));
             }
             if before.is_damaged() != entry.is_damaged() {
@@ -192,8 +193,7 @@ impl Store {
                 Summary::DIRTY => self.recompute_region(index, &mut entries).await?,
                 _ => self.recompute_parts(index, &mut entries).await?,
             }
-            let differing = entries.iter_mut().zip(stored).filter(|(entry, stored)| **entry != *stored);
-            differing.for_each(|(entry, _)| *entry = entry.unverified());
+            self.resolve_differences(index, &mut entries, &stored).await?;
             return Ok((entries, Stored::Intact));
         }
         if Summary::of(&entries).checksum() == summary.checksum() {
@@ -248,7 +248,7 @@ impl Store {
         start..(start + count).min(blocks.end)
     }
 
-    /// Makes entries agree with what their blocks contain, after writes whose outcome is unknown.
+    /// Makes entries agree with what their blocks contain, after writes whose outcome is unknown. Unverified ones stay so.
     pub(super) async fn recompute(&self, first_block: u64, entries: &mut [Entry]) -> io::Result<()> {
         let stored = self.read_stored(self.position(first_block), entries.len() * BLOCK).await?;
         for (at, (entry, bytes)) in entries.iter_mut().zip(stored.buffer.chunks_exact(BLOCK)).enumerate() {
@@ -256,7 +256,9 @@ impl Store {
             if entry.is_damaged() || *entry == Entry::UNWRITTEN && self.is_in_image(block) {
                 continue;
             }
-            *entry = if stored.unreadable.contains(&at) { Entry::LOST } else { self.entry_of(block, bytes) };
+            let found =
+                if stored.unreadable.contains(&at) { Entry::LOST } else { self.entry_of(block, bytes) };
+            *entry = if entry.is_unverified() { found.unverified() } else { found };
         }
         Ok(())
     }

@@ -85,7 +85,8 @@ impl Store {
         self.flush().await
     }
 
-    /// The unverified blocks that the range touches count as written from now on. A crash may make them unverified again.
+    /// The unverified blocks that the range touches count as written from now on. A crash may make them unverified again,
+    /// unless [witnesses are recorded](Self::record_witnesses).
     pub async fn accept(&self, bytes: Range<u64>) -> io::Result<()> {
         let blocks = self.blocks(&(bytes.start..bytes.end.min(self.header().size_bytes)))?;
         for part in self.by_region(blocks) {
@@ -94,6 +95,9 @@ impl Store {
             if region.has_unverified(&part) {
                 let entries: Vec<Entry> = region.get(&part).into_iter().map(Entry::accepted).collect();
                 self.entry_writer(&region).await?.set(part.start, &entries);
+                if self.settles_durably.get() {
+                    self.flush_settled().await?;
+                }
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::{
     rc::Rc,
 };
 
-use scp_store::{Store, contradicted};
+use scp_store::{Buffer, NO_WITNESSES, Store, WitnessRecord, contradicted};
 
 use crate::{
     BLOCK, ENCRYPTED, IMAGE, SMALL, Shape,
@@ -14,6 +14,7 @@ use crate::{
 };
 
 const BLOCKS: u64 = 45;
+const RECORD: WitnessRecord = [7; 12];
 
 /// The bytes of which each block's sectors may consist: the last flushed version, and later ones.
 type Versions = Vec<Vec<u8>>;
@@ -143,5 +144,109 @@ fn a_replacement_undoes_neither_a_write_nor_an_acceptance() {
             store.replace(block * BLOCK, filled(9, BLOCK)).await.unwrap();
             assert_eq!(store.read(block * BLOCK, 1).await.unwrap()[0], expected);
         }
+    });
+}
+
+/// Returns the disk of a source whose first eight blocks are damaged and dirty at a power cut, and its witness.
+async fn after_first_cut(shape: Shape) -> (Rc<SimDisk>, Store) {
+    let ((disk, source), (_, witness)) = (shape.create(1).await, shape.create(2).await);
+    for store in [&source, &witness] {
+        store.write(0, filled(1, 12 * BLOCK)).await.unwrap();
+        store.checkpoint().await.unwrap();
+    }
+    (0..8).for_each(|block| disk.flip(source.header().data_offset(block * BLOCK) + 9));
+    (disk.after_power_cut(1), witness)
+}
+
+async fn contents(store: &Store, block: u64) -> Vec<u8> {
+    store.read(block * BLOCK, BLOCK as usize).await.unwrap().to_vec()
+}
+
+/// The guest runs on the source alone, with a second power cut after every disk operation. Returns the number of cuts checked.
+async fn absence(shape: Shape) -> u64 {
+    let (disk, witness) = after_first_cut(shape).await;
+    let source = shape.open(disk.clone()).await.unwrap();
+    // What each block must contain once the witness has returned. None: it is being changed.
+    let expected = Rc::new(RefCell::new(vec![Some(vec![1; BLOCK as usize]); 12]));
+    let read = async |block: u64| {
+        expected.borrow_mut()[block as usize] = None;
+        source.accept(block * BLOCK..(block + 1) * BLOCK).await.unwrap();
+        let seen = contents(&source, block).await;
+        expected.borrow_mut()[block as usize] = Some(seen);
+    };
+    let write = async |block: u64, data: Vec<u8>| {
+        expected.borrow_mut()[block as usize] = None;
+        match data.iter().all(|byte| *byte == 0) {
+            true => source.zero(block * BLOCK..(block + 1) * BLOCK).await.unwrap(),
+            false => source.write(block * BLOCK, Buffer::from(&data[..])).await.unwrap(),
+        }
+        source.flush().await.unwrap();
+        expected.borrow_mut()[block as usize] = Some(data);
+    };
+    // The stored entries call the blocks unverified. Writing the same contents again changes only the entry.
+    source.recover(usize::MAX).await.unwrap();
+    source.clean().await.unwrap();
+    read(0).await;
+    write(1, contents(&source, 1).await).await;
+
+    let cuts = Rc::new(Cell::new(0));
+    let (checked, promised) = (cuts.clone(), expected.clone());
+    disk.observer.replace(Some(Box::new(move |disk| {
+        for seed in (0..4).map(|seed| disk.operations() * 4 + seed) {
+            let source = run(shape.open(disk.after_power_cut(seed))).unwrap();
+            if source.header().witnesses != RECORD {
+                continue;
+            }
+            run(settle(&source, &witness));
+            for (block, promised) in (0..).zip(promised.borrow().iter()) {
+                let found = run(contents(&source, block));
+                assert!(promised.as_ref().is_none_or(|it| *it == found), "block {block}, seed {seed}");
+            }
+            checked.set(checked.get() + 1);
+        }
+    })));
+    source.record_witnesses(RECORD).await.unwrap();
+    // First, so that no flush for another block stores these entries.
+    write(9, vec![2; BLOCK as usize]).await;
+    write(10, vec![0; BLOCK as usize]).await;
+    read(2).await;
+    write(3, contents(&source, 3).await).await;
+    write(11, vec![3; BLOCK as usize]).await;
+    write(4, vec![4; BLOCK as usize]).await;
+    write(5, vec![0; BLOCK as usize]).await;
+    source.checkpoint().await.unwrap();
+    source.clean().await.unwrap();
+    drop(disk.observer.take());
+    cuts.get()
+}
+
+#[test]
+fn a_recorded_witness_corrects_damage_after_a_second_power_cut_and_undoes_no_write_or_read() {
+    for (shape, image) in [(SMALL, 19 * BLOCK), (ENCRYPTED, 0)] {
+        assert!(run(absence(Shape { size: BLOCKS * BLOCK, region: 1024 * BLOCK, image, ..shape })) > 50);
+    }
+}
+
+#[test]
+fn a_block_that_has_changed_under_a_record_never_becomes_unverified_again() {
+    run(async {
+        let shape = Shape { size: BLOCKS * BLOCK, region: 1024 * BLOCK, image: 0, ..SMALL };
+        let (disk, _) = after_first_cut(shape).await;
+        let store = shape.open(disk.clone()).await.unwrap();
+        store.record_witnesses(RECORD).await.unwrap();
+        let old = store.read(0, BLOCK as usize).await.unwrap();
+        // Like a write that a crash has interrupted.
+        disk.flip(store.header().data_offset(0));
+        let store = shape.open(disk.clone()).await.unwrap();
+        store.write(0, old).await.unwrap();
+        let store = shape.open(disk).await.unwrap();
+        assert!(!store.has_unverified(0..BLOCK).await.unwrap());
+        assert!(store.has_unverified(BLOCK..2 * BLOCK).await.unwrap());
+
+        // A request that arrives after the blocks were settled leaves no record.
+        store.accept(0..BLOCKS * BLOCK).await.unwrap();
+        store.record_witnesses(NO_WITNESSES).await.unwrap();
+        store.record_witnesses(RECORD).await.unwrap();
+        assert_eq!(store.header().witnesses, NO_WITNESSES);
     });
 }

@@ -12,6 +12,7 @@ use super::{
     proof::{Candidate, Presence, Proof, Trust, select},
     replica::{Comparison, Replica, Role},
     requests::Origin,
+    witness::Requirement,
 };
 
 /// How many ticks a new head waits for the proof of a replica whose server is up.
@@ -32,6 +33,10 @@ pub(super) struct Evidence {
     pub(super) needs_comparison: bool,
     /// It is a witness even while it is stale.
     pub(super) is_witness: bool,
+    /// The proof with which it was last admitted.
+    pub(super) admitted: Option<Proof>,
+    /// The witnesses for its own unverified blocks, as its file records them.
+    pub(super) recorded_witnesses: BTreeMap<NodeId, Requirement>,
 }
 
 impl Evidence {
@@ -46,6 +51,8 @@ impl Evidence {
             is_refused: false,
             needs_comparison: true,
             is_witness: false,
+            admitted: None,
+            recorded_witnesses: BTreeMap::new(),
         }
     }
 }

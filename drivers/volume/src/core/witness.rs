@@ -7,17 +7,26 @@
 //! - its proof shows that it has lost data;
 //! - a replica in sync restarts, because its unverified blocks may then be such later writes;
 //! - any resync is complete, because the source has no unverified block left.
+//!
+//! The only replica in sync stores a [`WitnessRecord`] while a witness is away. From then on its store adds no unverified block
+//! and removes them durably, so the recorded witnesses stay valid under later heads and after restarts. The record is
+//! removed before another replica is resynced.
 
-use scp_model::{NodeId, volume::Mark};
+use scp_model::{Epoch, NodeId, volume::Mark};
+use scp_store::{NO_WITNESSES, WitnessRecord};
 
 use super::{
     Core, Errno, Proof,
     proof::Trust,
-    replica::{Replica, Role},
+    replica::{Comparison, Replica, Role},
 };
 
 /// `EUCLEAN` of `errno.h`: a read, or a write to a part of a block, has met an unverified block.
 pub const UNVERIFIED: Errno = 117;
+/// A record has four numbers for each witness: its node, the epoch and the flush of the mark that it must prove, and one of
+/// these. Unused places are zero.
+const MAY_RESTART: u64 = 1;
+const MUST_KEEP_RUNNING: u64 = 2;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Witnesses {
@@ -28,12 +37,20 @@ pub struct Witnesses {
 }
 
 /// What a stale replica must prove to be a witness.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Requirement {
     /// None: no stale replica is a witness.
     mark: Option<Mark>,
     /// The guest may have survived the previous head. It then relies on unflushed writes too, which a restart can lose.
     has_surviving_guest: bool,
+}
+
+impl Requirement {
+    fn is_met_by(self, proof: Proof) -> bool {
+        proof.mark > Mark::UNMARKED
+            && self.mark.is_some_and(|mark| proof.is_valid(mark))
+            && (proof.trust == Trust::Running || !self.has_surviving_guest)
+    }
 }
 
 impl Core {
@@ -45,13 +62,63 @@ impl Core {
     /// The witnesses for a replica's unverified blocks.
     pub fn witnesses(&self, node: NodeId) -> Witnesses {
         let is_in_sync = self.replicas.get(&node).is_some_and(|replica| replica.role == Role::InSync);
-        let is_witness = |it: &Replica| it.role == Role::InSync || is_in_sync && it.evidence.is_witness;
+        let is_witness = |other: NodeId, it: &Replica| {
+            it.role == Role::InSync
+                || is_in_sync && it.evidence.is_witness
+                || self.is_recorded_witness(node, other)
+        };
         let mut all: Vec<_> =
-            self.replicas.iter().filter(|(other, it)| **other != node && is_witness(it)).collect();
+            self.replicas.iter().filter(|(other, it)| **other != node && is_witness(**other, it)).collect();
         all.sort_by_key(|(_, replica)| replica.role != Role::InSync);
         let connected = all.iter().filter(|(_, replica)| replica.is_connected && replica.owed.is_empty());
         let connected: Vec<NodeId> = connected.map(|(node, _)| **node).collect();
         Witnesses { are_all: connected.len() == all.len(), connected }
+    }
+
+    fn is_only_in_sync(&self, node: NodeId) -> bool {
+        self.replicas.iter().all(|(other, replica)| Self::is_needed(replica) == (*other == node))
+    }
+
+    /// A witness that has not connected yet is awaited.
+    fn is_recorded_witness(&self, node: NodeId, witness: NodeId) -> bool {
+        let recorded = self.replicas.get(&node).and_then(|it| it.evidence.recorded_witnesses.get(&witness));
+        let proof = self.replicas.get(&witness).and_then(|it| it.evidence.admitted);
+        recorded.is_some_and(|required| proof.is_none_or(|proof| required.is_met_by(proof)))
+            && self.is_only_in_sync(node)
+    }
+
+    /// What the only replica in sync must store, so that later heads know the witnesses that this one has found.
+    pub fn witness_record(&self, node: NodeId) -> Option<WitnessRecord> {
+        let mark = self.requirement.mark.filter(|_| self.is_current(node) && self.is_only_in_sync(node))?;
+        let condition = if self.requirement.has_surviving_guest { MUST_KEEP_RUNNING } else { MAY_RESTART };
+        let stale = self.replicas.iter().filter(|(other, it)| **other != node && it.evidence.is_witness);
+        let mut record = NO_WITNESSES;
+        for (place, (witness, replica)) in record.as_chunks_mut::<4>().0.iter_mut().zip(stale) {
+            let Mark { epoch, flush } = mark.max(replica.evidence.mark);
+            *place = [witness.0, epoch.0, flush, condition];
+        }
+        (record != NO_WITNESSES).then_some(record)
+    }
+
+    /// A record is about to be stored. It must be gone before another replica is in sync, and a comparison removes it.
+    pub fn require_comparisons(&mut self) {
+        for replica in self.replicas.values_mut() {
+            if let Role::Copying { comparison, .. } = &mut replica.role {
+                *comparison = Comparison::Due;
+            }
+        }
+    }
+
+    /// A replica has connected with this record. To be called before [`Core::offered`].
+    pub fn recall_witnesses(&mut self, node: NodeId, record: WitnessRecord) {
+        let Some(replica) = self.replicas.get_mut(&node) else { return };
+        let decode = |[witness, epoch, flush, condition]: [u64; 4]| {
+            let mark = Some(Mark { epoch: Epoch(epoch), flush });
+            let required = Requirement { mark, has_surviving_guest: condition != MAY_RESTART };
+            (condition != 0).then_some((NodeId(witness), required))
+        };
+        replica.evidence.recorded_witnesses =
+            record.as_chunks::<4>().0.iter().copied().filter_map(decode).collect();
     }
 
     /// Whether the volume is open, and the replica has all its writes.
@@ -63,18 +130,20 @@ impl Core {
     pub(super) fn review_witnesses(&mut self, node: NodeId, proof: Proof) {
         let replica = self.replicas.get_mut(&node).expect("an admitted replica is known");
         let is_running = proof.trust == Trust::Running;
+        let is_trusted = is_running || proof.trust == Trust::Restarted;
+        replica.evidence.admitted = Some(proof);
         if replica.role != Role::InSync {
-            let Requirement { mark, has_surviving_guest } = self.requirement;
-            replica.evidence.is_witness &= proof.is_valid(replica.evidence.mark)
-                && proof.mark > Mark::UNMARKED
-                && mark.is_some_and(|mark| proof.mark >= mark)
-                && (is_running || !has_surviving_guest);
+            replica.evidence.is_witness &=
+                proof.is_valid(replica.evidence.mark) && self.requirement.is_met_by(proof);
             return;
+        }
+        if !is_trusted {
+            replica.evidence.recorded_witnesses.clear();
         }
         if !is_running {
             self.dismiss_stale_witnesses();
         }
-        if !is_running && proof.trust != Trust::Restarted {
+        if !is_trusted {
             self.requirement.mark = None;
         } else if !self.is_ready {
             // The crash may have come when only one replica had stored the last mark.

@@ -29,7 +29,7 @@ use rustix::{
 };
 use scp_model::Epoch;
 use scp_store::{
-    Cipher, Replica, Store,
+    Cipher, NO_WITNESSES, Replica, Store,
     disk::{Disk, Engine, FileDisk},
 };
 use serde::{Deserialize, Serialize};
@@ -185,6 +185,10 @@ impl Daemon {
             let mut options = fs::File::options();
             options.read(true).write(true).create(true).truncate(false).mode(0o600);
             store.use_journal(options.open(&config.journal)?).await?;
+        }
+        if config.is_modified {
+            // The witnesses may have received writes that this file has lost.
+            store.record_witnesses(NO_WITNESSES).await?;
         }
         Ok(Self {
             config,

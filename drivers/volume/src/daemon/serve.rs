@@ -2,7 +2,7 @@
 
 use std::{io, rc::Rc, sync::Arc, time::Duration};
 
-use scp_store::{Buffer, CHUNK_BYTES, Extent, Snapshot, Source, is_damage, is_zero};
+use scp_store::{Buffer, CHUNK_BYTES, Extent, Snapshot, Source, WitnessRecord, is_damage, is_zero};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::{UnixListener, UnixStream},
@@ -19,7 +19,7 @@ use crate::{
     native::convert,
     nbd::{
         Kind, REQUEST_BYTES_MAX, Reply, Request,
-        checksums::{COMPARED, NUMBERS_MAX},
+        checksums::{self, COMPARED, NUMBERS_MAX},
         exports::{self, Context, Offer, Session},
         map::{self, BLOCK_STATUS, DATA, HOLE, IS_ERROR},
     },
@@ -169,6 +169,10 @@ fn numbers(numbers: impl IntoIterator<Item = u64>) -> Buffer {
     Buffer::from(&numbers.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>()[..])
 }
 
+fn record_in(payload: &[u8]) -> io::Result<WitnessRecord> {
+    WitnessRecord::try_from(checksums::numbers(payload)).map_err(|_| io::ErrorKind::InvalidInput.into())
+}
+
 impl Connection {
     fn is_cut(&self, cuts: u64) -> bool {
         matches!(self.session.offer.export, Export::Head(before) if before != cuts)
@@ -256,6 +260,7 @@ impl Connection {
             }
             (Kind::Replace, _) => replica.replace(from, payload).await.map(nothing),
             (Kind::Accept, _) => store.accept(range).await.map(nothing),
+            (Kind::RecordWitnesses, _) => store.record_witnesses(record_in(&payload)?).await.map(nothing),
             (
                 Kind::RegionDigests
                 | Kind::Damage

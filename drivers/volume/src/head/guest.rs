@@ -150,7 +150,11 @@ async fn ask(
             Kind::Zero | Kind::Trim if is_inside => Some(Command::Zero(range)),
             Kind::Read | Kind::Write | Kind::Zero | Kind::Trim | Kind::BlockStatus => None,
             Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
-            Kind::UnverifiedRegions | Kind::Entries | Kind::Replace | Kind::Accept => None,
+            Kind::UnverifiedRegions
+            | Kind::Entries
+            | Kind::Replace
+            | Kind::Accept
+            | Kind::RecordWitnesses => None,
         };
         match command {
             Some(command) => {

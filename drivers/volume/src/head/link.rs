@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use scp_model::{Epoch, NodeId, ResourceId, volume::Mark};
+use scp_store::{NO_WITNESSES, WitnessRecord};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::UnixStream,
@@ -104,6 +105,7 @@ struct Connection {
     /// Of the replica, in bytes.
     size: u64,
     proof: Proof,
+    witnesses: WitnessRecord,
 }
 
 /// A request that is not answered yet.
@@ -151,8 +153,9 @@ impl Link {
             };
             let why = match opened {
                 Ok(connection) => {
-                    let Connection { size, proof, .. } = connection;
-                    if events.send(Event::Connected { node: self.node, sender, size, proof }).is_err() {
+                    let Connection { size, proof, witnesses, .. } = connection;
+                    let connected = Event::Connected { node: self.node, sender, size, proof, witnesses };
+                    if events.send(connected).is_err() {
                         return;
                     }
                     tracing::info!(node = %self.node, ?proof, "connected to a copy");
@@ -234,9 +237,11 @@ impl Link {
         };
         // Last: if the storage daemon is replaced before the proof is read, the data connection breaks.
         let mut marks = self.gateway().await?;
-        let proof = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
-        let marks = proof.is_some().then_some(marks);
-        Ok(Connection { data, ping, marks, size, proof: proof.unwrap_or(Proof::UNKNOWN) })
+        let greeting = marks::request_proof(&mut marks, self.volume, self.epoch).await?;
+        let marks = greeting.is_some().then_some(marks);
+        let (proof, witnesses) =
+            greeting.map_or((Proof::UNKNOWN, NO_WITNESSES), |it| (it.proof, it.witnesses));
+        Ok(Connection { data, ping, marks, size, proof, witnesses })
     }
 
     /// Returns the replica's size too.

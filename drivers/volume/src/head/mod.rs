@@ -28,6 +28,7 @@ use std::{
 use bytes::Bytes;
 use futures::FutureExt;
 use scp_model::{Epoch, NodeId, ResourceId, fact::HeadSync, op::EnsureHead, volume::Mark};
+use scp_store::WitnessRecord;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -91,6 +92,7 @@ enum Event {
         /// Of the copy, in bytes.
         size: u64,
         proof: Proof,
+        witnesses: WitnessRecord,
     },
     Lost {
         node: NodeId,
@@ -148,6 +150,8 @@ struct Head {
     damage_listers: tokio::task::JoinSet<()>,
     /// Connected replicas that may have unverified blocks which nothing is settling.
     unswept: BTreeSet<NodeId>,
+    /// Replicas for which recording the witnesses has started on the present connection.
+    recorded: BTreeSet<NodeId>,
     /// The newest order.
     order: Option<Box<EnsureHead>>,
     /// In bytes, as the guest is told.
@@ -200,6 +204,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
         senders: BTreeMap::new(),
         damage_listers: tokio::task::JoinSet::new(),
         unswept: BTreeSet::new(),
+        recorded: BTreeSet::new(),
         order: None,
         size,
         kept: HashMap::new(),
@@ -250,10 +255,12 @@ impl Head {
     /// Whether it is over.
     fn take(&mut self, event: Event) -> bool {
         match event {
-            Event::Connected { node, sender, size, proof } => {
+            Event::Connected { node, sender, size, proof, witnesses } => {
                 self.core.lost(node);
                 self.senders.insert(node, (sender, size));
                 self.unswept.insert(node);
+                self.recorded.remove(&node);
+                self.core.recall_witnesses(node, witnesses);
                 self.core.offered(node, proof);
             }
             Event::Lost { node } => {

@@ -2,13 +2,13 @@
 //! verified, or else accepted.
 //!
 //! A replica refuses to read such a block, for the guest and for a resync alike. The head then settles it, and repeats the
-//! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected.
+//! request. All others are settled before a resync compares the replica, or as soon as all witnesses are connected. While one
+//! is away, the replica stores a record of them for later heads.
 //!
 //! Nothing is locked: a write makes its block verified, and a replica replaces only unverified ones. All requests use the
 //! connections that the core had when it named the witnesses, so none reaches a replica that has restarted since.
 
 use std::{
-    collections::BTreeSet,
     io,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -17,8 +17,11 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use scp_model::NodeId;
-use scp_store::{BLOCK_BYTES, REGION_BYTES};
-use tokio::sync::{mpsc::WeakUnboundedSender, oneshot};
+use scp_store::{BLOCK_BYTES, NO_WITNESSES, REGION_BYTES, WitnessRecord};
+use tokio::sync::{
+    mpsc::{UnboundedSender, WeakUnboundedSender},
+    oneshot,
+};
 
 use super::{
     Event, Head,
@@ -46,6 +49,8 @@ pub(super) enum Progress {
         request: Sent,
         result: Result<(), Failure>,
     },
+    /// The replica has recovered all its regions, and has unverified blocks.
+    Recovered(NodeId),
     SweepFailed(NodeId),
 }
 
@@ -139,7 +144,7 @@ impl Settlement {
         Ok(())
     }
 
-    /// Settles all unverified blocks. `link` is the replica's.
+    /// Settles all unverified blocks, and removes the record of witnesses. `link` is the replica's.
     pub(super) async fn sweep(&self, link: &Link) -> io::Result<()> {
         let Some(mut lister) = link.checksums().await? else { return Ok(()) };
         let mut offset = 0;
@@ -147,7 +152,13 @@ impl Settlement {
             offset = from + REGION_BYTES;
             self.settle(Range { from, to: offset }).await.map_err(io::Error::other)?;
         }
-        Ok(())
+        self.record(NO_WITNESSES).await
+    }
+
+    async fn record(&self, witnesses: WitnessRecord) -> io::Result<()> {
+        let bytes: Bytes = witnesses.into_iter().flat_map(u64::to_be_bytes).collect();
+        let recorded = self.replica.call(Kind::RecordWitnesses, 0, bytes.len() as u64, bytes).await;
+        recorded.map(drop).map_err(io::Error::other)
     }
 }
 
@@ -186,29 +197,62 @@ impl Head {
                 // If a witness was lost, the replica refuses the request again.
                 (Some(sender), Ok(()) | Err(Failure::Disconnected)) => drop(sender.send(request)),
             },
+            Progress::Recovered(node) => self.record_witnesses(node),
             Progress::SweepFailed(node) => {
+                self.recorded.remove(&node);
                 self.unswept.extend(self.senders.contains_key(&node).then_some(node))
             }
         }
     }
 
-    /// Starts to settle all blocks of each replica in sync that has newly connected, once its witnesses are there.
+    /// Starts to settle all blocks of each replica in sync that has newly connected, once its witnesses are there. Until then
+    /// the replica records who they are.
     pub(super) fn sweep(&mut self) {
-        let is_due = |node: &&NodeId| self.core.is_current(**node) && self.core.witnesses(**node).are_all;
-        let due: BTreeSet<NodeId> = self.unswept.iter().filter(is_due).copied().collect();
-        for node in due {
-            self.unswept.remove(&node);
-            let Some((settlement, (link, _))) = self.settlement(node).zip(self.links.get(&node)) else {
-                continue;
-            };
-            let (link, events) = (link.clone(), self.events.clone());
-            tokio::spawn(async move {
-                if let Err(error) = settlement.sweep(&link).await {
-                    tracing::debug!(%node, %error, "unverified blocks are settled later");
-                    tokio::time::sleep(SWEEP_PAUSE).await;
-                    drop(events.send(Event::Unverified(Progress::SweepFailed(node))));
-                }
-            });
+        let current: Vec<NodeId> =
+            self.unswept.iter().copied().filter(|node| self.core.is_current(*node)).collect();
+        for node in current {
+            let Some((link, _)) = self.links.get(&node) else { continue };
+            if self.core.witnesses(node).are_all {
+                self.unswept.remove(&node);
+                let Some(settlement) = self.settlement(node) else { continue };
+                let link = link.clone();
+                self.spawn_step(node, async move { settlement.sweep(&link).await });
+            } else if self.core.witness_record(node).is_some() && self.recorded.insert(node) {
+                self.spawn_step(node, recover(link.clone(), self.events.clone()));
+            }
         }
     }
+
+    fn record_witnesses(&mut self, node: NodeId) {
+        let Some((settlement, witnesses)) = self.settlement(node).zip(self.core.witness_record(node)) else {
+            self.recorded.remove(&node);
+            return;
+        };
+        self.core.require_comparisons();
+        self.spawn_step(node, async move { settlement.record(witnesses).await });
+    }
+
+    fn spawn_step(&self, node: NodeId, step: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let events = self.events.clone();
+        tokio::spawn(async move {
+            if let Err(error) = step.await {
+                tracing::debug!(%node, %error, "unverified blocks are settled later");
+                tokio::time::sleep(SWEEP_PAUSE).await;
+                drop(events.send(Event::Unverified(Progress::SweepFailed(node))));
+            }
+        });
+    }
+}
+
+/// Has a replica recover all its regions. That can take longer than a request on the guest's connection may.
+async fn recover(link: Link, events: UnboundedSender<Event>) -> io::Result<()> {
+    let Some(mut lister) = link.checksums().await? else { return Ok(()) };
+    let mut offset = 0;
+    while let Some(from) = lister.next_unverified_region(offset).await? {
+        offset = from + REGION_BYTES;
+    }
+    if offset > 0 {
+        drop(events.send(Event::Unverified(Progress::Recovered(link.node))));
+    }
+    Ok(())
 }

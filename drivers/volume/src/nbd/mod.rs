@@ -71,12 +71,14 @@ pub enum Kind {
     Replace = 0x5308,
     /// Like a trim: see [`scp_store::Store::accept`].
     Accept = 0x5309,
+    /// The request has the numbers of a record: see [`scp_store::Store::record_witnesses`].
+    RecordWitnesses = 0x530a,
 }
 
 impl Kind {
     /// Whether data follows the request.
     pub fn has_payload(self) -> bool {
-        matches!(self, Self::Write | Self::Expect | Self::Replace)
+        matches!(self, Self::Write | Self::Expect | Self::Replace | Self::RecordWitnesses)
     }
 
     /// The bytes whose blocks must be read for a request with this range: a write needs those that it covers only in part.
@@ -159,6 +161,7 @@ impl Request {
             0x5307 => Kind::Entries,
             0x5308 => Kind::Replace,
             0x5309 => Kind::Accept,
+            0x530a => Kind::RecordWitnesses,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");

@@ -1,5 +1,6 @@
 //! A volume with two replicas and a head: damage, resyncs, conversions and limits. The guest is `qemu-io`.
 
+mod absence;
 mod witnesses;
 
 use std::{

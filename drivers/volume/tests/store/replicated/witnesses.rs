@@ -4,6 +4,7 @@ use scp_model::{
     Epoch, NodeId,
     volume::{Contents, Mark},
 };
+use scp_store::NO_WITNESSES;
 use scp_volume::core::{
     Action, Copied, Core, Order, Proof,
     proof::Trust::{self, Accepted, Modified, Restarted, Running},
@@ -37,8 +38,16 @@ enum History {
     SourceReconnects,
 }
 
+fn answer_all(core: &mut Core) {
+    for action in core.actions() {
+        if let Action::Send { node, ticket, .. } = action {
+            core.answered(node, ticket, Ok(()));
+        }
+    }
+}
+
 /// The source has mark 9, and the volume is opened without the peer.
-fn is_witness(history: History, peer: Proof) -> bool {
+fn first_head(history: History) -> Core {
     let mut core = Core::new(SOURCE);
     if history == History::GuestSurvived {
         core.expect_surviving_guest();
@@ -46,19 +55,35 @@ fn is_witness(history: History, peer: Proof) -> bool {
     core.order(&order(1, history != History::PeerWasStale));
     core.offered(SOURCE, proof(9, if history == History::SourceIsAccepted { Accepted } else { Restarted }));
     core.order(&order(2, false));
-    for action in core.actions() {
-        if let Action::Send { node, ticket, .. } = action {
-            core.answered(node, ticket, Ok(()));
-        }
-    }
+    answer_all(&mut core);
     assert!(core.is_current(SOURCE));
     if matches!(history, History::SourceRestartsAgain | History::SourceReconnects) {
         let trust = if history == History::SourceReconnects { Running } else { Restarted };
         core.lost(SOURCE);
         core.offered(SOURCE, Proof { mark: Mark { epoch: Epoch(2), flush: 1 }, trust });
     }
+    core
+}
+
+fn is_witness(history: History, peer: Proof) -> bool {
+    let mut core = first_head(history);
     core.offered(PEER, peer);
     core.witnesses(SOURCE).connected == [PEER]
+}
+
+/// The source has restarted since the first head, and connects with that head's record. `nodes` is the order of connecting.
+fn later_head(history: History, source: Trust, peer: Proof, nodes: &[NodeId]) -> Core {
+    let record = first_head(history).witness_record(SOURCE).unwrap_or(NO_WITNESSES);
+    let (mut core, required) = (Core::new(SOURCE), Mark { epoch: Epoch(2), flush: 4 });
+    core.expect_surviving_guest();
+    core.order(&Order { epoch: Epoch(3), required, ..order(3, false) });
+    for node in nodes.iter().copied() {
+        core.recall_witnesses(node, if node == SOURCE { record } else { NO_WITNESSES });
+        core.offered(node, if node == SOURCE { Proof { mark: required, trust: source } } else { peer });
+    }
+    answer_all(&mut core);
+    assert!(core.is_current(SOURCE));
+    core
 }
 
 #[test]
@@ -77,5 +102,37 @@ fn only_a_replica_that_holds_every_flushed_write_is_a_witness() {
         (History::SourceReconnects, proof(9, Restarted), true),
     ] {
         assert_eq!(is_witness(history, peer), expected, "{history:?}: {peer:?}");
+        for nodes in [[SOURCE, PEER], [PEER, SOURCE]] {
+            let witnesses = later_head(history, Restarted, peer, &nodes).witnesses(SOURCE);
+            assert_eq!(witnesses.connected == [PEER], expected, "later head, {history:?}: {peer:?}");
+        }
+    }
+}
+
+#[test]
+fn a_later_head_awaits_a_recorded_witness_unless_the_source_has_lost_data() {
+    let awaits = |history, source| {
+        !later_head(history, source, proof(9, Restarted), &[SOURCE]).witnesses(SOURCE).are_all
+    };
+    assert!(awaits(History::PowerCut, Restarted));
+    assert!(!awaits(History::PowerCut, Accepted) && !awaits(History::PeerWasStale, Restarted));
+}
+
+#[test]
+fn no_replica_is_resynced_without_a_comparison_once_witnesses_are_recorded() {
+    for is_recorded in [false, true] {
+        // After a graceful close, the peer lacks only what this head writes.
+        let mut core = Core::new(SOURCE);
+        core.order(&Order { opened_as: Contents::Equal, ..order(1, true) });
+        core.offered(SOURCE, proof(9, Restarted));
+        assert_eq!(core.witness_record(SOURCE), None);
+        core.order(&order(2, false));
+        answer_all(&mut core);
+        assert!(core.witness_record(SOURCE).is_some());
+        if is_recorded {
+            core.require_comparisons();
+        }
+        core.offered(PEER, proof(9, Restarted));
+        assert_eq!(core.actions().contains(&Action::Compare { node: PEER, with: SOURCE }), is_recorded);
     }
 }

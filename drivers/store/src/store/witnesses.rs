@@ -1,0 +1,80 @@
+//! Retains unverified blocks for a witness that is away, across restarts and further crashes.
+//!
+//! The witness lacks all later writes, so it may decide only about blocks that nobody has written or read since. While the header
+//! has a [`WitnessRecord`], the set of unverified blocks therefore only shrinks:
+//! - a write to such a block, and its acceptance, complete only when the new entry is durable;
+//! - recovery adds no block to the set. A block that differs from its entry counts as written.
+
+use std::io;
+
+use super::Store;
+use crate::layout::{Entry, Header, NO_WITNESSES, WitnessRecord};
+
+impl Store {
+    /// Stores who may decide about the blocks that are unverified now, unless there is no such block. This recovers all dirty
+    /// regions. [`NO_WITNESSES`] removes the record.
+    pub async fn record_witnesses(&self, witnesses: WitnessRecord) -> io::Result<()> {
+        let _recording = self.recording.lock().await;
+        if witnesses == self.header().witnesses {
+            return self.ensure_usable();
+        }
+        let has_witnesses = witnesses != NO_WITNESSES;
+        if has_witnesses {
+            self.recover(usize::MAX).await?;
+            if self.unverified_regions(0, 1).await?.is_empty() {
+                return Ok(());
+            }
+        }
+        let _metadata = self.metadata.lock().await;
+        if has_witnesses {
+            self.settles_durably.set(true);
+            self.write_dirty_entries().await?;
+        }
+        self.write_header(Header { witnesses, ..self.header() }).await?;
+        self.settles_durably.set(has_witnesses);
+        Ok(())
+    }
+
+    /// Under the lock on the metadata. The regions may have writers.
+    async fn write_dirty_entries(&self) -> io::Result<()> {
+        let header = self.header();
+        // Copied before the flush: an entry must not become durable before its block.
+        let writes: Vec<_> = self
+            .regions
+            .borrow()
+            .values()
+            .filter(|region| self.summary(region.index).is_dirty())
+            .map(|region| (header.entries_offset(region.index), Entry::encode(&region.entries.borrow())))
+            .collect();
+        self.flush_locked().await?;
+        self.write_all(writes).await?;
+        self.sync().await
+    }
+
+    /// After unverified blocks have been written or accepted. The caller still holds their lock.
+    pub(super) async fn flush_settled(&self) -> io::Result<()> {
+        let flushed = self.flush().await;
+        // A read would otherwise return a block that a witness can still replace after a crash.
+        flushed.map_err(|error| self.fail(format!("checksums cannot be stored: {error}")))
+    }
+
+    /// Decides about the blocks of a dirty region whose recomputed entries differ from the stored ones.
+    pub(super) async fn resolve_differences(
+        &self,
+        region: u64,
+        entries: &mut [Entry],
+        stored: &[Entry],
+    ) -> io::Result<()> {
+        let mut has_settled = false;
+        for (entry, stored) in entries.iter_mut().zip(stored).filter(|(entry, stored)| **entry != **stored) {
+            *entry = if self.had_witnesses { entry.accepted() } else { entry.unverified() };
+            has_settled |= self.had_witnesses && stored.is_unverified();
+        }
+        if !has_settled {
+            return Ok(());
+        }
+        // A later write of the old contents would match the stored entry again. The blocks were synced when the file was opened.
+        self.write_at(self.header().entries_offset(region), Entry::encode(entries)).await?;
+        self.sync().await
+    }
+}

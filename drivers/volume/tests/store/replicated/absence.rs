@@ -1,0 +1,66 @@
+//! A replica stays away after a power cut for longer than the head that knows it as a witness.
+
+use std::fs;
+
+use scp_drivers::{Driver, process};
+use scp_model::{
+    Op, Unit,
+    op::StorageOrder,
+    volume::{Contents, ReplicaFormat},
+};
+use scp_store::{Header, NO_WITNESSES};
+
+use super::City;
+use crate::{VOLUME, eventually};
+
+/// The guest reads a flipped bit in the third block while nothing can correct it.
+const SEEN: &str = "read -P 0 -s 808 -l 1 8k 4k";
+
+impl City {
+    fn has_recorded_witnesses(&self) -> bool {
+        let file = fs::File::open(self.path(0)).expect("a replica");
+        Header::read(&file).expect("a header").witnesses != NO_WITNESSES
+    }
+
+    /// The guest runs on the first replica alone, whose first three blocks were damaged at a power cut.
+    async fn without_witness() -> Self {
+        let mut city = Self::new(ReplicaFormat::Plain).await;
+        city.write_and_cut_power().await;
+        [100, 5000, 9000].into_iter().for_each(|offset| city.flip(0, offset));
+        assert_eq!(city.open_after_crash(&[0]).await, 1);
+        city.hosted().await;
+        eventually(async || city.has_recorded_witnesses()).await;
+        assert!(city.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", SEEN]));
+        city
+    }
+
+    /// Opens the volume on the first replica. Then the second one returns.
+    async fn reopen_and_resync(&mut self, contents: Contents) {
+        (self.head.epoch.0, self.head.opened_as) = (self.head.epoch.0 + 1, Some(contents));
+        self.order_replica(0, StorageOrder::default()).await;
+        self.order_head(|_| ()).await;
+        self.hosted().await;
+        eventually(async || self.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
+        assert!(self.guest(&["write -P 4 16k 4k"]) && self.has_recorded_witnesses());
+        self.order_replica(1, StorageOrder::default()).await;
+        let written = ["read -P 2 4k 4k", "read -P 3 12k 4k", "read -P 4 16k 4k"];
+        let reads = [&written[..], &["read -P 1 0 4k", SEEN, "read -P 1 20k 1004k"][..]].concat();
+        self.reads_after_resync(1, &reads).await;
+        assert!(!self.has_recorded_witnesses());
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_returns_after_the_volume_was_closed_corrects_damage_and_undoes_no_write() {
+    let mut city = City::without_witness().await;
+    let close = Op::RemoveUnit { unit: Unit::Head(VOLUME), epoch: city.head.epoch };
+    city.nodes[0].driver.carry_out(&close).await.expect("it closes");
+    city.reopen_and_resync(Contents::Equal).await;
+}
+
+#[tokio::test]
+async fn a_replica_that_returns_after_a_second_crash_corrects_damage_and_undoes_no_write() {
+    let mut city = City::without_witness().await;
+    process::kill(&city.nodes[0].config.paths.copy_pid(VOLUME)).await.expect("the head and its replica end");
+    city.reopen_and_resync(Contents::MayDiffer).await;
+}

@@ -19,6 +19,8 @@ impl Store {
     pub async fn read(&self, offset: u64, bytes: usize) -> io::Result<Buffer> {
         let blocks = self.blocks(&(offset..offset.saturating_add(bytes as u64)))?;
         let _lock = self.block_locks.lock(blocks.clone(), Mode::Shared).await;
+        // The previous holder may have failed to store an acceptance, so that a witness can still replace the block.
+        self.ensure_usable()?;
         let mut parts = Vec::new();
         for part in self.by_region(blocks) {
             parts.push(self.read_blocks(part).await?);

@@ -250,3 +250,20 @@ fn a_block_that_has_changed_under_a_record_never_becomes_unverified_again() {
         assert_eq!(store.header().witnesses, NO_WITNESSES);
     });
 }
+
+#[test]
+fn a_block_is_not_read_if_its_acceptance_cannot_be_stored() {
+    run(async {
+        let shape = Shape { size: BLOCKS * BLOCK, region: 1024 * BLOCK, image: 0, ..SMALL };
+        let (disk, _) = after_first_cut(shape).await;
+        for seed in 0..4 {
+            let disk = disk.after_power_cut(seed);
+            let store = shape.open(disk.clone()).await.unwrap();
+            store.record_witnesses(RECORD).await.unwrap();
+            disk.fails_at.set(Some(disk.operations()));
+            let (accepted, read) =
+                futures::future::join(store.accept(0..BLOCK), store.read(0, BLOCK as usize)).await;
+            assert!(accepted.is_err() && read.is_err(), "seed {seed}");
+        }
+    });
+}

@@ -146,7 +146,11 @@ impl Settlement {
 
     /// Settles all unverified blocks, and removes the record of witnesses. `link` is the replica's.
     pub(super) async fn sweep(&self, link: &Link) -> io::Result<()> {
-        let Some(mut lister) = link.checksums().await? else { return Ok(()) };
+        let Some(mut lister) = link.checksums().await? else {
+            // A replica with checksums refuses too while it serves no head. It has then cut the connection, so this fails.
+            let flushed = self.replica.call(Kind::Flush, 0, 0, Bytes::new()).await;
+            return flushed.map(drop).map_err(io::Error::other);
+        };
         let mut offset = 0;
         while let Some(from) = lister.next_unverified_region(offset).await? {
             offset = from + REGION_BYTES;

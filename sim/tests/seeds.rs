@@ -77,16 +77,6 @@ seeds! { keeps_its_promises:
     seed_1_keeps_its_promises = 1,
     seed_3_keeps_its_promises = 3,
     seed_5_keeps_its_promises = 5,
-    seed_6_keeps_its_promises = 6,
-    seed_7_keeps_its_promises = 7,
-    seed_8_keeps_its_promises = 8,
-    seed_10_keeps_its_promises = 10,
-    seed_11_keeps_its_promises = 11,
-    seed_12_keeps_its_promises = 12,
-    seed_13_keeps_its_promises = 13,
-    seed_14_keeps_its_promises = 14,
-    seed_15_keeps_its_promises = 15,
-    seed_16_keeps_its_promises = 16,
     /// Two nodes led one term, one after the other: leaders are ordered by term and node, and the later one
     /// outranks the earlier. What a term promises is told in docs/decisions/0017.
     seed_22_keeps_its_promises = 22,

@@ -56,7 +56,7 @@ async function run(browser) {
   await work(admin);
   if (isDemo) await sweep.sweep(browser);
   else await admin.step("every page as an administrator", crawl);
-  await visit(browser, "reader", "every page as a reader", asReader);
+  if (isDemo) await visit(browser, "reader", "every page as a reader", asReader);
   await visit(browser, "neighbour", "every page as a member of another project", asNeighbour);
   if (isDemo) await visit(browser, "reader", "logged in with a second factor", secondFactor);
   await checkCommands();

@@ -32,10 +32,18 @@ const SIMULATED: [&str; 13] = [
     "slow-disk",
 ];
 
-/// These run only in the nightly run. They mostly wait for timeouts. The tables and `demo app` fail MariaDB over too, the
-/// simulator restarts `scpd` under VMs, and the tests of `raft/` fill the log's disk.
-const SLOW: [&str; 6] =
-    ["volume-hang", "database-hang", "member-damage", "mysql", "planned-restart", "disk-full"];
+/// These run only in the nightly run. They mostly wait for timeouts. The tables and the demos fail both engines over too, and
+/// recover a city from one server; the simulator restarts `scpd` under VMs; and the tests of `raft/` fill the log's disk.
+const SLOW: [&str; 8] = [
+    "volume-hang",
+    "database",
+    "database-hang",
+    "member-damage",
+    "mysql",
+    "majority-lost",
+    "planned-restart",
+    "disk-full",
+];
 
 /// The short run of the others, which belongs to the tests.
 pub fn smoke() -> Result<()> {
@@ -55,7 +63,7 @@ pub fn long() -> Result<()> {
     chaos(&Chaos {
         short: false,
         json: false,
-        names: ["database", "volume", "volume-full", "replica-damage"]
+        names: ["volume", "volume-full", "replica-damage"]
             .into_iter()
             .chain(SLOW)
             .map(str::to_owned)

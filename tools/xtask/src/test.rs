@@ -314,6 +314,7 @@ const LONG_SEEDS: [&str; 5] = [
 /// - 91 and 108 with data faults: the simulator compared the states of a city that had not settled.
 fn seeds() -> Result<Counts> {
     LONG_SEEDS.iter().try_for_each(|seed| simulate(&["--seed", seed]).map(drop))?;
+    simulate(&["--seeds", "0..20"])?;
     simulate(&["--seeds", "800000..803000"])?;
     simulate(&["--databases", "--seeds", "0..200"])?;
     simulate(&["--data-faults", "--seeds", "0..200"])?;

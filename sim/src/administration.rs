@@ -14,7 +14,7 @@ use scp_model::{
         RecordAccess, RecordApiTokenUse, RecordAttempt, ReplacePrimary, RequestJoin, RestoreFromTrash,
         RevokeApiToken, RevokeJoinToken, SetController, SetDataClass, SetDataRules, SetJoinApproval,
         SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp, SetTrashRetention,
-        UpdateUser,
+        SetTunnelEncryption, UpdateUser,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     directory::{Blob, Credential, Entry, EntryKind},
@@ -172,6 +172,8 @@ fn approval(token: JoinTokenId, label: Name) -> Vec<Command> {
         Command::ApproveJoin(ApproveJoin { token, node }),
         // Switched on, it would hold back a server whose token is from before an upgrade.
         Command::SetJoinApproval(SetJoinApproval { is_required: false }),
+        // Simulated nodes have no WireGuard.
+        Command::SetTunnelEncryption(SetTunnelEncryption { is_on: false }),
     ]
 }
 

@@ -370,7 +370,7 @@ impl ReportKey {
                 Self::Image(*image)
             }
             Report::Orphans { .. } => Self::Orphans,
-            Report::NetworkRepaired { .. } | Report::Interfaces(_) => Self::Network,
+            Report::NetworkRepaired { .. } | Report::Interfaces(_) | Report::Tunnels(_) => Self::Network,
         }
     }
 }

@@ -482,6 +482,7 @@ pub fn is_same(a: &State, b: &State) -> bool {
         && a.compute.vms.ptr_eq(&b.compute.vms)
         && a.apps.router_node == b.apps.router_node
         && a.nodes.ptr_eq(&b.nodes)
+        && a.tunnel_encryption() == b.tunnel_encryption()
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
         && a.each::<IscsiExport>().all(|(_, it)| a.server_of(it.volume) == b.server_of(it.volume))
 }

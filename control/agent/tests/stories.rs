@@ -362,6 +362,7 @@ impl Story {
             | Report::ReplicaChecked { .. }
             | Report::ReplicaStorage { .. }
             | Report::Firmware { .. }
+            | Report::Tunnels(_)
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

@@ -302,6 +302,8 @@ pub enum Report {
         kind: StoreKind,
         store: FirmwareStore,
     },
+    /// Replaces what the node reported before.
+    Tunnels(crate::network::tunnel::NodeTunnels),
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

@@ -15,7 +15,11 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Country, Name, NodeId, PublicKey, Resources, Since, Timestamp, network::egress::InterfaceAddress,
+    Country, Name, NodeId, PublicKey, Resources, Since, Timestamp,
+    network::{
+        egress::InterfaceAddress,
+        tunnel::{NodeTunnels, WireGuardKey},
+    },
 };
 
 /// Whether and how a node runs VMs.
@@ -110,9 +114,16 @@ pub struct Node {
     pub interfaces: BTreeSet<InterfaceAddress>,
     #[serde(default, with = "Since::<3>")]
     pub app_support: crate::app::settings::AppSupport,
+    /// `None` until it has reported them, and where VMs are switched off.
+    #[serde(default, with = "Since::<3>")]
+    pub tunnels: Option<NodeTunnels>,
 }
 
 impl Node {
+    pub fn wireguard_key(&self) -> Option<WireGuardKey> {
+        self.tunnels.as_ref()?.key
+    }
+
     pub fn is_up(&self) -> bool {
         match self.liveness {
             Liveness::Up => true,

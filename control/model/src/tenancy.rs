@@ -30,6 +30,8 @@ pub struct City {
     /// PostgreSQL extensions that an administrator has added to the allow list.
     #[serde(default, with = "Since::<3>")]
     pub database_extensions: BTreeSet<Name>,
+    #[serde(default, with = "Since::<3>")]
+    pub tunnel_encryption: crate::network::tunnel::TunnelEncryption,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -210,7 +210,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
-        Command::ConfirmErasure(_) | Command::SetController(_) => Subject::City,
+        Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) => Subject::City,
         Command::AddProjectKey(it) => Subject::Project(it.project),
         Command::CreateJoinToken(CreateJoinToken { id, .. }) | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),

@@ -63,6 +63,7 @@ impl State {
         let has_holdings = self.level >= Level::RESOURCES;
         if self.level == Level::FIRST && level >= Level::THIRD {
             self.require_join_approval_if_new();
+            self.offer_tunnel_encryption_if_new();
         }
         if self.level < Level::THIRD && level >= Level::THIRD {
             self.anchor_audit();

@@ -22,7 +22,7 @@ played! {
         CreateResource ChangeResource DeleteResource SetResourceQuota ReplacePrimary AllowDatabaseExtension
         SetDataRules SetDataClass SetLegalBasis RecordAccess AddDisk RemoveDisk CreateApiToken RevokeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval ChangeEgress RequestJoin
-        ConfirmErasure SetController RecordAttempt
+        ConfirmErasure SetController SetTunnelEncryption RecordAttempt
         RecordVmSnapshot RevertVm AcceptReplica ControlVm
         RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
         MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection

@@ -188,6 +188,7 @@ fn verb(command: &Command) -> &'static str {
         Command::MarkNodeDown(_) => "declare dead",
         Command::MarkNodeUp(_) => "declare alive",
         Command::RemoveNode(_) => "remove",
+        Command::SetTunnelEncryption(_) => "set tunnel encryption of",
         Command::SetOvercommit(_) => "set overcommit of",
         Command::CorrectTime(_) => "correct time of",
         Command::SetLegalBasis(_) => "set legal basis in",

@@ -51,6 +51,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             vec![format!("{} = {}", it.country, it.basis.map_or("default".into(), |basis| basis.to_string()))]
         }
         (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
+        (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
         (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
         (Command::AllowDatabaseExtension(it), _) => {
             vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]

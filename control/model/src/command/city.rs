@@ -33,3 +33,9 @@ pub struct CorrectTime {
 pub struct SetOvercommit {
     pub overcommit: Overcommit,
 }
+
+/// Switches the encryption of tenant traffic between nodes. Switching it on is refused while a node that is up has no WireGuard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetTunnelEncryption {
+    pub is_on: bool,
+}

@@ -165,6 +165,7 @@ commands! {
         SetRecoveryKey(SetRecoveryKey) = 115,
         DealSecret(Box<DealSecret>) = 116,
         AddProjectKey(AddProjectKey) = 117,
+        SetTunnelEncryption(SetTunnelEncryption) = 156,
         RecordAttempt(Box<RecordAttempt>) = 180,
         CountersignAudit(Box<CountersignAudit>) = 181,
         ConfirmErasure(ConfirmErasure) = 182,

@@ -9,6 +9,7 @@ pub mod options;
 pub mod range;
 pub mod rule;
 pub mod spec;
+pub mod tunnel;
 pub mod verdict;
 
 pub use range::IpRange;

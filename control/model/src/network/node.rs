@@ -23,6 +23,7 @@ use super::{
     lan::Lan,
     options::{StaticRoute, SubnetOptions},
     rule::IpFamily,
+    tunnel::{TunnelEncryption, WireGuardKey},
 };
 use crate::{Name, ProjectId, ResourceId, VmId};
 
@@ -67,6 +68,9 @@ pub struct NodeNetwork {
     pub tenants: BTreeMap<ProjectId, Tenant>,
     /// The application router's address, on the one node that holds it. Every node has it in `floating` too.
     pub own: Option<OwnFloating>,
+    pub encryption: TunnelEncryption,
+    /// The keys of those in `members` that have one.
+    pub keys: BTreeMap<IpAddr, WireGuardKey>,
 }
 
 /// A floating address that leads to the server itself: to TCP ports on which a process listens at 0.0.0.0.

@@ -83,6 +83,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
         orphans: Vec::new(),
         interfaces: Default::default(),
         app_support: Default::default(),
+        tunnels: None,
     };
     let name = profile.name.clone();
     change.state.derived.names.insert((NameScope::Nodes, name.clone()), Subject::Node(id));

@@ -43,6 +43,7 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         created_at: change.now(),
         requires_join_approval: None,
         database_extensions: Default::default(),
+        tunnel_encryption: Default::default(),
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;

@@ -18,7 +18,7 @@ use crate::State;
 /// A request, and then its approval, keep the token valid for this long: administrators are not at their desk within the hour.
 const VALIDITY_MS: u64 = 24 * 3600 * 1000;
 /// A new city reaches its release's level within seconds of its founding.
-const NEW_CITY_AGE_MS_MAX: u64 = 10 * 60 * 1000;
+pub(super) const NEW_CITY_AGE_MS_MAX: u64 = 10 * 60 * 1000;
 
 impl State {
     /// Whether a server needs an administrator's approval to join with this token.

@@ -82,6 +82,7 @@ mod routing;
 mod session;
 mod time;
 mod trash;
+mod tunnels;
 mod user;
 mod vm;
 mod vm_devices;
@@ -243,7 +244,7 @@ fn effect(command: &Command) -> &dyn Effect {
     arms! {
         inline:
         SetRecoveryKey AddProjectKey
-        ConfirmErasure SetController
+        ConfirmErasure SetController SetTunnelEncryption
         ChangeImage RetireImage
         SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
         MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota

@@ -68,6 +68,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::AddProjectKey(add) => Speaker::Only(add.node),
         Command::ConfirmErasure(confirm) => confirm.node.map_or(Speaker::Owner, Speaker::Only),
         Command::SetRecoveryKey(_) | Command::SetController(_) => Speaker::Owner,
+        Command::SetTunnelEncryption(_) => Speaker::Owner,
         Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),

@@ -96,6 +96,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             support.runtimes.values_mut().for_each(|version| *version = clipped(version, SOFTWARE_BYTES_MAX));
             change.state.nodes.get_mut(&node).expect("the batch's node is known").app_support = support;
         }
+        Report::Tunnels(seen) => change.tunnels_seen(node, seen),
         Report::Disks(found) => disks_seen(change, node, found),
         Report::Interfaces(found) => {
             let known = change.state.nodes.get_mut(&node).expect("the batch's node is known");

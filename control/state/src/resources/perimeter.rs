@@ -58,14 +58,18 @@ impl State {
         let listeners =
             || self.nodes.values().flat_map(|it| [it.profile.mesh_address, it.profile.api_address]);
         let interfaces = self.nodes.values().flat_map(|node| &node.interfaces).map(|it| it.address);
-        let others = self.nodes.values().filter(|node| node.id != me);
+        let others = || self.nodes.values().filter(|node| node.id != me);
         let uplink = |spec: &ExternalNetwork| {
             let ExternalNetwork { range, excluded: _, gateway, interface, vlan, reaches_servers } =
                 spec.clone();
             Uplink { range, gateway, interface, vlan, reaches_servers }
         };
         NodeNetwork {
-            members: others.map(|node| node.profile.mesh_address.ip()).collect(),
+            members: others().map(|node| node.profile.mesh_address.ip()).collect(),
+            encryption: self.tunnel_encryption(),
+            keys: others()
+                .filter_map(|node| Some((node.profile.mesh_address.ip(), node.wireguard_key()?)))
+                .collect(),
             uplinks: self.each::<ExternalNetwork>().map(|(_, spec)| uplink(spec)).collect(),
             floating: self.derived.resources.floating.keys().map(|(_, address)| *address).collect(),
             server_addresses: listeners().map(|it| it.ip()).chain(interfaces).collect(),

@@ -36,6 +36,7 @@ fn beginning() -> NewBeginning {
         created_at: Timestamp(1),
         requires_join_approval: None,
         database_extensions: Default::default(),
+        tunnel_encryption: Default::default(),
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

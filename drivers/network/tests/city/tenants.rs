@@ -192,6 +192,7 @@ impl Tenants {
             uplinks: self.uplinks.clone(),
             floating: self.addresses_outside().chain(self.own.iter().map(|(_, own)| own.address)).collect(),
             own: self.own.clone().filter(|(holder, _)| *holder == node).map(|(_, own)| own),
+            ..NodeNetwork::default()
         }
     }
 

@@ -49,7 +49,7 @@ names! { command_name, COMMANDS, Command:
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
     RecordVmSnapshot RevertVm AcceptReplica ControlVm
     SetRecoveryKey DealSecret AddProjectKey
-    ConfirmErasure SetController
+    ConfirmErasure SetController SetTunnelEncryption
     RecordAttempt CountersignAudit
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant

@@ -4,7 +4,11 @@ use scp_model::{
     Command, Digest, DiskId, JoinTokenId, ProjectId, Report,
     command::*,
     disk::DiskSeen,
-    network::{egress::Allowance, spec::protocol},
+    network::{
+        egress::Allowance,
+        spec::protocol,
+        tunnel::{NodeTunnels, WireGuardKey},
+    },
     node::{Compute, NodeProfile},
 };
 use sha2::{Digest as _, Sha256};
@@ -35,6 +39,9 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             node: world.node(line.subject(0)),
         }),
         "join-approval" => Command::SetJoinApproval(SetJoinApproval { is_required: line.subject(0) == "on" }),
+        "tunnel-encryption" => {
+            Command::SetTunnelEncryption(SetTunnelEncryption { is_on: line.subject(0) == "on" })
+        }
         // `allow-egress PROJECT RANGE PROTOCOL`.
         "allow-egress" | "revoke-egress" => {
             let project = ProjectId::from_u128(world.number("project", line.subject(0)));
@@ -72,6 +79,12 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         _ => return None,
     })
+}
+
+/// `report NODE tunnels key=WORD`.
+pub(super) fn tunnels(line: &Line<'_>) -> Report {
+    let key = line.setting("key").map(|word| WireGuardKey(Sha256::digest(word).into()));
+    Report::Tunnels(NodeTunnels { key, ..NodeTunnels::default() })
 }
 
 fn disk(world: &mut World, name: &str) -> DiskId {

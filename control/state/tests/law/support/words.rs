@@ -426,6 +426,7 @@ fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
         "image-gone" => Report::ImageGone { image },
         "failed" => Report::ImageFailed { image, message: message.unwrap_or_default() },
         "disks" => nodes::disks(world, subject),
+        "tunnels" => nodes::tunnels(line),
         "repaired" => Report::NetworkRepaired { what: message.unwrap_or_default() },
         "orphans" => {
             let names = subject.split(',').filter(|name| !name.is_empty());

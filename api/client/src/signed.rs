@@ -18,12 +18,13 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::v1::{AuditList, AuditStatement, CatalogEntry, Time, Where};
+use crate::v1::{AuditList, AuditStatement, CatalogEntry, ExportStatement, Time, Where};
 
 const WHERE: &str = "Storm Cloud Platform: where data is, signed, form 1";
 const AUDIT: &str = "Storm Cloud Platform: who did what, signed, form 1";
 const AUDIT_HASH: &str = "Storm Cloud Platform: hashes of two audit logs, signed, form 1";
 const ORIGIN: &str = "Storm Cloud Platform: a published application, signed, form 1";
+const EXPORT: &str = "Storm Cloud Platform: an export of a project, signed, form 1";
 const SIGNATURE: &str = "signature: ";
 /// At the beginning of a line, as no text within the JSON is.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
@@ -48,6 +49,7 @@ pub enum Said {
     Audit(AuditList),
     AuditHash(Box<AuditStatement>),
     Origin(Box<CatalogEntry>),
+    Export(Box<ExportStatement>),
 }
 
 impl Said {
@@ -57,6 +59,7 @@ impl Said {
             Self::Audit(said) => said.answered_at,
             Self::AuditHash(said) => said.answered_at,
             Self::Origin(said) => said.answered_at,
+            Self::Export(said) => said.answered_at,
         }
     }
 
@@ -67,6 +70,7 @@ impl Said {
             Self::Audit(said) => (AUDIT, serde_json::to_string_pretty(said)),
             Self::AuditHash(said) => (AUDIT_HASH, serde_json::to_string_pretty(said)),
             Self::Origin(said) => (ORIGIN, serde_json::to_string_pretty(said)),
+            Self::Export(said) => (EXPORT, serde_json::to_string_pretty(said)),
         };
         (first_line, json.expect("what is said is plain data"))
     }
@@ -77,6 +81,9 @@ impl Said {
         }
         if let Some(json) = text.strip_prefix(ORIGIN) {
             return serde_json::from_str(json).ok().map(Self::Origin);
+        }
+        if let Some(json) = text.strip_prefix(EXPORT) {
+            return serde_json::from_str(json).ok().map(Self::Export);
         }
         match text.strip_prefix(WHERE) {
             Some(json) => serde_json::from_str(json).ok().map(Self::Where),

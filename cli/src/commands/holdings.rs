@@ -137,12 +137,17 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         Said::Audit(said) => (&said.city.name, said.answered_at),
         Said::AuditHash(said) => (&said.city.name, said.answered_at),
         Said::Origin(entry) => (&entry.city, entry.answered_at),
+        Said::Export(said) => (&said.city.name, said.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
     match &said {
         Said::Where(said) => told(app, said),
         Said::Audit(said) => audit::print_export(app, said),
         Said::AuditHash(said) => audit::print_statement(app, said),
+        Said::Export(said) => {
+            app.out.talk(format!("{} exported the project {}.", said.exported_by, said.project.name));
+            app.out.data(said, |_| format!("{}  SHA256SUMS\n", crate::output::clean(&said.checksums)))
+        }
         Said::Origin(entry) => {
             app.out.data(entry, |_| format!("{}  {}\n", entry.digest, crate::output::clean(&entry.name)))
         }

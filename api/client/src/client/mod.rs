@@ -22,6 +22,7 @@ mod egress;
 mod encryption;
 mod local_calls;
 mod login;
+mod project_export;
 mod records;
 mod send;
 mod tenancy;

@@ -32,6 +32,7 @@ pub mod overcommit;
 pub mod package;
 pub mod problem;
 pub mod processing;
+pub mod project_export;
 pub mod residency;
 pub mod resource;
 pub mod router;
@@ -57,8 +58,8 @@ pub use self::{
     alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
     disk::*, egress::*, encryption::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
     join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, processing::*,
-    residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time, token::*, trace::*,
-    trash::*, treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
+    project_export::*, residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time,
+    token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -22,6 +22,7 @@ mod node;
 mod overcommit;
 mod processing;
 mod project;
+mod project_export;
 pub(crate) mod pull;
 mod residency;
 pub(crate) mod resource;
@@ -114,6 +115,8 @@ fn residency() -> OpenApiRouter<Server> {
         .routes(routes!(residency::show_where_signed))
         .routes(routes!(residency::confirm_erasure))
         .routes(routes!(processing::show_processing))
+        .routes(routes!(project_export::show_project_export))
+        .routes(routes!(project_export::sign_project_export))
         .routes(routes!(residency::show_controller, residency::set_controller))
 }
 

@@ -44,7 +44,8 @@ pub(crate) use self::{
     status::{Quorum, Seen, counts, in_grace, status},
     storage::{added as added_disk, device, disks, iscsi_server},
     tenancy::{
-        api_token, department, flavor, grants, image, image_phase, keypair, project, quota_usage, user,
+        api_token, department, flavor, grants, image, image_phase, keypair, project, project_role,
+        quota_usage, user,
     },
     vm::{Names, explanation, stats, verdicts, vm, vm_phase},
 };

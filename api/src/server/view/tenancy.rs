@@ -71,7 +71,7 @@ fn city_role(role: CityRole) -> v1::CityRole {
     }
 }
 
-fn project_role(role: ProjectRole) -> v1::ProjectRole {
+pub(crate) fn project_role(role: ProjectRole) -> v1::ProjectRole {
     match role {
         ProjectRole::Reader => v1::ProjectRole::Reader,
         ProjectRole::Member => v1::ProjectRole::Member,

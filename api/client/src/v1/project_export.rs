@@ -1,0 +1,46 @@
+//! What an export of a project needs beyond the routes of its resources.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{ProjectRole, Reference, Time};
+
+/// The parts of a project that no other route shows to its manager.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ProjectExport {
+    pub city: Reference,
+    /// The city's CA certificate, in PEM.
+    pub authority: String,
+    /// By the user's name.
+    pub roles: BTreeMap<String, ProjectRole>,
+    /// By the id of each object that has a data class of its own.
+    pub data_classes: BTreeMap<String, String>,
+    /// By the name of each VM that has user data.
+    pub user_data_base64: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct ExportSignQuery {
+    /// The SHA-256 of the export's list of checksums, in hex.
+    pub checksums: String,
+}
+
+/// A city's statement that a project's manager presented a list of checksums as an export of the project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportStatement {
+    pub city: Reference,
+    /// The city's country.
+    pub country: String,
+    /// Who answers for the personal data in the city, if that is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
+    pub project: Reference,
+    pub exported_by: String,
+    /// The SHA-256 of the list, in hex.
+    pub checksums: String,
+    pub answered_at: Time,
+}

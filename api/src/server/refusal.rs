@@ -90,6 +90,7 @@ impl Call {
             | Rejection::DataMisplaced { .. }
             | Rejection::DiskNeeded { .. }
             | Rejection::NoRoom { .. }
+            | Rejection::ApprovalNeeded { .. }
             | Rejection::KeyReused => rejection.into(),
         }
     }

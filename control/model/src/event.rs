@@ -312,4 +312,6 @@ pub enum EventKind {
     Annotated,
     Vm(crate::vm_control::VmEvent),
     ImageChanged,
+    Approval(crate::approval::ApprovalEvent),
+    ProjectErasureStarted,
 }

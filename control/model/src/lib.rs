@@ -17,12 +17,14 @@
 pub mod alert;
 pub mod annotation;
 pub mod app;
+pub mod approval;
 pub mod backup;
 pub mod command;
 pub mod database;
 pub mod directory;
 pub mod disk;
 pub mod endpoint;
+pub mod erasure;
 pub mod event;
 pub mod explain;
 pub mod fact;

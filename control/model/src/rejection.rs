@@ -74,6 +74,9 @@ pub enum Rejection {
     KeyReused,
     #[error("{subject} is protected against deletion")]
     Protected { subject: Subject },
+    /// A two-person rule guards it.
+    #[error("two approvers must agree before you {}", need.what)]
+    ApprovalNeeded { need: Box<crate::approval::ApprovalNeed> },
 }
 
 fn stays(is_faulty: bool) -> &'static str {

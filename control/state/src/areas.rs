@@ -1,6 +1,9 @@
 //! The tables of the [`State`], by area.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
@@ -8,9 +11,11 @@ use scp_model::{
     ResourceId, Resources, Subject, Timestamp, UserId, VmId,
     annotation::Annotations,
     app::status::AppStatus,
+    approval::Approval,
     database::{DatabaseStatus, Engine},
     directory::{EntryKey, Registered},
     disk::Disk,
+    erasure::ProjectErasure,
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
     image::{Image, Origin},
@@ -39,6 +44,10 @@ pub struct TenancyTables {
     pub labels: OrdMap<Subject, Arc<Labels>>,
     pub annotations: OrdMap<Subject, Arc<Annotations>>,
     pub directory: OrdMap<EntryKey, Arc<Registered>>,
+    /// The two-person rules of projects, and of the city (none).
+    pub approvers: OrdMap<Option<ProjectId>, BTreeSet<UserId>>,
+    /// Requests, approvals and emergency accesses, by their numbers.
+    pub approvals: OrdMap<u64, Approval>,
 }
 
 impl TenancyTables {
@@ -110,6 +119,8 @@ pub struct ResidencyTables {
     pub left_treaties: OrdMap<CityId, String>,
     /// Who answers for the personal data in this city.
     pub controller: Option<String>,
+    /// Projects that are being erased, or were.
+    pub erasures: OrdMap<ProjectId, ProjectErasure>,
 }
 
 // Each comparison names all fields, so that a new table does not compile until it is compared or left out on purpose.
@@ -187,6 +198,7 @@ impl ResidencyTables {
             holdings_known_from: _,
             left_treaties: _,
             controller: _,
+            erasures: _,
         } = self;
         projects.ptr_eq(&before.projects)
             && data_classes.ptr_eq(&before.data_classes)

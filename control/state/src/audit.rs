@@ -211,6 +211,12 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
         Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) => Subject::City,
+        Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
+        Command::RequestApproval(it) => it.need.project.map_or(Subject::City, Subject::Project),
+        Command::DecideApproval(it) => it.project.map_or(Subject::City, Subject::Project),
+        Command::OpenEmergencyAccess(it) => Subject::Project(it.project),
+        Command::EraseProject(it) => Subject::Project(it.id),
+        Command::ConfirmFolderErasure(it) => resource(Kind::BackupSchedule, it.schedule),
         Command::AddProjectKey(it) => Subject::Project(it.project),
         Command::CreateJoinToken(CreateJoinToken { id, .. }) | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),

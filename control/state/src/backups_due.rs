@@ -6,6 +6,9 @@ use scp_model::{NodeId, Timestamp, VmId, backup::BackupSchedule, resource::Resou
 
 use crate::State;
 
+/// Somebody waits for an erasure, so a failure is retried sooner than a backup's.
+const ERASURE_RETRY_MS: u64 = 60_000;
+
 /// A volume that its schedule should back up now.
 pub struct DueBackup<'a> {
     pub resource: &'a Resource,
@@ -40,6 +43,10 @@ impl State {
             // This node was interrupted, and has to release its claim.
             Some(run) if run.node == me => true,
             Some(run) if self.nodes.get(&run.node).is_some_and(|node| node.is_up()) => false,
+            Some(_) | None if resource.project.is_some_and(|it| self.is_being_erased(it)) => {
+                let mut failures = schedule.volumes.values().filter_map(|it| it.failure.as_ref());
+                failures.all(|failure| now.since_ms(failure.at) >= ERASURE_RETRY_MS)
+            }
             Some(_) | None => {
                 self.has_expired_backups(schedule, now)
                     || !self.backups_due(resource, schedule, now).is_empty()

@@ -28,6 +28,7 @@
 
 pub mod alert_queue;
 pub mod apply;
+pub mod approvals;
 pub mod apps;
 mod areas;
 pub mod audit;

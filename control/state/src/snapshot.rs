@@ -170,7 +170,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .iter()
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
-        Box::new(register_rows(&state.residency)),
+        Box::new(register_rows(&state.residency).chain(approval_rows(&state.tenancy))),
         Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
@@ -182,7 +182,14 @@ fn register_rows(tables: &crate::ResidencyTables) -> impl Iterator<Item = RowOf<
     let outside = tables.outside.iter().map(|(number, copy)| RowOf::OutsideCopy(*number, copy));
     let left = tables.left_treaties.iter().map(|(city, at)| RowOf::LeftTreaty(*city, at));
     let controller = tables.controller.as_deref().map(RowOf::Controller);
-    tables.past_holdings.iter().map(RowOf::PastHolding).chain(outside).chain(left).chain(controller)
+    let erasures = tables.erasures.iter().map(|(project, erasure)| RowOf::Erasure(*project, erasure));
+    let past = tables.past_holdings.iter().map(RowOf::PastHolding);
+    past.chain(outside).chain(left).chain(controller).chain(erasures)
+}
+
+fn approval_rows(tables: &crate::TenancyTables) -> impl Iterator<Item = RowOf<'_>> {
+    let rules = tables.approvers.iter().map(|(project, approvers)| RowOf::Approvers(*project, approvers));
+    rules.chain(tables.approvals.iter().map(|(number, approval)| RowOf::Approval(*number, approval)))
 }
 
 fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
@@ -372,6 +379,9 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::OutsideCopy(number, copy) => state.residency.outside.insert(number, *copy).is_none(),
         Row::LeftTreaty(city, at) => state.residency.left_treaties.insert(city, at).is_none(),
         Row::Controller(text) => state.residency.controller.replace(text).is_none(),
+        Row::Approvers(project, users) => state.tenancy.approvers.insert(project, users).is_none(),
+        Row::Approval(number, it) => state.tenancy.approvals.insert(number, *it).is_none(),
+        Row::Erasure(project, it) => state.residency.erasures.insert(project, *it).is_none(),
         Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),

@@ -65,6 +65,7 @@ impl From<Rejection> for JoinRefusal {
             | Rejection::NoRoom { .. }
             | Rejection::Changed { .. }
             | Rejection::Protected { .. }
+            | Rejection::ApprovalNeeded { .. }
             | Rejection::KeyReused => Self::Other { why: rejection.to_string() },
         }
     }

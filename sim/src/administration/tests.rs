@@ -31,6 +31,8 @@ played! {
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress;
     // The simulation in `scp-keys` plays these, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
+    // Not simulated: golden scripts play these, and the table `erasure` on real servers.
+    oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
     // Not simulated: the table `audit` exchanges these between two real cities.
     partners: CountersignAudit;
 }

@@ -46,6 +46,7 @@ codes! {
     TotpRefused = "totp_refused", 401, "The code is not accepted";
     CrossOrigin = "cross_origin", 403, "The session cannot be used from another origin";
     Forbidden = "forbidden", 403, "Not permitted";
+    ApprovalNeeded = "approval_needed", 403, "Two people must agree first";
     NoTreaty = "no_treaty", 403, "No treaty allows it";
     NotFound = "not_found", 404, "Not found";
     RouteUnknown = "route_unknown", 404, "There is no such route";

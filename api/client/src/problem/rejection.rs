@@ -1,7 +1,7 @@
 //! Converts a state machine rejection to an API problem. The match is exhaustive: a new rejection does not compile until it
 //! has a remedy.
 
-use scp_model::{Rejection, Subject, rejection::QuotaResource};
+use scp_model::{Rejection, Subject, approval::Guarded, rejection::QuotaResource};
 
 use super::{Code, noun};
 use crate::v1::Problem;
@@ -70,6 +70,10 @@ impl From<Rejection> for Problem {
                 .remedy("Send a new Idempotency-Key with each new request."),
             Rejection::Protected { subject } => Problem::new(Code::WrongState, detail)
                 .remedy(format!("If it is to be deleted, remove the protection first: {}", unprotect(&subject))),
+            Rejection::ApprovalNeeded { need } => Problem::new(Code::ApprovalNeeded, detail).remedy(match need.project {
+                Some(project) if need.action == Guarded::Access => format!("Request access: scpctl approval request {project}"),
+                Some(_) | None => "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into(),
+            }),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
                 "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
             ),

@@ -1,6 +1,7 @@
-//! Warnings about servers that wait to join, and about networks that overlap the servers' or an external one.
+//! Warnings about servers that wait to join, and about networks that overlap the servers' or an external one; and the events
+//! of the two-person rule.
 
-use scp_model::{Kind, Level, network::spec::Subnet};
+use scp_model::{Kind, Level, approval::ApprovalEvent, network::spec::Subnet};
 use scp_state::State;
 
 use super::{
@@ -41,4 +42,32 @@ pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
     let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
     let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";
     (is_undecided && state.level >= Level::THIRD).then_some(note)
+}
+
+pub(super) fn approval_word(event: &ApprovalEvent) -> &'static str {
+    match event {
+        ApprovalEvent::RuleSet { .. } => "two_person_rule_set",
+        ApprovalEvent::Requested { .. } => "approval_requested",
+        ApprovalEvent::Agreed { .. } => "approval_given",
+        ApprovalEvent::Closed { .. } => "approval_closed",
+        ApprovalEvent::Used { .. } => "approval_used",
+        ApprovalEvent::EmergencyAccess { .. } => "emergency_access",
+    }
+}
+
+pub(super) fn approval_clause(event: &ApprovalEvent) -> String {
+    match event {
+        ApprovalEvent::RuleSet { approvers: 0 } => "no longer has a two-person rule of its own".into(),
+        ApprovalEvent::RuleSet { approvers } => format!("has a two-person rule with {approvers} approvers"),
+        ApprovalEvent::Requested { number, what } => format!("has the new request {number}: {what}"),
+        ApprovalEvent::Agreed { number, is_approved: true } => format!("has approved request {number}"),
+        ApprovalEvent::Agreed { number, is_approved: false } => {
+            format!("has one of two approvals for request {number}")
+        }
+        ApprovalEvent::Closed { number } => format!("has closed request {number}"),
+        ApprovalEvent::Used { number } => format!("has used approval {number}"),
+        ApprovalEvent::EmergencyAccess { who, reason, until, .. } => {
+            format!("is open to {who} in an emergency until {}: {reason}", crate::v1::Time(*until))
+        }
+    }
 }

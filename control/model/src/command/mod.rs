@@ -4,6 +4,7 @@
 pub mod amend;
 pub mod api_token;
 pub mod app;
+pub mod approval;
 pub mod audit;
 pub mod city;
 pub mod compute;
@@ -25,8 +26,9 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    amend::*, api_token::*, app::*, audit::*, city::*, compute::*, directory::*, disk::*, egress::*,
-    identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*, vm_snapshot::*,
+    amend::*, api_token::*, app::*, approval::*, audit::*, city::*, compute::*, directory::*, disk::*,
+    egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
+    vm_snapshot::*,
 };
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
@@ -170,6 +172,12 @@ commands! {
         CountersignAudit(Box<CountersignAudit>) = 181,
         ConfirmErasure(ConfirmErasure) = 182,
         SetController(SetController) = 183,
+        SetTwoPersonRule(SetTwoPersonRule) = 220,
+        RequestApproval(Box<RequestApproval>) = 221,
+        DecideApproval(DecideApproval) = 222,
+        OpenEmergencyAccess(OpenEmergencyAccess) = 223,
+        EraseProject(EraseProject) = 224,
+        ConfirmFolderErasure(ConfirmFolderErasure) = 225,
     }
 }
 

@@ -6,7 +6,8 @@
 //!                   ▼
 //!                 time
 //!                   ▼
-//!              permit: is the city initialised; does a node act only for itself; is an API token in force
+//!              permit: is the city initialised; does a node act only for itself; is an API token in force;
+//!                      is the project being erased; have two people approved
 //!                   ▼
 //!              the command's own file: first every check, then every change and its events
 //!                   ▼
@@ -25,7 +26,7 @@
 //! # Caveats
 //! - The time is the latest proposer's. The proposer confirms it against a majority of the voters' clocks; this module cannot
 //!   detect a wrong time.
-//! - The API authorises *users* before it proposes. Only API tokens are checked again here: a revoked
+//! - The API authorises *users* before it proposes. Only API tokens and approvals are checked here: a revoked
 //!   token can change nothing from the log entry that revoked it onwards.
 //!
 //! Adding a command: see docs/guides/add-a-command.md.
@@ -39,6 +40,7 @@ mod api_token;
 mod app;
 mod app_instance;
 mod app_step;
+mod approval;
 mod archive;
 mod assign_image;
 mod backup;
@@ -58,6 +60,7 @@ mod department;
 mod directory;
 mod disk;
 mod egress;
+mod erasure;
 mod evacuate_vm;
 mod file_disk;
 mod flavor;
@@ -181,7 +184,9 @@ impl State {
         let result = is_one_of_its_key(change.state, proposal)
             .and_then(|()| permit::permit(&change, &proposal.command))
             .and_then(|()| api_token::permit(change.state, proposal, &note))
-            .and_then(|()| effect(&proposal.command).apply(&mut change));
+            .and_then(|()| change.state.respects_erasures(actor, &proposal.command))
+            .and_then(|()| change.apply_approved(proposal));
+        change.advance_erasures();
         let events = change.events;
         self.forget_labels(&events);
         self.update_annotations(&events);
@@ -243,6 +248,7 @@ fn effect(command: &Command) -> &dyn Effect {
     }
     arms! {
         inline:
+        SetTwoPersonRule DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
         SetRecoveryKey AddProjectKey
         ConfirmErasure SetController SetTunnelEncryption
         ChangeImage RetireImage
@@ -256,6 +262,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
+        RequestApproval
         DealSecret
         RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory

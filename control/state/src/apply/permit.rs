@@ -69,6 +69,9 @@ fn speaker(command: &Command) -> Speaker {
         Command::ConfirmErasure(confirm) => confirm.node.map_or(Speaker::Owner, Speaker::Only),
         Command::SetRecoveryKey(_) | Command::SetController(_) => Speaker::Owner,
         Command::SetTunnelEncryption(_) => Speaker::Owner,
+        Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
+        Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
+        | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) => Speaker::Owner,
         Command::RecordAttempt(_) | Command::CountersignAudit(_) => Speaker::Owner,
         Command::UpdateNode(update) => Speaker::Node(update.node),
         Command::SetNodeSchedulable(set) => Speaker::Node(set.node),

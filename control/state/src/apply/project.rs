@@ -85,6 +85,7 @@ impl Effect for DeleteProject {
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);
         change.state.drop_entries_of(&Target::Project(self.id));
+        change.state.forget_rule(self.id);
         change.state.derived.names.remove(&(scope, name));
         change.state.derived.usage.remove(&self.id);
         change.state.tenancy.projects.remove(&self.id);

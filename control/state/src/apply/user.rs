@@ -103,6 +103,7 @@ impl Effect for DeleteUser {
         let name = user.name.clone();
         change.drop_api_tokens_of(self.id);
         change.state.drop_entries_of(&Target::User(self.id));
+        change.state.forget_approver(self.id);
         change.state.derived.names.remove(&(NameScope::Users, name));
         change.state.tenancy.users.remove(&self.id);
         change.event(subject, None, EventKind::UserDeleted);

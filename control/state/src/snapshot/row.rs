@@ -1,15 +1,17 @@
 //! The row types for reading and writing a snapshot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Answer, CityId, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId,
-    PublicKey, RequestId, ResourceId, Resources, Since, Subject, Timestamp, VmId,
+    PublicKey, RequestId, ResourceId, Resources, Since, Subject, Timestamp, UserId, VmId,
     annotation::Annotations,
     app::status::AppStatus,
+    approval::Approval,
     database::{DatabaseStatus, Engine},
     directory::{EntryKey, Registered},
     disk::Disk,
+    erasure::ProjectErasure,
     flavor::Flavor,
     holding::{Held, Holding, PastHolding},
     image::{Image, Origin, ReplicaStatus},
@@ -87,6 +89,9 @@ pub(super) enum Row {
     OutsideCopy(u64, Box<OutsideCopy>),
     LeftTreaty(CityId, String),
     Controller(String),
+    Approvers(Option<ProjectId>, BTreeSet<UserId>),
+    Approval(u64, Box<Approval>),
+    Erasure(ProjectId, Box<ProjectErasure>),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -151,6 +156,9 @@ pub(super) enum RowOf<'a> {
     OutsideCopy(u64, &'a OutsideCopy),
     LeftTreaty(CityId, &'a str),
     Controller(&'a str),
+    Approvers(Option<ProjectId>, &'a BTreeSet<UserId>),
+    Approval(u64, &'a Approval),
+    Erasure(ProjectId, &'a ProjectErasure),
 }
 
 /// What is there once.

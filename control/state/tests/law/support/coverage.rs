@@ -51,6 +51,7 @@ names! { command_name, COMMANDS, Command:
     SetRecoveryKey DealSecret AddProjectKey
     ConfirmErasure SetController SetTunnelEncryption
     RecordAttempt CountersignAudit
+    SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
@@ -60,5 +61,5 @@ names! { rejection_name, REJECTIONS, Rejection:
     NotInitialised AlreadyInitialised NotFound NameTaken IdTaken QuotaExceeded InUse Invalid StalePlan
     StaleEpoch WrongState TokenUnknown TokenExpired TokenUsed ProtocolTooFar BrakeEngaged Forbidden
     LimitReached DataForbidden DataMisplaced DiskNeeded NoRoom Changed KeyReused
-    Protected
+    Protected ApprovalNeeded
 }

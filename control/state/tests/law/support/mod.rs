@@ -1,6 +1,7 @@
 //! A test city driven by short text commands. Every command is also checked: the invariants
 //! hold, a rejection left no trace, and a repeated request gets a response and changes nothing.
 
+mod approvals;
 mod apps;
 pub mod coverage;
 mod images;
@@ -68,6 +69,8 @@ pub struct World {
     /// Everything applied so far, with its index.
     pub log: Vec<(u64, Proposal)>,
     unchecked: bool,
+    /// What the last command that lacked an approval needed.
+    refused_need: Option<scp_model::approval::ApprovalNeed>,
     clock: u64,
     requests: u128,
     /// Long text of an id to its short name.
@@ -146,6 +149,7 @@ impl World {
             "show-app" => apps::show(self, &line),
             "where" => self.short(residency::holdings(self)),
             "outside" => residency::outside(self),
+            "erasures" => approvals::erasures(self),
             "repeat" => self.repeat(&line),
             "keyed" => self.keyed(&line),
             "trace" => resources::trace(self, &line),
@@ -172,6 +176,9 @@ impl World {
         let index = self.state.index + 1;
         self.log.push((index, proposal.clone()));
         let applied = self.state.apply(index, proposal);
+        if let Err(Rejection::ApprovalNeeded { need }) = &applied.answer.result {
+            self.refused_need = Some((**need).clone());
+        }
         if self.unchecked {
             return (applied.answer.result, applied.events);
         }

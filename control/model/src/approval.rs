@@ -1,0 +1,127 @@
+//! The two-person rule: actions that need the agreement of two named people, and emergency access.
+//!
+//! ```text
+//!   a guarded command is refused ─▶ requested ─two approvers agree─▶ approved ─the requester repeats it─▶ used
+//!                                       └──────────── rejected, withdrawn or expired ────────────┘
+//! ```
+//! See [decision 57](../../../docs/decisions/0057-two-named-people-and-erasure.md).
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ProjectId, Subject, Timestamp, UserId};
+
+const HOUR_MS: u64 = 3600 * 1000;
+/// A request survives a week's absence of an approver.
+pub const REQUEST_MS: u64 = 7 * 24 * HOUR_MS;
+/// An approval given in the evening can be used on the next day.
+pub const SINGLE_USE_MS: u64 = 24 * HOUR_MS;
+/// Half a working day. It is also the longest emergency access.
+pub const ACCESS_MS: u64 = 4 * HOUR_MS;
+/// Root on a server can change a rule without approvers after this notice, in case they are gone.
+pub const NOTICE_MS: u64 = REQUEST_MS;
+/// An emergency access that no approver has acknowledged is reported this long.
+pub const EMERGENCY_REPORTED_MS: u64 = 30 * 24 * HOUR_MS;
+/// So many approvers must agree.
+pub const AGREEMENTS: usize = 2;
+pub const APPROVERS_MAX: usize = 20;
+/// A reason is a sentence or two.
+pub const REASON_BYTES_MAX: usize = 500;
+
+/// What the rule guards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Guarded {
+    /// Reading or changing a project's resources without being its member. Its approval is limited in time.
+    Access,
+    DeleteBackups,
+    Erase,
+    /// Granting a role, or taking over an account that has one.
+    Grant,
+    LoosenPolicy,
+    ChangeRule,
+}
+
+impl Guarded {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Access => "access",
+            Self::DeleteBackups => "delete_backups",
+            Self::Erase => "erase",
+            Self::Grant => "grant",
+            Self::LoosenPolicy => "loosen_policy",
+            Self::ChangeRule => "change_rule",
+        }
+    }
+}
+
+/// One action that needs approval. An approval covers only a command with an equal need.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApprovalNeed {
+    /// Whose rule applies; none: the city's.
+    pub rule: Option<ProjectId>,
+    /// The project that it concerns.
+    pub project: Option<ProjectId>,
+    pub action: Guarded,
+    pub subject: Subject,
+    /// For approvers: what is going to happen, starting with a verb.
+    pub what: String,
+}
+
+/// A request for approval, or an emergency access.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Approval {
+    pub need: ApprovalNeed,
+    /// None: root on a server.
+    pub requester: Option<UserId>,
+    pub reason: String,
+    pub requested_at: Timestamp,
+    /// The approvers who have agreed. A requester who is an approver is the first.
+    pub agreed: BTreeSet<UserId>,
+    /// None: it waits for approvers.
+    pub valid_from: Option<Timestamp>,
+    pub expires_at: Timestamp,
+    pub is_emergency: bool,
+}
+
+impl Approval {
+    pub fn is_valid(&self, now: Timestamp) -> bool {
+        self.valid_from.is_some_and(|from| from <= now) && now < self.expires_at
+    }
+
+    /// Whether it is still shown. An emergency access is reported after its end too.
+    pub fn is_listed(&self, now: Timestamp) -> bool {
+        match self.is_emergency {
+            true => now.since_ms(self.requested_at) < EMERGENCY_REPORTED_MS,
+            false => now < self.expires_at,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ApprovalEvent {
+    /// Zero approvers: the rule is off.
+    RuleSet {
+        approvers: u64,
+    },
+    Requested {
+        number: u64,
+        what: String,
+    },
+    Agreed {
+        number: u64,
+        is_approved: bool,
+    },
+    Closed {
+        number: u64,
+    },
+    Used {
+        number: u64,
+    },
+    EmergencyAccess {
+        number: u64,
+        who: String,
+        reason: String,
+        until: Timestamp,
+    },
+}

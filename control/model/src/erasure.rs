@@ -1,0 +1,35 @@
+//! The erasure of a project, and the record that its certificate is made from.
+//!
+//! ```text
+//!   EraseProject ─▶ frozen; its workloads are deleted ─▶ VMs are gone, backup folders are purged ─▶ project and key are removed
+//! ```
+//! Servers confirm the removal of their files as for any deletion: see [holdings](crate::holding).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Name, ResourceId, Timestamp, UserId};
+
+/// The daily backups of the city's state that a node keeps: a mistake that is noticed after a weekend can still be looked up.
+pub const STATE_BACKUPS_KEPT: usize = 7;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectErasure {
+    pub name: Name,
+    pub department: Name,
+    pub project_created_at: Timestamp,
+    pub started_at: Timestamp,
+    pub requested_by: String,
+    /// Empty without a two-person rule.
+    pub approved_by: Vec<Name>,
+    /// The project's managers, who may still fetch the certificate.
+    pub managers: BTreeSet<UserId>,
+    /// Its databases: every server removes their backups, also those that it has not reported.
+    pub databases: BTreeSet<ResourceId>,
+    /// The backup folders that were purged, by their paths and the servers that did it.
+    pub folders: BTreeMap<(String, Name), Timestamp>,
+    /// When the project was removed from the state, with its key.
+    pub removed_at: Option<Timestamp>,
+    pub had_key: bool,
+}

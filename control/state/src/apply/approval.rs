@@ -1,0 +1,283 @@
+//! The [two-person rule](scp_model::approval): its approvers, requests, and their use. [`crate::approvals`] decides what needs one.
+//!
+//! # Guarantees
+//! - A guarded command takes effect only after two different approvers have agreed, each with a login. The exceptions are
+//!   emergency access, and a change of the rule by root after [`NOTICE_MS`].
+//! - Only its requester can use an approval. Access expires; any other approval is also used up by its command.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Actor, Command, EventKind, ProjectId, Proposal, Rejection, Subject, UserId,
+    approval::{
+        ACCESS_MS, AGREEMENTS, APPROVERS_MAX, Approval, ApprovalEvent, Guarded, NOTICE_MS, REASON_BYTES_MAX,
+        REQUEST_MS, SINGLE_USE_MS,
+    },
+    command::{DecideApproval, OpenEmergencyAccess, RequestApproval, SetTwoPersonRule},
+    tenancy::CityRole,
+};
+
+use super::{
+    Change, Effect, Verdict,
+    check::{at_most, invalid, line_within, room_for},
+    effect,
+};
+use crate::{
+    State,
+    approvals::{requester, unamended},
+};
+
+/// More open requests than this nobody reviews.
+const OF_REQUESTER_MAX: usize = 50;
+/// Every guarded command searches them.
+const APPROVALS_MAX: usize = 5000;
+/// A policy with all its clauses fits.
+const WHAT_BYTES_MAX: usize = 16 << 10;
+
+fn forbidden(why: &str) -> Rejection {
+    Rejection::Forbidden { why: why.into() }
+}
+
+impl Change<'_> {
+    /// Applies a command if it has the approvals that it needs, and uses them up.
+    pub(super) fn apply_approved(&mut self, proposal: &Proposal) -> Verdict {
+        let command = &proposal.command;
+        self.is_logged_in_to_decide(proposal)?;
+        let numbers = self.state.approvals_of(proposal.actor, command, self.now());
+        let numbers = numbers.map_err(|need| Rejection::ApprovalNeeded { need })?;
+        let approvals =
+            numbers.into_iter().filter_map(|it| Some((it, self.state.tenancy.approvals.get(&it)?.clone())));
+        let used: Vec<(u64, Approval)> =
+            approvals.filter(|(_, it)| it.need.action != Guarded::Access).collect();
+        effect(command).apply(self)?;
+        for (number, approval) in used {
+            self.state.tenancy.approvals.remove(&number);
+            self.approval_event(approval.need.project, ApprovalEvent::Used { number });
+            if let Command::EraseProject(erase) = unamended(command) {
+                self.state.record_approvers(erase.id, &approval.agreed);
+            }
+        }
+        if let (Command::RequestApproval(request), Actor::User(user, _)) = (command, proposal.actor) {
+            self.count_requester(user, request);
+        }
+        Ok(())
+    }
+
+    /// An administrator can create an API token for anybody, so no token speaks for an approver.
+    fn is_logged_in_to_decide(&self, proposal: &Proposal) -> Verdict {
+        match (unamended(&proposal.command), proposal.actor) {
+            (Command::DecideApproval(_), Actor::Program { .. }) => {
+                Err(forbidden("a request is decided with a login, not with an API token"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// An approver who requests with a login is the first of the two.
+    fn count_requester(&mut self, user: UserId, request: &RequestApproval) {
+        if let Some(own) = self.state.tenancy.approvals.get_mut(&self.index)
+            && self.state.tenancy.approvers.get(&request.need.rule).is_some_and(|it| it.contains(&user))
+        {
+            own.agreed.insert(user);
+        }
+    }
+
+    fn approval_event(&mut self, project: Option<ProjectId>, event: ApprovalEvent) {
+        self.event(project.map_or(Subject::City, Subject::Project), project, EventKind::Approval(event));
+    }
+
+    /// Stores it under the command's index, and forgets those that are no longer listed.
+    fn add_approval(&mut self, approval: Approval) -> Verdict {
+        let now = self.now();
+        let listed = || self.state.tenancy.approvals.values().filter(|it| it.is_listed(now));
+        // Requests leave room for emergencies.
+        let alike = || listed().filter(|it| it.is_emergency == approval.is_emergency);
+        let own = alike().filter(|it| it.requester == approval.requester);
+        room_for("open requests of one person", own.count(), OF_REQUESTER_MAX)?;
+        room_for("open requests", alike().count(), APPROVALS_MAX)?;
+        self.state.drop_approvals(|it| !it.is_listed(now));
+        self.state.tenancy.approvals.insert(self.index, approval);
+        Ok(())
+    }
+}
+
+impl Effect for SetTwoPersonRule {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (state, Self { project, approvers }) = (&mut *change.state, self);
+        project.map_or(Ok(()), |project| state.known_project(project).map(drop))?;
+        at_most("approvers of one rule", approvers.len(), APPROVERS_MAX)?;
+        if (1..AGREEMENTS).contains(&approvers.len()) {
+            return Err(invalid("approvers", "are at least two different users"));
+        }
+        for id in approvers {
+            let user =
+                state.tenancy.users.get(id).ok_or(Rejection::NotFound { subject: Subject::User(*id) })?;
+            if !user.enabled {
+                return Err(invalid("approvers", format!("{} is disabled", user.name)));
+            }
+        }
+        let before = match approvers.is_empty() {
+            true => state.tenancy.approvers.remove(project),
+            false => state.tenancy.approvers.insert(*project, approvers.clone()),
+        };
+        if before.as_ref() == Some(approvers).filter(|it| !it.is_empty()) {
+            return Ok(());
+        }
+        let is_affected =
+            |it: &Approval| it.need.rule == *project || project.is_some() && it.need.project == *project;
+        state.drop_approvals(|it| !it.is_emergency && is_affected(it));
+        change.approval_event(*project, ApprovalEvent::RuleSet { approvers: approvers.len() as u64 });
+        Ok(())
+    }
+}
+
+impl Effect for RequestApproval {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (need, now) = (&self.need, change.now());
+        need.project.map_or(Ok(()), |project| change.state.known_project(project).map(drop))?;
+        if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
+            return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
+        }
+        line_within("what", &need.what, WHAT_BYTES_MAX)?;
+        if !self.reason.is_empty() {
+            line_within("reason", &self.reason, REASON_BYTES_MAX)?;
+        }
+        if change.state.approval_for(change.actor, need, now).is_some_and(|(_, it)| !it.is_emergency) {
+            return Ok(());
+        }
+        let is_notice = matches!(change.actor, Actor::Local(_)) && need.action == Guarded::ChangeRule;
+        let valid_from = is_notice.then(|| now.plus_ms(NOTICE_MS));
+        change.add_approval(Approval {
+            need: need.clone(),
+            requester: requester(change.actor),
+            reason: self.reason.clone(),
+            requested_at: now,
+            agreed: BTreeSet::new(),
+            valid_from,
+            expires_at: valid_from.map_or(now.plus_ms(REQUEST_MS), |from| from.plus_ms(REQUEST_MS)),
+            is_emergency: false,
+        })?;
+        change.approval_event(
+            need.project,
+            ApprovalEvent::Requested { number: change.index, what: need.what.clone() },
+        );
+        Ok(())
+    }
+}
+
+impl Effect for DecideApproval {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (Self { number, project, agrees }, now) = (*self, change.now());
+        let known = change.state.tenancy.approvals.get(&number);
+        let known = known.filter(|it| it.is_listed(now) && it.need.project == project);
+        let mut approval = known
+            .cloned()
+            .ok_or_else(|| invalid("number", format!("no open request has the number {number}")))?;
+        let user = requester(change.actor);
+        let is_enabled = |user: &UserId| change.state.tenancy.users.get(user).is_some_and(|it| it.enabled);
+        let approvers = change.state.two_person_rule(project).map(|(_, approvers)| approvers);
+        let approver = user.filter(|user| is_enabled(user) && approvers.is_some_and(|it| it.contains(user)));
+        let is_own = approval.requester == user;
+        if !agrees {
+            if approver.is_none() && !is_own {
+                return Err(forbidden("only an approver or the requester closes a request"));
+            }
+            match approval.is_emergency && is_own {
+                // It stays reported until somebody else has seen it.
+                true => {
+                    approval.expires_at = approval.expires_at.min(now);
+                    change.state.tenancy.approvals.insert(number, approval)
+                }
+                false => change.state.tenancy.approvals.remove(&number),
+            };
+            change.approval_event(project, ApprovalEvent::Closed { number });
+            return Ok(());
+        }
+        let approver = approver
+            .ok_or_else(|| forbidden("only the approvers that the rule names approve, each with a login"))?;
+        if approval.is_emergency {
+            return Err(forbidden("an emergency access is not approved, only closed"));
+        }
+        if approval.agreed.len() >= AGREEMENTS {
+            return Ok(());
+        }
+        if !approval.agreed.insert(approver) {
+            return Err(forbidden("you have agreed already; the second person must be another approver"));
+        }
+        let is_approved = approval.agreed.len() >= AGREEMENTS;
+        if is_approved {
+            let valid_ms = if approval.need.action == Guarded::Access { ACCESS_MS } else { SINGLE_USE_MS };
+            (approval.valid_from, approval.expires_at) = (Some(now), now.plus_ms(valid_ms));
+        }
+        change.state.tenancy.approvals.insert(number, approval);
+        change.approval_event(project, ApprovalEvent::Agreed { number, is_approved });
+        Ok(())
+    }
+}
+
+impl Effect for OpenEmergencyAccess {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (state, now, user) = (&*change.state, change.now(), requester(change.actor));
+        state.known_project(self.project)?;
+        let is_admin =
+            |user| state.tenancy.users.get(&user).is_some_and(|it| it.city_roles.contains(&CityRole::Admin));
+        if !user.is_none_or(is_admin) {
+            return Err(forbidden("only an administrator has emergency access"));
+        }
+        let need = state.access_need(self.project);
+        let need =
+            need.ok_or_else(|| invalid("project", "has no two-person rule, so nothing needs approval"))?;
+        line_within("reason", self.reason.trim(), REASON_BYTES_MAX)?;
+        if !(1..=ACCESS_MS / 1000).contains(&self.duration_s) {
+            return Err(invalid("duration_s", format!("is 1 to {} seconds (4 hours)", ACCESS_MS / 1000)));
+        }
+        let (reason, until) = (self.reason.trim().to_owned(), now.plus_ms(self.duration_s * 1000));
+        change.add_approval(Approval {
+            need,
+            requester: user,
+            reason: reason.clone(),
+            requested_at: now,
+            agreed: BTreeSet::new(),
+            valid_from: Some(now),
+            expires_at: until,
+            is_emergency: true,
+        })?;
+        let (number, who) = (change.index, change.actor_name());
+        change.approval_event(
+            Some(self.project),
+            ApprovalEvent::EmergencyAccess { number, who, reason, until },
+        );
+        Ok(())
+    }
+}
+
+impl State {
+    fn drop_approvals(&mut self, is_dropped: impl Fn(&Approval) -> bool) {
+        let dropped = self.tenancy.approvals.iter().filter(|(_, it)| is_dropped(it));
+        for number in dropped.map(|(number, _)| *number).collect::<Vec<_>>() {
+            self.tenancy.approvals.remove(&number);
+        }
+    }
+
+    /// A user is deleted. Clients choose ids, so a later user with this id must inherit nothing. A rule stays on without approvers.
+    pub(super) fn forget_approver(&mut self, user: UserId) {
+        let named = self.tenancy.approvers.iter().filter(|(_, approvers)| approvers.contains(&user));
+        for rule in named.map(|(rule, _)| *rule).collect::<Vec<_>>() {
+            self.tenancy.approvers.get_mut(&rule).expect("the rule was listed above").remove(&user);
+        }
+        self.drop_approvals(|it| {
+            !it.is_emergency && (it.requester == Some(user) || it.agreed.contains(&user))
+        });
+        let emergencies = self.tenancy.approvals.iter().filter(|(_, it)| it.requester == Some(user));
+        for number in emergencies.map(|(number, _)| *number).collect::<Vec<_>>() {
+            let access = self.tenancy.approvals.get_mut(&number).expect("the access was listed above");
+            access.expires_at = access.expires_at.min(self.time);
+        }
+    }
+
+    /// A project is deleted.
+    pub(super) fn forget_rule(&mut self, project: ProjectId) {
+        self.tenancy.approvers.remove(&Some(project));
+        self.drop_approvals(|it| it.need.project == Some(project));
+    }
+}

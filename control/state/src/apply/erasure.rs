@@ -1,0 +1,219 @@
+//! [Erases](scp_model::erasure) a project. The erasure is part of the state and advances with the log, so it needs no client and
+//! continues after any restart.
+//!
+//! # Guarantees
+//! - From its start, users change nothing in the project and read none of its data, and nobody creates anything in it.
+//! - The project's key is removed last: the backup folders need it.
+//! - A server that is down delays nothing but a backup folder that only it sees. Its holdings stay listed.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Actor, Command, EventKind, Kind, ProjectId, Rejection, ResourceKey, Subject, UserId, VmId,
+    backup::BackupSchedule,
+    command::{ConfirmFolderErasure, DeleteKeypair, DeleteProject, EraseProject, RetireImage},
+    erasure::ProjectErasure,
+    resource::Spec,
+    tenancy::ProjectRole,
+};
+
+use super::{Change, Effect, Verdict, check::stale};
+use crate::{State, approvals::unamended, audit::created};
+
+/// Beyond this number, the oldest certificate can no longer be fetched.
+const ERASURES_MAX: usize = 10_000;
+/// Of each list in a record, which has to fit a snapshot's frame.
+const LISTED_MAX: usize = 10_000;
+const FOLDERS_MAX: usize = 100;
+
+impl Effect for EraseProject {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (state, id) = (&*change.state, self.id);
+        if state.residency.erasures.contains_key(&id) {
+            return Ok(());
+        }
+        let project = state.known_project(id)?;
+        state.may_erase(id)?;
+        let managers =
+            state.tenancy.users.values().filter(|it| it.grants.get(&id) == Some(&ProjectRole::Manager));
+        let databases = state.resources_and_trash_of(Kind::Database).filter(|it| it.project == Some(id));
+        let department = state.name_of(Subject::Department(project.department));
+        let erasure = ProjectErasure {
+            name: project.name.clone(),
+            department: department.expect("a project has a department").clone(),
+            project_created_at: project.created_at,
+            started_at: change.now(),
+            requested_by: change.actor_name(),
+            approved_by: Vec::new(),
+            managers: managers.map(|it| it.id).take(LISTED_MAX).collect(),
+            databases: databases.map(|it| it.id).take(LISTED_MAX).collect(),
+            folders: Default::default(),
+            removed_at: None,
+            had_key: false,
+        };
+        let erasures = &mut change.state.residency.erasures;
+        let ended = erasures.iter().filter_map(|(id, it)| Some((it.removed_at?, *id)));
+        if let Some((_, oldest)) = ended.min().filter(|_| erasures.len() >= ERASURES_MAX) {
+            erasures.remove(&oldest);
+        }
+        erasures.insert(id, erasure);
+        change.event(Subject::Project(id), Some(id), EventKind::ProjectErasureStarted);
+        change.advance_erasure(id);
+        Ok(())
+    }
+}
+
+impl Effect for ConfirmFolderErasure {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (state, now) = (&*change.state, change.now());
+        let key = ResourceKey { kind: Kind::BackupSchedule, id: self.schedule };
+        let project = state.known_resource(key)?.project.filter(|it| state.is_being_erased(*it));
+        let project = project.ok_or_else(|| stale("its project is not being erased"))?;
+        let schedule =
+            state.spec_of::<BackupSchedule>(self.schedule).expect("the schedule was found above").clone();
+        if schedule.run.is_none_or(|run| run.node != self.node) {
+            return Err(stale("the node has not claimed the schedule"));
+        }
+        let folder = (schedule.folder.clone(), state.known_node(self.node)?.profile.name.clone());
+        let erasure = change.state.residency.erasures.get_mut(&project).expect("it is being erased");
+        if erasure.folders.len() < FOLDERS_MAX {
+            erasure.folders.insert(folder, now);
+        }
+        // Without volumes, the schedule leaves nothing behind.
+        change.respec(key, Spec::BackupSchedule(BackupSchedule { volumes: Default::default(), ..schedule }));
+        change.drop_resource(key);
+        Ok(())
+    }
+}
+
+impl State {
+    /// Whether its erasure has started, and the project still exists.
+    pub fn is_being_erased(&self, project: ProjectId) -> bool {
+        self.residency.erasures.get(&project).is_some_and(|it| it.removed_at.is_none())
+    }
+
+    fn may_erase(&self, project: ProjectId) -> Verdict {
+        for vm in self.vms_of(project) {
+            self.is_unprotected(Subject::Vm(vm.id))?;
+            self.is_unlocked(vm.id)?;
+        }
+        let mut resources = self.resources.values().filter(|it| it.project == Some(project));
+        resources.try_for_each(|it| self.is_unprotected(Subject::Resource(it.key())))?;
+        let mut images = self.compute.images.values().filter(|it| it.project == project);
+        if let Some(image) = images.find(|it| it.settings.is_protected && !it.is_deleted) {
+            return Err(Rejection::Protected { subject: Subject::Image(image.id) });
+        }
+        let settings = self.app_settings();
+        let mut roots = settings.roots.iter();
+        match roots.find(|(_, it)| self.project_of(Subject::Image(it.archive)) == Some(project)) {
+            Some((name, _)) => Err(Rejection::InUse {
+                subject: Subject::Project(project),
+                by: format!("the added runtime {name}"),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// That a command leaves erased projects alone.
+    pub(super) fn respects_erasures(&self, actor: Actor, command: &Command) -> Verdict {
+        if self.residency.erasures.is_empty() {
+            return Ok(());
+        }
+        let command = unamended(command);
+        let Some(project) =
+            self.project_of_command(command).filter(|it| self.residency.erasures.contains_key(it))
+        else {
+            return Ok(());
+        };
+        let subject = Subject::Project(project);
+        let is_allowed = match command {
+            Command::CreateProject(_) => return Err(Rejection::IdTaken { subject }),
+            _ if !self.is_being_erased(project) => true,
+            Command::EraseProject(_) | Command::RecordAttempt(_) => true,
+            // The way on when a folder is lost, and the approval for it.
+            Command::DeleteResource(delete) => delete.key.kind == Kind::BackupSchedule,
+            Command::RequestApproval(_) | Command::DecideApproval(_) => true,
+            _ => matches!(actor, Actor::Node(_) | Actor::Leader(_)) && created(command).is_none(),
+        };
+        if is_allowed { Ok(()) } else { Err(Rejection::WrongState { subject, state: "being erased".into() }) }
+    }
+
+    pub(super) fn record_approvers(&mut self, project: ProjectId, approvers: &BTreeSet<UserId>) {
+        let names = approvers.iter().filter_map(|it| self.name_of(Subject::User(*it)).cloned()).collect();
+        if let Some(erasure) = self.residency.erasures.get_mut(&project) {
+            erasure.approved_by = names;
+        }
+    }
+}
+
+impl Change<'_> {
+    /// After every command: continues the erasures that waited for something that is gone now.
+    pub(super) fn advance_erasures(&mut self) {
+        if self.state.residency.erasures.is_empty() {
+            return;
+        }
+        let deletions = self
+            .events
+            .iter()
+            .filter(|it| matches!(it.kind, EventKind::VmDeleted | EventKind::ResourceDeleted { .. }));
+        let projects: BTreeSet<ProjectId> = deletions.filter_map(|it| it.project).collect();
+        for project in projects {
+            if self.state.is_being_erased(project) {
+                self.advance_erasure(project);
+            }
+        }
+    }
+
+    /// Deletes all that can be deleted now.
+    fn advance_erasure(&mut self, project: ProjectId) {
+        for id in self.state.vms_of(project).map(|vm| vm.id).collect::<Vec<VmId>>() {
+            let vm = self.state.compute.vms.get_mut(&id).expect("the VM was listed above");
+            vm.goes_to_trash = false;
+            if !vm.is_deleting() {
+                self.begin_deletion(id);
+            }
+        }
+        self.purge_trash_of(project);
+        self.drop_all(project, |kind| {
+            matches!(kind, Kind::IscsiExport | Kind::LoadBalancer | Kind::App | Kind::Database)
+        });
+        if self.state.vms_of(project).next().is_some() {
+            return;
+        }
+        self.drop_all(project, |kind| kind != Kind::BackupSchedule);
+        self.drop_images_and_keypairs(project);
+        if self.state.count_of(project, Kind::BackupSchedule) > 0 {
+            return;
+        }
+        let (now, had_key) = (self.now(), self.state.keys.projects.contains_key(&project));
+        if (DeleteProject { id: project }).apply(self).is_ok() {
+            let erasure = self.state.residency.erasures.get_mut(&project).expect("it is being erased");
+            (erasure.removed_at, erasure.had_key) = (Some(now), had_key);
+        }
+    }
+
+    /// Users first: kinds are listed after those that they use.
+    fn drop_all(&mut self, project: ProjectId, is_due: impl Fn(Kind) -> bool) {
+        let own = self.state.resources.values().filter(|it| it.project == Some(project));
+        let keys: Vec<ResourceKey> = own.map(|it| it.key()).filter(|key| is_due(key.kind)).collect();
+        for key in keys.into_iter().rev() {
+            // A part goes with its owner.
+            if self.state.resources.contains_key(&key) {
+                self.drop_resource(key);
+            }
+        }
+    }
+
+    /// The data of an image stays for as long as another project's disk reads from it.
+    fn drop_images_and_keypairs(&mut self, project: ProjectId) {
+        let images = self.state.compute.images.values().filter(|it| it.project == project && !it.is_deleted);
+        for id in images.map(|it| it.id).collect::<Vec<_>>() {
+            RetireImage { id }.apply(self).expect("no image was protected when the project was frozen");
+        }
+        self.drop_archives_of(project);
+        let keypairs = self.state.tenancy.keypairs.values().filter(|it| it.project == project);
+        for id in keypairs.map(|it| it.id).collect::<Vec<_>>() {
+            DeleteKeypair { id }.apply(self).expect("the keypair was listed above");
+        }
+    }
+}

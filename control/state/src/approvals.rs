@@ -1,0 +1,444 @@
+//! Decides which approvals a command needs under the [two-person rule](scp_model::approval).
+//!
+//! A project's own rule applies to it; without one, the city's does. Nodes and the leader need no approval.
+//!
+//! # Guarantees
+//! - Whoever is not a member of a project needs access for every command about it, except those in [`is_upkeep`]. A new command
+//!   is therefore guarded by default.
+//! - Without a rule nothing needs approval.
+//!
+//! # Caveats
+//! The descriptions are stored and hashed into the audit chain, so their wording is a format.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Actor, Command, Kind, ProjectId, Subject, Timestamp, UserId,
+    app::App,
+    approval::{Approval, ApprovalNeed, Guarded},
+    backup::BackupSchedule,
+    command::{
+        Access, ChangeResource, DeleteImage, ImageChange, RecordAccess, RetireImage, SetDataRules,
+        SetLegalBasis, SetTwoPersonRule, UpdateUser,
+    },
+    image::Visibility,
+    residency::{Clause, DataClass, DataRules, LegalBasis, Location},
+    resource::Spec,
+    tenancy::{CityRole, ProjectRole, User},
+    treaty::Treaty,
+};
+
+use crate::{
+    State,
+    audit::{created, subject_of},
+};
+
+/// The user behind an actor; none: root on a server, or a node.
+pub fn requester(actor: Actor) -> Option<UserId> {
+    match actor {
+        Actor::User(user, _) | Actor::Program { user, .. } => Some(user),
+        Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
+    }
+}
+
+impl State {
+    /// The rule that applies to a project or to the city: whose it is, and its approvers.
+    pub fn two_person_rule(
+        &self,
+        project: Option<ProjectId>,
+    ) -> Option<(Option<ProjectId>, &BTreeSet<UserId>)> {
+        [project, None].into_iter().find_map(|owner| Some((owner, self.tenancy.approvers.get(&owner)?)))
+    }
+
+    /// What access to a project needs; none: no rule applies to it.
+    pub fn access_need(&self, project: ProjectId) -> Option<ApprovalNeed> {
+        let subject = Subject::Project(project);
+        self.need(
+            Some(project),
+            Guarded::Access,
+            subject,
+            format!("access the data of {}", self.title(subject)),
+        )
+    }
+
+    /// The request, approval or emergency access that an actor has for a need. A valid one comes first.
+    pub fn approval_for(
+        &self,
+        actor: Actor,
+        need: &ApprovalNeed,
+        now: Timestamp,
+    ) -> Option<(u64, &Approval)> {
+        let own =
+            self.tenancy.approvals.iter().filter(|(_, it)| {
+                it.requester == requester(actor) && it.need == *need && now < it.expires_at
+            });
+        own.min_by_key(|(_, it)| !it.is_valid(now)).map(|(number, it)| (*number, it))
+    }
+
+    /// The numbers of the approvals that cover a command, or its first need without one.
+    pub fn approvals_of(
+        &self,
+        actor: Actor,
+        command: &Command,
+        now: Timestamp,
+    ) -> Result<Vec<u64>, Box<ApprovalNeed>> {
+        if self.tenancy.approvers.is_empty() || matches!(actor, Actor::Node(_) | Actor::Leader(_)) {
+            return Ok(Vec::new());
+        }
+        let covering = |need: ApprovalNeed| match self.approval_for(actor, &need, now) {
+            Some((number, approval)) if approval.is_valid(now) => Ok(number),
+            Some(_) | None => Err(Box::new(need)),
+        };
+        self.approval_needs(actor, unamended(command)).into_iter().map(covering).collect()
+    }
+
+    fn need(
+        &self,
+        project: Option<ProjectId>,
+        action: Guarded,
+        subject: Subject,
+        what: String,
+    ) -> Option<ApprovalNeed> {
+        let (rule, _) = self.two_person_rule(project)?;
+        Some(ApprovalNeed { rule, project, action, subject, what })
+    }
+
+    fn role_in_project(&self, actor: Actor, project: ProjectId) -> Option<ProjectRole> {
+        self.tenancy.users.get(&requester(actor)?)?.grants.get(&project).copied()
+    }
+
+    fn approval_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
+        let mut needs = self.account_needs(actor, command);
+        needs.extend(self.city_need(command));
+        if let Command::SetLegalBasis(set) = command {
+            needs.extend(self.legal_basis_needs(*set));
+        }
+        let project = self.project_of_command(command).filter(|it| self.tenancy.projects.contains_key(it));
+        let Some(project) = project else { return needs };
+        let own = self.project_need(project, command);
+        // An approved deletion or policy change discloses nothing.
+        let is_covered = own.is_some() || is_upkeep(command) || self.is_open(actor, command);
+        if !is_covered && self.role_in_project(actor, project) < Some(ProjectRole::Member) {
+            needs.extend(self.access_need(project));
+        }
+        needs.extend(
+            own.and_then(|(action, what)| self.need(Some(project), action, subject_of(command), what)),
+        );
+        needs
+    }
+
+    /// The project whose resources a command creates or works on.
+    pub(crate) fn project_of_command(&self, command: &Command) -> Option<ProjectId> {
+        created(command).map_or_else(|| self.project_concerned(command), |(_, project)| project)
+    }
+
+    /// Whether it concerns only what is public, or shared with the actor.
+    fn is_open(&self, actor: Actor, command: &Command) -> bool {
+        let is_shared = |id| {
+            let members = self.compute.images.get(&id).into_iter().flat_map(|it| it.settings.members.keys());
+            members
+                .copied()
+                .filter(|it| self.role_in_project(actor, *it) >= Some(ProjectRole::Member))
+                .collect::<Vec<_>>()
+        };
+        let is_public =
+            |id| self.compute.images.get(&id).is_some_and(|it| it.visibility == Visibility::Public);
+        match command {
+            Command::RecordAccess(record) => match **record {
+                RecordAccess { subject: Subject::Image(id), .. } => {
+                    is_public(id) || !is_shared(id).is_empty()
+                }
+                RecordAccess { access: Access::Export, subject: Subject::Resource(key), ref abroad } => {
+                    let app = self.spec_of::<App>(key.id).filter(|_| key.kind == Kind::App);
+                    let published = app.and_then(|app| Some((app, app.publication.as_ref()?)));
+                    published.is_some_and(|(app, it)| abroad.is_some() || it.package == app.template.package)
+                }
+                _ => false,
+            },
+            // Operators maintain the public images.
+            Command::CreateImage(create) => create.visibility == Visibility::Public,
+            Command::RegisterImage(register) => register.visibility == Visibility::Public,
+            Command::FillImage(fill) => is_public(fill.id),
+            Command::DeleteImage(DeleteImage { id }) | Command::RetireImage(RetireImage { id }) => {
+                is_public(*id)
+            }
+            Command::ChangeImage(change) if is_public(change.id) => true,
+            Command::ChangeImage(change) => matches!(
+                change.changes[..],
+                [ImageChange::Member(member, _)] if is_shared(change.id).contains(&member)
+            ),
+            _ => false,
+        }
+    }
+
+    /// What everybody needs approval for, members too.
+    fn project_need(&self, project: ProjectId, command: &Command) -> Option<(Guarded, String)> {
+        let subject = subject_of(command);
+        let title = self.title(subject);
+        let kind = if let Subject::Resource(key) = subject { Some(key.kind) } else { None };
+        Some(match command {
+            Command::EraseProject(_) if self.residency.erasures.contains_key(&project) => return None,
+            Command::EraseProject(_) => {
+                (Guarded::Erase, format!("erase {title}, with its trash and backups"))
+            }
+            Command::DeleteProject(_) => (Guarded::Erase, format!("delete {title}, with its trash")),
+            Command::DeleteResource(_) | Command::MoveToTrash(_) | Command::PurgeFromTrash(_) => {
+                match kind? {
+                    Kind::BackupSchedule => (Guarded::DeleteBackups, format!("delete {title}")),
+                    Kind::Database if matches!(command, Command::MoveToTrash(_)) => (
+                        Guarded::DeleteBackups,
+                        format!("move {title} to the trash, where its backups expire"),
+                    ),
+                    Kind::Database => {
+                        (Guarded::DeleteBackups, format!("delete {title} and its backups for good"))
+                    }
+                    _ => return None,
+                }
+            }
+            Command::ChangeResource(change) => (Guarded::DeleteBackups, self.shortened(change, &title)?),
+            Command::SetDataRules(set) => (Guarded::LoosenPolicy, self.loosened(set, &title)?),
+            Command::SetDataClass(set) => {
+                let or_project = |class: Option<DataClass>| class.unwrap_or(self.class_of_project(project));
+                let (before, after) =
+                    (or_project(self.residency.data_classes.get(&subject).copied()), or_project(set.class));
+                (after < before)
+                    .then(|| (Guarded::LoosenPolicy, format!("declare {title} to be {after} data")))?
+            }
+            Command::SetTrashRetention(set) if set.retention_s < self.trash_retention_s(project) => (
+                Guarded::LoosenPolicy,
+                format!("shorten the trash retention of {title} to {} s", set.retention_s),
+            ),
+            Command::SetTwoPersonRule(set) => (Guarded::ChangeRule, self.changed_rule(set)?),
+            _ => return None,
+        })
+    }
+
+    fn shortened(&self, change: &ChangeResource, title: &str) -> Option<String> {
+        let Spec::BackupSchedule(after) = &change.spec else { return None };
+        let before = self.spec_of::<BackupSchedule>(change.id)?;
+        let reach = |it: &BackupSchedule| u32::from(it.keep) * u32::from(it.every.minutes());
+        let is_less = after.every.minutes() > before.every.minutes() || reach(after) < reach(before);
+        is_less.then(|| {
+            format!("let {title} keep {} backups, one every {} minutes", after.keep, after.every.minutes())
+        })
+    }
+
+    fn loosened(&self, set: &SetDataRules, title: &str) -> Option<String> {
+        let before = self.residency.projects.get(&set.project).cloned().unwrap_or_default();
+        if before.all().all(|before| is_as_strict(&set.rules, before)) {
+            return None;
+        }
+        let classes: Vec<&str> = set.rules.classes.iter().map(|class| class.word()).collect();
+        let clauses: Vec<String> = set.rules.policy.clauses.iter().map(Clause::to_string).collect();
+        Some(format!("give {title} the classes {} and the policy [{}]", classes.join(","), clauses.join(" ")))
+    }
+
+    fn changed_rule(&self, set: &SetTwoPersonRule) -> Option<String> {
+        // A rule whose approvers were all deleted is still on.
+        if self.tenancy.approvers.get(&set.project) == Some(&set.approvers).filter(|it| !it.is_empty()) {
+            return None;
+        }
+        let owner = set.project.map_or("the city".into(), |project| self.title(Subject::Project(project)));
+        let name = |user: &UserId| {
+            self.name_of(Subject::User(*user)).map_or_else(|| user.to_string(), ToString::to_string)
+        };
+        let names: Vec<String> = set.approvers.iter().map(name).collect();
+        Some(match names.is_empty() {
+            true => format!("switch off the two-person rule of {owner}"),
+            false => format!("make {} the approvers of {owner}", names.join(", ")),
+        })
+    }
+
+    /// What only the city's rule guards.
+    fn city_need(&self, command: &Command) -> Option<ApprovalNeed> {
+        let subject = subject_of(command);
+        let (action, subject, what) = match command {
+            Command::SetTwoPersonRule(set) if set.project.is_none() => {
+                (Guarded::ChangeRule, subject, self.changed_rule(set)?)
+            }
+            // Each attempt has another id.
+            Command::CreateJoinToken(_) => {
+                (Guarded::Grant, Subject::City, "invite a server, whose root is an administrator".into())
+            }
+            Command::SetRecoveryKey(_) if self.keys.recovery_key.is_some() => {
+                (Guarded::Grant, subject, "replace the recovery code".into())
+            }
+            Command::DeleteResource(delete) if delete.key.kind == Kind::Alert => {
+                (Guarded::LoosenPolicy, subject, format!("delete {}", self.title(subject)))
+            }
+            Command::CreateResource(create) => {
+                (Guarded::LoosenPolicy, Subject::City, new_treaty(&create.spec, None)?)
+            }
+            Command::ChangeResource(change) => (
+                Guarded::LoosenPolicy,
+                Subject::City,
+                new_treaty(&change.spec, self.spec_of::<Treaty>(change.id))?,
+            ),
+            _ => return None,
+        };
+        self.need(None, action, subject, what)
+    }
+
+    /// One for each rule with a project whose data may then be in the country, or stay there longer.
+    fn legal_basis_needs(&self, set: SetLegalBasis) -> Vec<ApprovalNeed> {
+        let SetLegalBasis { country, basis } = set;
+        let (before, after) = (
+            self.law_in(country),
+            Location { country, basis: basis.unwrap_or_else(|| LegalBasis::of(country)) },
+        );
+        let opens = |rules: &DataRules| {
+            let allows = |class, at, time| self.breaks(rules, Some(class), at, time).is_none();
+            let ends = if let LegalBasis::Adequacy { ends: Some(day) } = before.basis {
+                day.begins()
+            } else {
+                self.time
+            };
+            let mut cases =
+                rules.classes.iter().flat_map(|class| [(*class, self.time), (*class, ends.max(self.time))]);
+            cases.any(|(class, time)| allows(class, after, time) && !allows(class, before, time))
+        };
+        let affected = self.residency.projects.iter().filter(|(_, it)| it.all().any(opens));
+        let rules: BTreeSet<_> =
+            affected.filter_map(|(project, _)| Some(self.two_person_rule(Some(*project))?.0)).collect();
+        let what = format!("set the legal basis of {country} to {}", after.basis);
+        rules
+            .into_iter()
+            .filter_map(|rule| self.need(rule, Guarded::LoosenPolicy, Subject::City, what.clone()))
+            .collect()
+    }
+
+    fn account_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
+        let takeover = |id: UserId, what: &str| match self.tenancy.users.get(&id) {
+            // An API token is not its owner: somebody else may have created it.
+            Some(user)
+                if actor.without_address() != Actor::User(id, None)
+                    || matches!(actor, Actor::Program { .. }) =>
+            {
+                self.takeover_needs(user, what)
+            }
+            Some(_) | None => Vec::new(),
+        };
+        match command {
+            Command::CreateUser(create) => {
+                // Each attempt has another id.
+                let name = &create.name;
+                let what = format!("create the administrator {name}");
+                let admin = self.need(None, Guarded::Grant, Subject::City, what);
+                let roles = create.grants.iter().filter_map(|(project, role)| {
+                    self.role_need(actor, *project, *role, Subject::City, &format!("the new user {name}"))
+                });
+                admin
+                    .filter(|_| create.city_roles.contains(&CityRole::Admin))
+                    .into_iter()
+                    .chain(roles)
+                    .collect()
+            }
+            Command::UpdateUser(update) => {
+                let password =
+                    update.password_hash.iter().flat_map(|_| takeover(update.id, "set the password of"));
+                self.promotion_needs(actor, update).into_iter().chain(password).collect()
+            }
+            Command::SetTotp(set) => takeover(set.user, "change the second factor of"),
+            Command::CreateApiToken(create) => takeover(create.user, "create an API token of"),
+            _ => Vec::new(),
+        }
+    }
+
+    fn promotion_needs(&self, actor: Actor, update: &UpdateUser) -> Vec<ApprovalNeed> {
+        let Some(user) = self.tenancy.users.get(&update.id) else { return Vec::new() };
+        let subject = Subject::User(user.id);
+        let title = self.title(subject);
+        let was_admin = user.city_roles.contains(&CityRole::Admin);
+        let is_admin = update.city_roles.as_ref().map_or(was_admin, |roles| roles.contains(&CityRole::Admin));
+        let gains = is_admin && (!was_admin || !user.enabled && update.enabled == Some(true));
+        let admin = self
+            .need(None, Guarded::Grant, subject, format!("make {title} an administrator"))
+            .filter(|_| gains);
+        let raised =
+            update.grants.iter().filter(|(project, role)| **role > user.grants.get(project).copied());
+        let roles =
+            raised.filter_map(|(project, role)| self.role_need(actor, *project, (*role)?, subject, &title));
+        admin.into_iter().chain(roles).collect()
+    }
+
+    /// A project's managers grant roles in it by themselves.
+    fn role_need(
+        &self,
+        actor: Actor,
+        project: ProjectId,
+        role: ProjectRole,
+        subject: Subject,
+        who: &str,
+    ) -> Option<ApprovalNeed> {
+        let word = match role {
+            ProjectRole::Reader => "reader",
+            ProjectRole::Member => "member",
+            ProjectRole::Manager => "manager",
+        };
+        let what = format!("make {who} a {word} of {}", self.title(Subject::Project(project)));
+        let need = self.need(Some(project), Guarded::Grant, subject, what);
+        need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
+    }
+
+    /// One for each rule under which the account is worth something.
+    fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
+        let named =
+            self.tenancy.approvers.iter().filter(|(_, it)| it.contains(&user.id)).map(|(rule, _)| *rule);
+        let granted = user.grants.keys().filter_map(|project| Some(self.two_person_rule(Some(*project))?.0));
+        let requests = self
+            .tenancy
+            .approvals
+            .values()
+            .filter(|it| it.requester == Some(user.id) && self.time < it.expires_at);
+        let city = user.city_roles.contains(&CityRole::Admin).then_some(None);
+        let rules: BTreeSet<_> =
+            named.chain(granted).chain(requests.map(|it| it.need.rule)).chain(city).collect();
+        let subject = Subject::User(user.id);
+        let what = format!("{what} {}", self.title(subject));
+        rules.into_iter().filter_map(|rule| self.need(rule, Guarded::Grant, subject, what.clone())).collect()
+    }
+}
+
+/// The command inside an amendment.
+pub(crate) fn unamended(command: &Command) -> &Command {
+    match command {
+        Command::Amend(amend) => amend.command.as_ref().unwrap_or(command),
+        _ => command,
+    }
+}
+
+/// Whether an administrator may do it to any project: it neither discloses nor destroys data.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
+fn is_upkeep(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
+        | Command::RebootVm(_) | Command::EvacuateVm(_) | Command::ReplacePrimary(_) | Command::RecordAttempt(_)
+        | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
+        // These have a need of their own when they loosen anything.
+        | Command::SetDataRules(_) | Command::SetDataClass(_) | Command::SetTrashRetention(_)
+        | Command::SetTwoPersonRule(_) | Command::EraseProject(_)
+    )
+}
+
+/// Whether `after` forbids all that `before` does, judged by the clauses alone: `PT` does not count as a part of `eea`.
+fn is_as_strict(after: &DataRules, before: &DataRules) -> bool {
+    let is_kept = |old: &Clause| {
+        after.policy.clauses.iter().any(|new| new.class <= old.class && new.places.is_subset(&old.places))
+    };
+    after.class() >= before.class() && before.policy.clauses.iter().all(is_kept)
+}
+
+/// Describes a treaty that is new, has other terms, or is no longer suspended.
+fn new_treaty(spec: &Spec, before: Option<&Treaty>) -> Option<String> {
+    let Spec::Treaty(after) = spec else { return None };
+    if before.is_some_and(|it| it.document == after.document && (after.is_suspended || !it.is_suspended)) {
+        return None;
+    }
+    let questions: Vec<&str> = after.questions.iter().map(|it| it.word()).collect();
+    let Treaty { key, country, data, .. } = after;
+    Some(format!(
+        "put a treaty in force with the city in {country} whose key is {key}: {data} data, questions about {}",
+        questions.join(",")
+    ))
+}

@@ -276,10 +276,13 @@ impl<'a> Round<'a> {
                 (VmPhase::Crashed, Some(failure.or(waits_for).unwrap_or_else(pause)))
             }
             // It begins paused, until it is connected; and it is paused for a moment when a disk grows or is reopened.
-            Intent::Resume if starting => match here.vm.status.phase {
-                VmPhase::Running => (VmPhase::Running, failure),
-                _ => (VmPhase::Starting, failure),
-            },
+            // An observation of that moment can arrive after the op has ended.
+            Intent::Resume if starting || here.fact.is_some_and(|fact| fact.is_held) => {
+                match here.vm.status.phase {
+                    VmPhase::Running => (VmPhase::Running, failure),
+                    _ => (VmPhase::Starting, failure),
+                }
+            }
             Intent::Resume => {
                 let paused =
                     || "paused by its hypervisor, as on a disk error; it is resumed with backoff".to_owned();

@@ -125,6 +125,7 @@ fn stranger() -> Instance {
         run: RunState::Running,
         started_at: None,
         was_forced: false,
+        is_held: false,
     };
     Instance { fact, image: None, starts: 1 }
 }

@@ -15,7 +15,7 @@ use scp_model::{
     network::spec::VmNetwork,
     op::OpSubject,
     resource::Spec,
-    vm::{GuestSetup, VmSpec},
+    vm::{GuestSetup, VmPhase, VmSpec},
     vm_control::VmAction,
     volume::{Defect, Mark, VmDisk, Volume},
 };
@@ -73,6 +73,7 @@ fn guest(town: &Town, vm: VmId, epoch: Epoch, generation: u64) -> VmFact {
         run: RunState::Running,
         started_at: Some(town.now),
         was_forced: false,
+        is_held: false,
     }
 }
 
@@ -163,6 +164,27 @@ fn a_guest_that_is_rebuilt_keeps_its_old_disk_until_it_has_flushed_its_other_vol
     assert!(closes(&ops, root) && !removes_disk(&ops), "{ops:?}");
     town.report("n1", vec![Report::UnitGone { unit: Unit::Head(root), epoch }]);
     assert!(removes_disk(&plan(&mut agent, &town)));
+}
+
+#[test]
+fn a_late_observation_of_the_pause_during_a_start_is_no_crash() {
+    for (is_held, expected) in [(true, VmPhase::Starting), (false, VmPhase::Crashed)] {
+        let town = town();
+        let mut agent = Agent::new(town.node("n1"));
+        let running = guest(&town, WEB, epoch(&town, WEB), town.state.compute.vms[&WEB].generation);
+        let mut facts = observed(&town, 0);
+        facts.remove(0);
+        agent.observed(facts);
+        let ops = plan(&mut agent, &town);
+        agent.finished(about_web(&ops).expect("it starts"), Ok(vec![Fact::Vm(running.clone())]), town.now);
+        agent.noticed(Fact::Vm(VmFact { run: RunState::Paused, is_held, ..running }));
+        let reports = agent.plan(&town.state, Standing::CaughtUp, town.now).reports;
+        let phase = reports.iter().find_map(|report| match report {
+            Report::Vm { vm: WEB, phase, .. } => Some(*phase),
+            _ => None,
+        });
+        assert_eq!(phase, Some(expected));
+    }
 }
 
 #[test]

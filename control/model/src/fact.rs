@@ -177,6 +177,8 @@ pub struct VmFact {
     pub started_at: Option<Timestamp>,
     /// It was switched off without having shut down: it is off, or this answers the reboot that did it.
     pub was_forced: bool,
+    /// It is paused on purpose, as during its start, and not because of an error.
+    pub is_held: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -80,6 +80,7 @@ impl Instance {
             run: self.off.map_or(active, |off| off_state(self.record.power, off)),
             started_at: if self.off.is_none() { self.record.started_at } else { None },
             was_forced: self.off == Some(Off::Forced),
+            is_held: self.is_paused,
         })
     }
 

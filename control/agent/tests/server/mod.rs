@@ -99,6 +99,7 @@ impl Server {
                 run: RunState::Stopped,
                 started_at: None,
                 was_forced: false,
+                is_held: false,
             },
             image: Some(disk.image),
             starts: 0,

@@ -25,6 +25,7 @@ use crate::{
 pub(super) struct Found {
     pub(super) record: Result<Record, RecordError>,
     pub(super) state: State,
+    pub(super) is_held: bool,
 }
 
 /// Whether there is a process, and what state the guest in it is in.
@@ -81,6 +82,12 @@ fn state_of(state: sys::virDomainState, reason: i32) -> State {
     }
 }
 
+/// Whether a domain is paused by a call of ours. A guest with ports starts so, until it is connected.
+fn is_held(state: sys::virDomainState, reason: i32) -> bool {
+    state == sys::VIR_DOMAIN_PAUSED
+        && [sys::VIR_DOMAIN_PAUSED_USER, sys::VIR_DOMAIN_PAUSED_MIGRATION].contains(&(reason as u32))
+}
+
 /// Turns "there is none" into `None`.
 fn there<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
@@ -115,7 +122,7 @@ fn found(domain: &Domain) -> Result<Found, Error> {
             Err(RecordError(format!("it speaks of VM {}", record.vm)))
         }
     });
-    Ok(Found { record, state: state_of(state, reason) })
+    Ok(Found { record, state: state_of(state, reason), is_held: is_held(state, reason) })
 }
 
 /// The domain of a VM, whoever made it.
@@ -138,6 +145,7 @@ fn fact(name: &str, found: &Found) -> Fact {
             run: found.state.run(record.power),
             started_at: record.started_at.filter(|_| found.state.has_a_guest()),
             was_forced: found.state == State::Off(Off::Forced),
+            is_held: found.is_held,
         }),
         Err(why) => {
             let running = if found.state.is_active() { "running" } else { "off" };
@@ -328,6 +336,8 @@ mod tests {
         assert_eq!(paused(sys::VIR_DOMAIN_PAUSED_IOERROR), State::Paused);
         assert_eq!(paused(sys::VIR_DOMAIN_PAUSED_CRASHED), State::Dead);
         assert_eq!(paused(sys::VIR_DOMAIN_PAUSED_STARTING_UP), State::Running);
+        assert!(is_held(sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_USER as i32));
+        assert!(!is_held(sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_IOERROR as i32));
         assert_eq!(state_of(sys::VIR_DOMAIN_SHUTDOWN, 0), State::Running);
         assert_eq!(state_of(sys::VIR_DOMAIN_CRASHED, 0), State::Dead);
         assert!(State::Dead.is_active() && !State::Dead.has_a_guest());

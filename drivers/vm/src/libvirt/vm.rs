@@ -333,7 +333,7 @@ impl Libvirt {
         let found = self.link.run(doing, move |connect| domain::find(connect, vm)).await?;
         match found {
             None => Ok(None),
-            Some(Found { record: Ok(record), state }) => Ok(Some((record, state))),
+            Some(Found { record: Ok(record), state, .. }) => Ok(Some((record, state))),
             Some(Found { record: Err(why), .. }) => {
                 let name = domain_name(vm);
                 let why = format!(

@@ -7,7 +7,7 @@ use scp_client::{
 
 use crate::{
     app::App,
-    commands::{node, overcommit},
+    commands::{node, overcommit, resource::network_encryption},
     error::{CliError, Exit, Result},
     output::{clean, mib, table},
 };
@@ -89,6 +89,9 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
         mib(status.offered.memory_mib),
         overcommitted(status.overcommit.as_ref()),
     )));
+    if let Some(encryption) = status.tunnel_encryption {
+        text.push_str(&format!("Tunnels between servers: {}.\n", network_encryption::state(encryption)));
+    }
     if !nodes.is_empty() {
         text.push('\n');
         let is_silent =
@@ -194,6 +197,7 @@ mod tests {
             offered: v1::Resources { vcpus: 8, memory_mib: 4096, disk_mib: 0 },
             allocated: v1::Resources { vcpus: 1, memory_mib: 1024, disk_mib: 0 },
             overcommit: Some(testing::overcommit()),
+            tunnel_encryption: None,
             level: 2,
             time: v1::Time(scp_model::Timestamp(1_764_000_012_000)),
         }

@@ -38,8 +38,6 @@ pub struct Config {
     pub logs: PathBuf,
     pub database_socket: PathBuf,
     pub router_socket: PathBuf,
-    /// Of an instance's card.
-    pub mtu: u32,
     pub limits: Limits,
 }
 
@@ -84,6 +82,9 @@ pub struct Inputs {
     pub shares: BTreeMap<ResourceId, PathBuf>,
     /// With a card: the name of the outer end of its veth pair. That end is down; the process starts when it is up.
     pub link: Option<String>,
+    /// Of the card.
+    #[serde(default)]
+    pub mtu: u32,
 }
 
 /// What all instances have in common.

@@ -41,7 +41,7 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     ip(&format!("-n {name} link set lo up")).await?;
     match (&spec.order.card, &spec.inputs.link) {
         (None, _) => Ok(()),
-        (Some(card), Some(link)) => add_card(&name, card, link, spec.config.mtu).await,
+        (Some(card), Some(link)) => add_card(&name, card, link, spec.inputs.mtu).await,
         (Some(_), None) => Err(io::Error::other("an instance with a card needs the name of a link")),
     }
 }

@@ -10,7 +10,10 @@ use std::{
 
 use scp_model::{
     ResourceId,
-    network::node::{NetNumber, NodeNetwork, Router},
+    network::{
+        node::{NetNumber, NodeNetwork, Router},
+        tunnel::TunnelEncryption,
+    },
 };
 use tokio::{sync::mpsc, time::Instant};
 
@@ -23,7 +26,7 @@ use crate::{
     node::{Held, NodeSide},
     router::{LiveRouter, ordered_taps, remove_taps},
     seen,
-    tunnel::{TunnelLayer, Vxlan},
+    transport::{Transport, TunnelStatus},
 };
 
 /// So many routers are worked on at once: each waits for programs most of the time.
@@ -81,6 +84,7 @@ pub(crate) struct Driver {
     home: Namespace,
     node: NodeSide,
     lans: Lans,
+    transport: Transport,
     routers: BTreeMap<NetNumber, LiveRouter>,
     shared: Shared,
     /// The router of each port, of the order that was given last.
@@ -96,18 +100,18 @@ impl Driver {
         dnsmasq::make_readable_dir(&config.run_dir)
             .map_err(|error| NetworkError::file(&config.run_dir, &error))?;
         let home = Namespace::own().map_err(|error| NetworkError::namespace("of this process", &error))?;
-        let mut routers = BTreeMap::new();
+        let (transport, mut routers) = (Transport::new(&config), BTreeMap::new());
         // None was ever made: the directory is not there.
         for entry in std::fs::read_dir(NAMES).into_iter().flatten().flatten() {
             if let Some(number) = entry.file_name().to_str().and_then(names::router_of) {
                 let files = files(&config, &number.0.to_string());
-                routers.insert(number, LiveRouter::open(number, files, tunnel_layer())?);
+                routers.insert(number, LiveRouter::open(number, files, transport.layer.clone())?);
             }
         }
         let node = NodeSide::open(config.clone(), shared.held.clone());
         let lans = Lans::new(&config);
-        let driver =
-            Self { config, home, node, lans, routers, shared, ports: BTreeMap::new(), is_equipped: false };
+        let ports = BTreeMap::new();
+        let driver = Self { config, home, node, lans, transport, routers, shared, ports, is_equipped: false };
         driver.publish();
         Ok(driver)
     }
@@ -115,9 +119,10 @@ impl Driver {
     pub(crate) fn apply(&mut self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
         self.ports = ports(order);
         let has_routers = !(order.routers.is_empty() && self.routers.is_empty());
-        if !has_routers && order.own.is_none() && self.node.is_unused() {
-            // A server without tenant networks need not even have the tools.
-            return Ok(vec![]);
+        let needs_rules = order.own.is_some() || order.encryption == TunnelEncryption::On;
+        if !has_routers && !needs_rules && self.node.is_unused() {
+            // A server without tenant networks need not even have the tools, and has nothing to undo.
+            return self.transport.encrypt(order).map(|_| vec![]);
         }
         if has_routers && !missing::has_bridge_filter() {
             return Err(NetworkError::Lacks(missing::bridge_filter()));
@@ -132,6 +137,10 @@ impl Driver {
             Err(error) => failures.push(error),
         };
         take(None, Ok(protected));
+        take(None, self.transport.encrypt(order));
+        if has_routers {
+            take(None, self.prepare_tunnels(order));
+        }
         let mut refused = BTreeSet::new();
         for (number, router) in &order.routers {
             if let Err(why) = check(*number, router) {
@@ -141,7 +150,8 @@ impl Driver {
         }
         for number in order.routers.keys() {
             if !self.routers.contains_key(number) && !refused.contains(number) {
-                match LiveRouter::open(*number, files(&self.config, &number.0.to_string()), tunnel_layer()) {
+                let files = files(&self.config, &number.0.to_string());
+                match LiveRouter::open(*number, files, self.transport.layer.clone()) {
                     Ok(router) => drop(self.routers.insert(*number, router)),
                     Err(error) => take(Some(*number), Err(error)),
                 }
@@ -160,13 +170,27 @@ impl Driver {
             take(Some(router.number), router.announce().map(|()| vec![]));
         }
         if routers.is_empty() {
-            take(None, if order.own.is_some() { self.node.stop_resolver() } else { self.node.leave() });
+            take(None, self.transport.release());
+            take(None, if needs_rules { self.node.stop_resolver() } else { self.node.leave() });
         }
         match failures.len() {
             0 => Ok(repairs),
             1 => Err(failures.remove(0)),
             _ => Err(NetworkError::Several(failures)),
         }
+    }
+
+    /// The kernel does not notify routers of what happens to a back end's own tables.
+    fn prepare_tunnels(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
+        let done = self.transport.prepare(order);
+        if !done.as_ref().is_ok_and(Vec::is_empty) {
+            self.routers.values_mut().for_each(LiveRouter::distrust);
+        }
+        done
+    }
+
+    pub(crate) fn tunnels(&mut self) -> TunnelStatus {
+        self.transport.status()
     }
 
     /// The order without the floating IPs of shared addresses that a guest of another node holds.
@@ -217,6 +241,7 @@ impl Driver {
                 let threads: Vec<_> = some
                     .iter_mut()
                     .map(|router| {
+                        router.set_encryption(order.encryption);
                         let order = order.routers.get(&router.number).unwrap_or(&empty);
                         scope.spawn(move || (router.number, router.apply(order, node)))
                     })
@@ -264,7 +289,8 @@ impl Driver {
         if self.is_equipped {
             return missing::find_again();
         }
-        let missing = missing::find(&self.config);
+        let mut missing = missing::find(&self.config);
+        missing.extend(self.transport.layer.back_end().err());
         self.is_equipped = missing.is_empty();
         missing
     }
@@ -330,9 +356,4 @@ fn ports(order: &NodeNetwork) -> BTreeMap<ResourceId, NetNumber> {
         here.map(move |port| (port.id, *number))
     });
     ports.collect()
-}
-
-/// The back end of this server.
-fn tunnel_layer() -> Arc<dyn TunnelLayer> {
-    Arc::new(Vxlan)
 }

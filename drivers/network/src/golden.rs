@@ -111,8 +111,12 @@ pub(crate) fn shop() -> Router {
 fn a_router_is_made_as_reviewed() {
     let (number, router) = (NetNumber(17), shop());
     let taps: BTreeSet<_> = [names::tap(ResourceId::from_u128(1))].into();
-    let place =
-        RouterContext { router: number, node: "10.77.0.11".parse().expect("an address"), taps: &taps };
+    let place = RouterContext {
+        router: number,
+        node: "10.77.0.11".parse().expect("an address"),
+        mtu: 1450,
+        taps: &taps,
+    };
     let steps = Links::of_router(&place, &router).steps_from(&Links::default());
     let at = dns::DnsmasqContext { router: number, mtu: 1450, dir: Path::new("/run/scp/network/dns/17") };
     let files = dns::of_router(&at, &router);
@@ -140,8 +144,12 @@ fn answers_go_back_through_the_entrance_as_reviewed() {
     let elsewhere = Router { entrance: Some(Entrance { node, ports }), floating: vec![], ..router.clone() };
     let router = Router { floating: vec![], ..router };
     let taps = BTreeSet::new();
-    let place =
-        RouterContext { router: NetNumber(17), node: "10.77.0.11".parse().expect("an address"), taps: &taps };
+    let place = RouterContext {
+        router: NetNumber(17),
+        node: "10.77.0.11".parse().expect("an address"),
+        mtu: 1450,
+        taps: &taps,
+    };
     let links = |router| Links::of_router(&place, router);
     let steps = links(&elsewhere).steps_from(&links(&router));
     let changes = rules::router::rules(&elsewhere, 1450).changes(&rules::router::rules(&router, 1450));
@@ -173,6 +181,8 @@ fn a_node_is_protected_as_reviewed() {
         };
         let around = Surroundings {
             own_address,
+            encryption: network.encryption,
+            has_ovs: false,
             members: network.members.iter().copied().chain([own_address]).collect(),
             perimeter: Perimeter::new(&network, own_address, &interfaces),
             tenants: [(ProjectId::from_u128(1), tenant.clone())].into(),

@@ -35,7 +35,7 @@
 //! `shared` addresses sends ARP and VRRP to the router's other nodes (see `rules::shared` and `presence`).
 //!
 //! # MTU
-//! Guests are told [`mtu`], but a router's links take full Ethernet frames. For guests that ignore it, TCP's MSS is clamped, a
+//! Guests are told the MTU that fits the tunnels, but a router's links take full Ethernet frames. For guests that ignore it, TCP's MSS is clamped, a
 //! larger packet that may be fragmented crosses in a fragmented tunnel packet, and another gets the tunnel's ICMP error.
 //!
 //! # Life cycle of a guest's tap
@@ -45,13 +45,13 @@
 //! 4. [`Networks::remove_tap`] removes the tap once the desired state no longer has it.
 //!
 //! An application instance has a veth pair instead. After step 1 its driver creates the host end in the node's namespace,
-//! named [`tap`], and gives the sandbox's end the port's MAC, its addresses and [`mtu`]; step 2 is left out. The link may
+//! named [`tap`], and gives the sandbox's end the port's MAC, its addresses and that MTU; step 2 is left out. The link may
 //! vanish with its sandbox at any moment, which is neither a failure nor a repair. An instance gets no metadata.
 //!
 //! # Modules
 //! - `links`, `rules`, `dns` and `floating` are pure: they turn the desired state into text for the tools.
 //! - `seen` and `watch` observe the kernel, `entries` computes the difference, and `router` and `node` apply it.
-//! - `tunnel` is the back end that carries frames between nodes.
+//! - `tunnel` and `ovs` are the back ends that carry frames between nodes, `wireguard` encrypts them, and `transport` owns both.
 //! - `driver` runs the steps; `networks` is the handle, whose calls complete even if the caller is cancelled.
 //!
 //! # Guarantees
@@ -62,6 +62,7 @@
 //! - A network that gains or loses a router changes namespaces while its guests keep running.
 //! - A guest can send only from its own addresses and its pairs, and never from those of a gateway or a service. It reaches
 //!   floating IPs, the outside and what was allowed for its project, and never the platform's own ports.
+//! - With encryption on, VXLAN is sent and accepted through WireGuard only, also on a node that lacks it.
 //! - A project has a bounded share of the server's connection table.
 //! - A dnsmasq that does not answer is replaced.
 //! - A port's ingress and egress rules are checked for every packet: removing a rule cuts only the connections that it allowed.
@@ -79,7 +80,7 @@
 //! - Only IPv4 goes outside.
 //! - Other rules on the server (Docker's, a firewall's) may drop what these let through.
 //! - Flushing the server's rules opens all its ports at its own floating IP, until the next [`Networks::apply`].
-//! - VXLAN is neither encrypted nor authenticated: any packet with a member's source address is accepted.
+//! - Without encryption, VXLAN is not authenticated: any packet with a member's source address is accepted.
 
 mod arp;
 mod dns;
@@ -96,15 +97,18 @@ mod missing;
 mod names;
 mod networks;
 mod node;
+mod ovs;
 mod presence;
 mod router;
 mod rules;
 mod seen;
 mod settings;
 mod tools;
+mod transport;
 pub mod tunnel;
 mod uplinks;
 mod watch;
+mod wireguard;
 
 use std::{
     fmt, io,
@@ -119,8 +123,10 @@ use scp_model::{
 };
 
 pub use missing::Missing;
-pub use names::{mtu, namespace as router_namespace, tap};
+pub use names::{is_interface, namespace as router_namespace, tap};
 pub use networks::Networks;
+pub use ovs::{Ovs, OvsOptions};
+pub use transport::TunnelStatus;
 
 /// Where the driver works.
 #[derive(Debug, Clone)]
@@ -131,6 +137,8 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// Of this node, among the members.
     pub own_address: IpAddr,
+    /// Selects Open vSwitch as the tunnel layer, instead of the kernel's VXLAN devices.
+    pub ovs: Option<OvsOptions>,
 }
 
 /// Something that somebody else had changed and that is as ordered again.
@@ -170,6 +178,10 @@ pub enum NetworkError {
     Order { router: NetNumber, why: String },
     #[error("this node lacks {}; as root: {}", .0.what, .0.command)]
     Lacks(Missing),
+    #[error(
+        "nothing is mirrored to interface {interface}: {why}; name an unused one with scpd's --ovs-mirror"
+    )]
+    Mirror { interface: String, why: &'static str },
     #[error("guests of a router get no metadata: {why}")]
     Listener { why: String },
     #[error("router {} is not on this node", router.0)]

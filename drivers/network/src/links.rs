@@ -113,6 +113,8 @@ pub(crate) struct RouterContext<'a> {
     pub(crate) router: NetNumber,
     /// Address of its node among the members.
     pub(crate) node: IpAddr,
+    /// What fits the tunnels.
+    pub(crate) mtu: u32,
     /// Those that are in its namespace, of whichever port.
     pub(crate) taps: &'a BTreeSet<String>,
 }
@@ -157,7 +159,7 @@ impl Links {
         }
         for (name, link) in &mut wanted.links {
             // A bridge would drop the larger frames of a guest that ignores the announced MTU, and tell nobody.
-            link.mtu = Some(if name == names::OUTSIDE { names::mtu(place.node) } else { ETHERNET_MTU });
+            link.mtu = Some(if name == names::OUTSIDE { place.mtu } else { ETHERNET_MTU });
         }
         wanted
     }

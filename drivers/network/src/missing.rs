@@ -48,7 +48,11 @@ pub(crate) fn bridge_filter() -> Missing {
     module("br_netfilter")
 }
 
-fn module(name: &str) -> Missing {
+pub(crate) fn program(name: &str, package: &str) -> Missing {
+    Missing { what: format!("program {name}"), command: format!("apt-get install {package}") }
+}
+
+pub(crate) fn module(name: &str) -> Missing {
     let command = format!("modprobe {name} && echo {name} >>/etc/modules-load.d/scp.conf");
     Missing { what: format!("kernel module {name}"), command }
 }
@@ -60,10 +64,9 @@ pub(crate) fn find_again() -> Vec<Missing> {
 
 pub(crate) fn find(config: &Config) -> Vec<Missing> {
     let mut missing = Vec::new();
-    for (program, package, words) in PROGRAMS {
-        if tools::run(program, words, "").is_err() {
-            let command = format!("apt-get install {package}");
-            missing.push(Missing { what: format!("program {program}"), command });
+    for (name, package, words) in PROGRAMS {
+        if tools::run(name, words, "").is_err() {
+            missing.push(program(name, package));
         }
     }
     // The rest is tried with them.

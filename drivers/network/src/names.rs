@@ -5,6 +5,7 @@
 //! | namespace of router 17 | `scp-router-17` | `/run/netns` |
 //! | its transit link | `scpr17` and `ext` | node, router |
 //! | segment 101 | `br101`, `vx101` | router |
+//! | its port in Open vSwitch, if the node uses that | `scpt101` | node |
 //! | its link to a LAN, if it is bridged | `scpl17` and `lan` | node, router |
 //! | VLAN 100 of interface 3 | `scpv100.3` | node |
 //! | a port's tap | `p-` and 13 characters | node until its guest has opened it, then router |
@@ -14,7 +15,7 @@
 
 use std::{
     fmt::Write,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{Ipv4Addr, Ipv6Addr},
 };
 
 use scp_model::{
@@ -22,12 +23,6 @@ use scp_model::{
     network::node::{Mac, NetNumber},
 };
 use sha2::{Digest, Sha256};
-
-/// The width of tenants' networks: what fits between the servers, whose links carry 1500 bytes, once VXLAN has added its
-/// 50, or its 70 where servers know each other by IPv6. A guest's interface is to have it too.
-pub fn mtu(own_address: IpAddr) -> u32 {
-    if own_address.is_ipv4() { 1450 } else { 1430 }
-}
 
 pub(crate) use scp_model::network::node::GATEWAY_MAC;
 
@@ -46,6 +41,10 @@ const TRANSIT_SIZE: u32 = 8;
 pub(crate) const TRANSIT_PREFIX: &str = "scpr";
 /// How names of VLANs begin that this driver made.
 pub(crate) const VLAN_PREFIX: &str = "scpv";
+/// How names of segments' ports in Open vSwitch begin.
+pub(crate) const OVS_PORT_PREFIX: &str = "scpt";
+/// The node's WireGuard device.
+pub(crate) const WIREGUARD: &str = "scpwg";
 /// How names of all taps begin.
 pub(crate) const PORT_PREFIX: &str = "p-";
 const ROUTER_PREFIX: &str = NetNumber::NAMESPACE_PREFIX;
@@ -92,6 +91,19 @@ pub(crate) fn bridge(segment: NetNumber) -> String {
 
 pub(crate) fn tunnel(segment: NetNumber) -> String {
     format!("vx{}", segment.0)
+}
+
+pub(crate) fn is_tunnel(link: &str) -> bool {
+    link.strip_prefix("vx").and_then(|it| it.parse().ok()).is_some_and(|it| tunnel(NetNumber(it)) == link)
+}
+
+pub(crate) fn ovs_port(tunnel_id: u32) -> String {
+    format!("{OVS_PORT_PREFIX}{tunnel_id}")
+}
+
+/// The id of the tunnel whose port has that name.
+pub(crate) fn ovs_port_of(link: &str) -> Option<u32> {
+    link.strip_prefix(OVS_PORT_PREFIX)?.parse().ok().filter(|id| ovs_port(*id) == link)
 }
 
 /// The end of a transit link.
@@ -181,7 +193,7 @@ pub(crate) fn domain(text: &str) -> Option<String> {
 }
 
 /// Whether a text is the name of an interface and nothing else, to `ip`, `nft` and a path.
-pub(crate) fn is_interface(text: &str) -> bool {
+pub fn is_interface(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     (1..=15).contains(&text.len())
         && text.bytes().all(is_plain)

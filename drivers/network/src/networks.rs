@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use crate::{
-    Config, Counters, Missing, NetworkError, Repair, arp,
+    Config, Counters, Missing, NetworkError, Repair, TunnelStatus, arp,
     driver::{Driver, Shared},
     metadata::{VISITS_MAX, Visit},
     node::Held,
@@ -118,6 +118,11 @@ impl Networks {
     /// The IPv4 addresses of the server's own interfaces.
     pub async fn interfaces(&self) -> Result<BTreeSet<InterfaceAddress>, NetworkError> {
         blocking(|| Ok(seen::interfaces(&seen::links()?))).await
+    }
+
+    /// The back end of the tunnels, and whether they can be encrypted. Generates this node's key if it has none.
+    pub async fn tunnels(&self) -> Result<TunnelStatus, NetworkError> {
+        self.with(|driver| Ok(driver.tunnels())).await
     }
 
     /// What this node lacks, each with the command that fixes it. Empty: it has all.

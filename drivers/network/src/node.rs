@@ -138,7 +138,7 @@ impl NodeSide {
         }
         for router in routers {
             let name = names::transit(*router);
-            let mtu = Some(names::mtu(self.config.own_address));
+            let mtu = Some(order.encryption.guest_mtu(self.config.own_address));
             wanted.links.insert(name.clone(), Link { mtu, ..links::transit(*router, End::Node) });
             wanted.connect_transit(*router, End::Node, &name);
         }
@@ -361,6 +361,8 @@ fn surroundings(config: &Config, order: &NodeNetwork, rows: &[LinkRow]) -> Surro
     }
     Surroundings {
         own_address,
+        encryption: order.encryption,
+        has_ovs: config.ovs.is_some(),
         members: order.members.iter().copied().chain([own_address]).collect(),
         perimeter: Perimeter::new(order, own_address, &seen::interfaces(rows)),
         tenants,

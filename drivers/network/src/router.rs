@@ -11,6 +11,7 @@ use std::{
 use scp_model::network::{
     lan::ETHERNET_MTU,
     node::{Floating, NetNumber, Router},
+    tunnel::TunnelEncryption,
 };
 use tokio::sync::mpsc;
 
@@ -42,6 +43,7 @@ pub(crate) struct LiveRouter {
     pub(crate) namespace: Arc<Namespace>,
     metadata: Option<Listener>,
     tunnels: Arc<dyn TunnelLayer>,
+    encryption: TunnelEncryption,
     dnsmasq: Dnsmasq,
     rules: Kept,
     /// The last order.
@@ -91,6 +93,7 @@ impl LiveRouter {
             namespace: Arc::new(namespace),
             metadata: None,
             tunnels,
+            encryption: TunnelEncryption::Off,
             dnsmasq,
             rules: Kept::new(Scope::All),
             order: None,
@@ -104,6 +107,23 @@ impl LiveRouter {
         work: impl FnOnce() -> Result<T, NetworkError> + Send,
     ) -> Result<T, NetworkError> {
         inside(self.number, &self.namespace, work)
+    }
+
+    /// The next [`Self::apply`] reads and compares everything.
+    pub(crate) fn distrust(&mut self) {
+        self.unread = UNREAD_MAX;
+    }
+
+    /// The next [`Self::apply`] uses the MTU that follows from it.
+    pub(crate) fn set_encryption(&mut self, encryption: TunnelEncryption) {
+        if std::mem::replace(&mut self.encryption, encryption) != encryption {
+            self.distrust();
+        }
+    }
+
+    /// What its guests are told.
+    fn mtu(&self, order: &Router, node: IpAddr) -> u32 {
+        if order.lan.is_some() { ETHERNET_MTU } else { self.encryption.guest_mtu(node) }
     }
 
     /// Makes it what the order says, and tells what somebody else had changed. `node`: address of this node.
@@ -155,7 +175,7 @@ impl LiveRouter {
 
     /// Makes its rules what the order says; tells whether somebody had changed them.
     fn filter(&mut self, order: &Router, node: IpAddr, since: Since) -> Result<bool, NetworkError> {
-        let wanted = rules::router::rules(order, mtu(order, node));
+        let wanted = rules::router::rules(order, self.mtu(order, node));
         // Connections that came by the other node have a state here that another one could not have beside it.
         let was_elsewhere = self.order.as_ref().is_none_or(|old| old.entrance.is_some());
         let moved = moved(self.order.as_ref().map_or(&order.floating, |old| &old.floating), &order.floating);
@@ -181,8 +201,8 @@ impl LiveRouter {
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
-        let taps = seen.ports();
-        let wanted = Links::of_router(&RouterContext { router: self.number, node, taps: &taps }, order);
+        let (taps, mtu) = (seen.ports(), self.encryption.guest_mtu(node));
+        let wanted = Links::of_router(&RouterContext { router: self.number, node, mtu, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);
         self.order = Some(order.clone());
         if let Err(error) = self.carry_out(&steps) {
@@ -202,7 +222,7 @@ impl LiveRouter {
             return self.dnsmasq.remove().map(|()| None);
         }
         let place =
-            dns::DnsmasqContext { router: self.number, mtu: mtu(order, node), dir: self.dnsmasq.dir() };
+            dns::DnsmasqContext { router: self.number, mtu: self.mtu(order, node), dir: self.dnsmasq.dir() };
         let files = dns::of_router(&place, order);
         let subnets = order.segments.values().flat_map(|segment| &segment.subnets);
         let own = |gateway| if order.lan.is_some() { names::METADATA.into() } else { gateway };
@@ -358,11 +378,6 @@ impl LiveRouter {
         tools::run("ip", &["netns", "del", &names::namespace(self.number)], "")?;
         Ok(true)
     }
-}
-
-/// What its guests are told.
-fn mtu(order: &Router, node: IpAddr) -> u32 {
-    if order.lan.is_some() { ETHERNET_MTU } else { names::mtu(node) }
 }
 
 /// Of its ports on this node.

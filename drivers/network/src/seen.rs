@@ -16,7 +16,7 @@ use crate::{
     links::{BridgePort, ENTRANCE_PRIORITY, ENTRANCE_TABLE, Kind, Link, Links, STATIC_METRIC},
     names::{self, End},
     tools,
-    tunnel::{TunnelLayer, Tunnels},
+    tunnel::{Tunnel, TunnelLayer, Tunnels},
 };
 
 pub(crate) fn read<T: DeserializeOwned>(program: &str, args: &[&str]) -> Result<Vec<T>, NetworkError> {
@@ -43,6 +43,7 @@ pub(crate) struct LinkRow {
     #[serde(default)]
     mtu: u32,
     master: Option<String>,
+    ifalias: Option<String>,
     address: Option<String>,
     /// The interface that this one is on.
     link: Option<String>,
@@ -162,9 +163,9 @@ pub(crate) fn links() -> Result<Vec<LinkRow>, NetworkError> {
     read("ip", &["-d", "address", "show"])
 }
 
-/// The server's own IPv4 addresses: all but those of loopback and of transit links.
+/// The server's own IPv4 addresses: all but those of loopback, of transit links and of WireGuard's device.
 pub(crate) fn interfaces(rows: &[LinkRow]) -> BTreeSet<InterfaceAddress> {
-    let own = rows.iter().filter(|row| row.name() != "lo" && names::transit_of(row.name()).is_none());
+    let own = rows.iter().filter(|row| !row.is_internal());
     let addresses = own.flat_map(LinkRow::addresses).filter(|(address, _)| address.is_ipv4());
     let interface = |(address, prefix)| {
         Some(InterfaceAddress { address, subnet: IpRange::around(address, prefix).ok()? })
@@ -270,6 +271,10 @@ impl LinkRow {
                 None => Kind::Foreign,
             },
             (Some("bridge"), Some(_)) => Kind::Bridge,
+            // Damaged, or of the other back end: it equals no wanted tunnel, so it is replaced.
+            (_, Some(router)) if names::is_tunnel(&self.ifname) => {
+                Kind::Tunnel(Tunnel { router, id: 0, local: Ipv4Addr::UNSPECIFIED.into() })
+            }
             (Some("vlan"), None) if self.ifname.starts_with(names::VLAN_PREFIX) => match self.vlan() {
                 Some((id, on)) => Kind::Vlan { id, on: on.into() },
                 None => Kind::Foreign,
@@ -300,6 +305,19 @@ impl LinkRow {
 
     pub(crate) fn name(&self) -> &str {
         &self.ifname
+    }
+
+    /// Whether it leads to no network of the server's.
+    pub(crate) fn is_internal(&self) -> bool {
+        matches!(self.name(), "lo" | names::WIREGUARD) || names::transit_of(self.name()).is_some()
+    }
+
+    pub(crate) fn alias(&self) -> Option<&str> {
+        self.ifalias.as_deref()
+    }
+
+    pub(crate) fn master(&self) -> Option<&str> {
+        self.master.as_deref()
     }
 
     pub(crate) fn has_flag(&self, flag: &str) -> bool {

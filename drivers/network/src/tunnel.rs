@@ -1,4 +1,4 @@
-//! The tunnel layer: carries a network's frames between the nodes of a city. [`Vxlan`] is the kernel's back end.
+//! The tunnel layer: carries a network's frames between the nodes of a city. The back ends are [`Vxlan`] and [`crate::Ovs`].
 //!
 //! ```text
 //!   router's namespace:  bridge ── tunnel link ═══ VXLAN, UDP port 4789, in the node's namespace ═══ other nodes
@@ -12,10 +12,14 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use scp_model::network::{egress::TUNNEL_PORT, node::NetNumber};
+use scp_model::network::{
+    egress::TUNNEL_PORT,
+    node::NetNumber,
+    tunnel::{TunnelBackEnd, TunnelEncryption},
+};
 
 use crate::{
-    NetworkError, names,
+    Missing, NetworkError, names,
     seen::{self, ForwardingRow, LinkRow},
     tools,
 };
@@ -47,15 +51,36 @@ pub type Destinations = BTreeSet<(Remote, IpAddr)>;
 /// Stands for every address without a destination of its own, such as broadcast and multicast.
 pub const FLOOD: &str = "00:00:00:00:00:00";
 
-/// A back end. `create` runs in the node's network namespace, and the other methods in the router's.
+/// The network between the nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Underlay {
+    /// The other nodes.
+    pub members: BTreeSet<IpAddr>,
+    pub encryption: TunnelEncryption,
+}
+
+/// A back end. `remove`, `forward` and `observe` run in the router's network namespace, and the other methods in the node's.
+///
+/// The node's routes and packet filter encrypt VXLAN and refuse it from strangers. A back end whose packets bypass them has to
+/// refuse strangers itself, and must carry nothing while encryption is on.
 pub trait TunnelLayer: Debug + Send + Sync {
+    /// Which back end this is, or what the server lacks for it.
+    fn back_end(&self) -> Result<TunnelBackEnd, Missing>;
+    /// Sets up what all tunnels share, in every round. Returns what somebody had changed; tunnels may then be damaged too.
+    fn prepare(&self, _underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
+        Ok(vec![])
+    }
+    /// Undoes `prepare`, after the last tunnel has gone.
+    fn release(&self) -> Result<(), NetworkError> {
+        Ok(())
+    }
     /// Creates links that do not exist yet, each in its router's namespace. They are down and have no destinations.
     fn create(&self, tunnels: &Tunnels) -> Result<(), NetworkError>;
     /// Removes links with their destinations. Their identifiers are free when this returns.
     fn remove(&self, links: &[String]) -> Result<(), NetworkError>;
     /// Changes the destinations from `seen` to `wanted`. A frame without a destination is dropped.
     fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError>;
-    /// Reads what exists, whoever made it.
+    /// Reads what exists, whoever made it. The link of a tunnel that is left out is replaced.
     fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError>;
 }
 
@@ -64,6 +89,10 @@ pub trait TunnelLayer: Debug + Send + Sync {
 pub struct Vxlan;
 
 impl TunnelLayer for Vxlan {
+    fn back_end(&self) -> Result<TunnelBackEnd, Missing> {
+        Ok(TunnelBackEnd::Kernel)
+    }
+
     fn create(&self, tunnels: &Tunnels) -> Result<(), NetworkError> {
         let lines = tunnels.iter().map(|(name, Tunnel { router, id, local })| {
             let namespace = names::namespace(*router);

@@ -100,9 +100,8 @@ pub(crate) fn open_up(
     let before: BTreeSet<String> = recorded.lines().map(Into::into).collect();
     let is_uplink = |row: &LinkRow| devices.iter().flatten().any(|device| device == row.name());
     let is_servers = |row: &&LinkRow| {
-        let is_own = row.name() == "lo" || names::transit_of(row.name()).is_some();
         let has_address = row.addresses().any(|(address, _)| address.is_ipv4());
-        !is_own && names::is_interface(row.name()) && (has_address || is_uplink(row))
+        !row.is_internal() && names::is_interface(row.name()) && (has_address || is_uplink(row))
     };
     let setting = |name: &str| format!("ipv4/conf/{name}/forwarding");
     let mut opened = BTreeSet::new();

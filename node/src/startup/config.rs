@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use scp_api::{input::text, local::SOCKET_PATH};
 use scp_model::{Country, Name};
+use scp_network::OvsOptions;
 use serde::Deserialize;
 
 /// UDP port of the mesh.
@@ -53,6 +54,15 @@ pub struct Flags {
     /// How VMs run [default: auto, by a probe]
     #[arg(long, value_enum)]
     pub accelerator: Option<Accelerator>,
+    /// What carries tenant networks between servers [default: kernel]
+    #[arg(long, value_enum)]
+    pub network_driver: Option<NetworkDriver>,
+    /// With Open vSwitch: an unused interface that gets a copy of this server's tunnel traffic, in clear text
+    #[arg(long, value_name = "INTERFACE")]
+    pub ovs_mirror: Option<String>,
+    /// With Open vSwitch: an sFlow collector that gets samples of that traffic, in clear text
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    pub ovs_sflow: Option<SocketAddr>,
     /// libvirt connection
     #[arg(long)]
     pub libvirt_uri: Option<String>,
@@ -82,6 +92,16 @@ pub enum Accelerator {
     None,
 }
 
+/// The back end of this server's tunnels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum NetworkDriver {
+    /// The kernel's VXLAN devices.
+    Kernel,
+    /// Open vSwitch.
+    Ovs,
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -94,6 +114,9 @@ struct File {
     zone: Option<Name>,
     country: Option<Country>,
     accelerator: Option<Accelerator>,
+    network_driver: Option<NetworkDriver>,
+    ovs_mirror: Option<String>,
+    ovs_sflow: Option<SocketAddr>,
     libvirt_uri: Option<String>,
     reserved_memory_mib: Option<u64>,
     log_json: Option<bool>,
@@ -113,6 +136,8 @@ pub struct Config {
     /// As configured; what is not keeps the value that the city has for this node.
     pub names: Names,
     pub accelerator: Accelerator,
+    /// `None`: the network driver is `kernel`.
+    pub ovs: Option<OvsOptions>,
     pub libvirt_uri: String,
     pub reserved_memory_mib: u64,
     pub log_json: bool,
@@ -172,6 +197,13 @@ impl Config {
                 country: file.country,
             }),
             accelerator: flags.accelerator.or(file.accelerator).unwrap_or(Accelerator::Auto),
+            ovs: ovs(
+                flags.network_driver.or(file.network_driver).unwrap_or(NetworkDriver::Kernel),
+                OvsOptions {
+                    mirror: flags.ovs_mirror.or(file.ovs_mirror),
+                    sflow: flags.ovs_sflow.or(file.ovs_sflow),
+                },
+            )?,
             libvirt_uri: flags.libvirt_uri.or(file.libvirt_uri).unwrap_or_else(|| "qemu:///system".into()),
             reserved_memory_mib: flags
                 .reserved_memory_mib
@@ -181,6 +213,22 @@ impl Config {
             sendmail: flags.sendmail.or(file.sendmail).unwrap_or_else(|| "/usr/sbin/sendmail".into()),
             alert_after_s: flags.alert_after_s.or(file.alert_after_s).unwrap_or(ALERT_AFTER_S),
         })
+    }
+}
+
+fn ovs(driver: NetworkDriver, options: OvsOptions) -> Result<Option<OvsOptions>> {
+    if let Some(name) = options.mirror.as_ref().filter(|name| !scp_network::is_interface(name)) {
+        bail!("--ovs-mirror {name:?} is not the name of an interface; see this server's: ip link");
+    }
+    if let Some(collector) = options.sflow.filter(|it| it.port() == 0 || it.ip().is_unspecified()) {
+        bail!("--ovs-sflow {collector} is not the address of a collector; most of them listen at port 6343");
+    }
+    match driver {
+        NetworkDriver::Ovs => Ok(Some(options)),
+        NetworkDriver::Kernel if options == OvsOptions::default() => Ok(None),
+        NetworkDriver::Kernel => {
+            bail!("--ovs-mirror and --ovs-sflow need Open vSwitch; add --network-driver ovs")
+        }
     }
 }
 
@@ -270,6 +318,22 @@ mod tests {
     fn the_address_towards_a_server_is_of_its_family() {
         for address in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
             assert_eq!(address_towards(address).expect("loopback is there"), address);
+        }
+    }
+
+    #[test]
+    fn options_of_open_vswitch_need_that_driver_and_usable_values() {
+        let load = |words: &str| {
+            Config::load(flags(&format!("--listen 127.0.0.1 {words}").split(' ').collect::<Vec<_>>()))
+        };
+        let ovs = load("--network-driver ovs --ovs-mirror eth2").expect("valid").ovs;
+        assert_eq!(ovs, Some(OvsOptions { mirror: Some("eth2".into()), sflow: None }));
+        for (words, why) in [
+            ("--ovs-sflow 127.0.0.1:6343", "add --network-driver ovs"),
+            ("--network-driver ovs --ovs-mirror a/b", "not the name of an interface"),
+            ("--network-driver ovs --ovs-sflow 127.0.0.1:0", "not the address of a collector"),
+        ] {
+            assert!(load(words).expect_err(words).to_string().contains(why), "{words}");
         }
     }
 

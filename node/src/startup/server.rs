@@ -213,7 +213,9 @@ async fn open_networks(config: &Config) -> OpenedNetworks {
     let run_dir = config.socket.parent().unwrap_or(&config.data_dir).join("network");
     let own_address = config.mesh_address.ip();
     let dir = config.data_dir.join("network");
-    match TenantNetworks::open(scp_network::Config { dir, run_dir, own_address }).await {
+    match TenantNetworks::open(scp_network::Config { dir, run_dir, own_address, ovs: config.ovs.clone() })
+        .await
+    {
         Ok(networks) => {
             let networks = Arc::new(networks);
             (Some(networks.clone()), networks, None)

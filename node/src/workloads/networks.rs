@@ -22,10 +22,11 @@ use scp_model::{
     network::{
         lan::ETHERNET_MTU,
         node::{NetNumber, NodeNetwork},
+        tunnel::{NodeTunnels, TunnelEncryption},
     },
     node::Compute,
 };
-use scp_network::{NetworkError, Networks, Repair};
+use scp_network::{Missing, NetworkError, Networks, Repair};
 use scp_state::{State, limits::INTERFACES_MAX};
 use tokio::{
     net::TcpStream,
@@ -46,6 +47,8 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How often the addresses of this server's interfaces are compared with those in the state.
 const REPORT_INTERFACES_EVERY: Duration = Duration::from_secs(30);
+/// A report that the state does not show by then was lost.
+const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
 /// Until this node knows for the first time what the city wants.
 const LOOK_FIRST_EVERY: Duration = Duration::from_millis(200);
 /// A guest's ports are made within this, or its start is tried again later.
@@ -74,8 +77,7 @@ struct InForce {
 /// The networks of this server, whichever city it belongs to.
 pub struct TenantNetworks {
     driver: Networks,
-    /// Of guests' cards: less where servers reach each other by IPv6.
-    mtu: u32,
+    own_address: IpAddr,
     /// Of the city that this server belongs to.
     published: RwLock<Option<Published>>,
     in_force: watch::Sender<InForce>,
@@ -105,8 +107,7 @@ impl InForce {
 }
 
 /// What is in the way of networks on this server, with what fixes it.
-async fn lacks(driver: &Networks) -> Option<String> {
-    let missing = driver.missing().await;
+fn describe(missing: &[Missing]) -> Option<String> {
     let told: Vec<String> =
         missing.iter().map(|it| format!("{} (as root: {})", it.what, it.command)).collect();
     (!told.is_empty())
@@ -115,13 +116,13 @@ async fn lacks(driver: &Networks) -> Option<String> {
 
 impl TenantNetworks {
     pub async fn open(config: scp_network::Config) -> Result<Self, NetworkError> {
-        let mtu = scp_network::mtu(config.own_address);
+        let own_address = config.own_address;
         let driver = Networks::open(config).await?;
-        let missing = watch::Sender::new(lacks(&driver).await);
+        let missing = watch::Sender::new(describe(&driver.missing().await));
         let visits = Mutex::new(driver.metadata());
         Ok(Self {
             driver,
-            mtu,
+            own_address,
             published: RwLock::default(),
             in_force: watch::Sender::default(),
             missing,
@@ -171,6 +172,7 @@ impl TenantNetworks {
             known,
             order: None,
             report_at: Instant::now(),
+            tunnels_reported: None,
         }
     }
 
@@ -185,6 +187,20 @@ impl TenantNetworks {
         }
     }
 
+    /// Other servers need the key, and administrators see from it whether encryption is in force.
+    async fn report_tunnels(&self, proposer: &Proposer, last: &mut Option<(Instant, NodeTunnels)>) {
+        let Some(found) = self.driver.tunnels().await.ok().and_then(|it| it.report) else { return };
+        let is_pending =
+            last.as_ref().is_some_and(|(at, it)| *it == found && at.elapsed() < REPEAT_REPORT_AFTER);
+        let state = proposer.published.state();
+        if !is_pending
+            && state.nodes.get(&proposer.me()).is_some_and(|node| node.tunnels.as_ref() != Some(&found))
+        {
+            *last = Some((Instant::now(), found.clone()));
+            report(proposer, Report::Tunnels(found));
+        }
+    }
+
     /// Tells guests about themselves, until cancelled.
     pub async fn inform(self: Arc<Self>, proposer: Proposer, stop: CancellationToken) {
         if let Some(visits) = &mut *self.visits.lock().await {
@@ -193,9 +209,15 @@ impl TenantNetworks {
     }
 
     async fn apply(&self, order: &NodeNetwork) -> Result<Vec<Repair>, NetworkError> {
-        let missing = lacks(&self.driver).await;
+        let mut missing = self.driver.missing().await;
+        let is_equipped = missing.is_empty();
+        // Without WireGuard it gets no new guests, and still has to apply the rules that hold clear text back.
+        if order.encryption == TunnelEncryption::On {
+            missing.extend(self.driver.tunnels().await?.lacks);
+        }
+        let missing = describe(&missing);
         self.missing.send_if_modified(|known| std::mem::replace(known, missing.clone()) != missing);
-        if missing.is_some() {
+        if !is_equipped {
             return Ok(Vec::new());
         }
         let done = self.driver.apply(order).await;
@@ -205,8 +227,15 @@ impl TenantNetworks {
         done
     }
 
+    /// Of a card that is created now, in a network that uses the tunnels.
+    pub fn mtu(&self) -> u32 {
+        let published = self.published.read().unwrap_or_else(PoisonError::into_inner);
+        let encryption = published.as_ref().map(|it| it.state().tunnel_encryption());
+        encryption.unwrap_or_default().guest_mtu(self.own_address)
+    }
+
     fn mtu_of(&self, port: &Port) -> u32 {
-        if port.is_bridged { ETHERNET_MTU } else { self.mtu }
+        if port.is_bridged { ETHERNET_MTU } else { self.mtu() }
     }
 
     /// Waits until the port of an instance is in force.
@@ -254,6 +283,7 @@ pub struct NetworkConfiguration {
     known: Arc<State>,
     order: Option<NodeNetwork>,
     report_at: Instant,
+    tunnels_reported: Option<(Instant, NodeTunnels)>,
 }
 
 impl Service for NetworkConfiguration {
@@ -270,6 +300,9 @@ impl Service for NetworkConfiguration {
         if self.known.level >= Level::THIRD && self.report_at <= Instant::now() {
             self.report_at = Instant::now() + REPORT_INTERFACES_EVERY;
             self.networks.report_interfaces(&self.proposer).await;
+        }
+        if self.known.level >= Level::THIRD {
+            self.networks.report_tunnels(&self.proposer, &mut self.tunnels_reported).await;
         }
         let repairs = applied?;
         if !repairs.is_empty() {

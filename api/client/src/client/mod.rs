@@ -29,6 +29,7 @@ mod tenancy;
 mod tls;
 mod tokens;
 mod trash;
+mod tunnels;
 mod upload;
 mod vm_snapshots;
 mod watch;

@@ -44,6 +44,7 @@ pub mod token;
 pub mod trace;
 pub mod trash;
 pub mod treaty;
+pub mod tunnels;
 pub mod user;
 pub mod vm;
 pub mod vm_control;
@@ -59,7 +60,7 @@ pub use self::{
     disk::*, egress::*, encryption::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
     join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, processing::*,
     project_export::*, residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time,
-    token::*, trace::*, trash::*, treaty::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
+    token::*, trace::*, trash::*, treaty::*, tunnels::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

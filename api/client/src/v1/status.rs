@@ -66,6 +66,9 @@ pub struct Status {
     /// How much more than there is `offered` promises; absent for who may not see nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overcommit: Option<Overcommit>,
+    /// Of tenant traffic between nodes; absent from earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel_encryption: Option<super::TunnelEncryption>,
     /// What all servers can read; rises by itself when the last one is upgraded. 0: told by a release that has none.
     #[serde(default)]
     pub level: u32,

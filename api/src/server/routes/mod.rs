@@ -30,6 +30,7 @@ mod session;
 mod status;
 mod totp;
 mod trash;
+mod tunnels;
 mod user;
 mod vm;
 pub(crate) mod vm_control;
@@ -67,6 +68,7 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))
         .routes(routes!(encryption::show_encryption))
         .routes(routes!(encryption::set_recovery_key))
+        .routes(routes!(tunnels::show_tunnels, tunnels::set_tunnels))
         .routes(routes!(event::list))
         .routes(routes!(event::watch))
         .routes(routes!(audit::list))

@@ -24,6 +24,7 @@ mod status;
 mod storage;
 mod tenancy;
 mod trash;
+pub(crate) mod tunnels;
 mod vm;
 mod vm_control;
 mod warnings;

@@ -106,18 +106,16 @@ pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen:
         })),
         allocated: resources(sum(&|node| state.allocated_on(node.id))),
         overcommit: Some(overcommit(state.overcommit)),
+        tunnel_encryption: Some(super::tunnels::encryption(state)),
         level: state.level.0,
         time: state.time.into(),
     }
 }
 
 fn notes(state: &State) -> Vec<String> {
-    let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
-    let note =
-        "traffic between VMs on different servers is not encrypted: restrict access to the servers' network";
     let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
     let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
-    let notes = [has_tunnels.then_some(note), is_alone.then_some(alone), access::join_approval_note(state)];
+    let notes = [super::tunnels::note(state), is_alone.then_some(alone), access::join_approval_note(state)];
     notes
         .into_iter()
         .chain([redundancy::note(state), super::encryption::note(state)])

@@ -106,6 +106,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     contacts::warn(state, quorum, seen, &mut out);
     seen.copies.iter().for_each(|copy| copy_warning(state, *copy, &mut out));
     node_warnings(state, agreement, &mut out);
+    super::tunnels::warn(state, &mut out);
     super::audit::warn(state, &mut out);
     clocks::warn(state, seen, &mut out);
     disks::warn(state, seen, &mut out);

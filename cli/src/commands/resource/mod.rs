@@ -11,6 +11,7 @@ pub mod floating_ip;
 pub mod iscsi;
 pub mod load_balancer;
 pub mod network;
+pub mod network_encryption;
 mod network_settings;
 pub mod port;
 pub mod router;

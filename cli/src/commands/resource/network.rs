@@ -40,6 +40,12 @@ pub enum Command {
     Revoke(Destinations),
     /// What the project's VMs may reach in the servers' network
     Allowed,
+    /// Show or switch the encryption of traffic between the servers, and show their network drivers
+    Encryption {
+        /// For administrators; it changes the MTU of tenant networks
+        #[arg(value_enum)]
+        switch: Option<crate::commands::join_approval::Switch>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -137,6 +143,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,
         Command::Revoke(it) => change_egress(app, EgressChange { allow: vec![], revoke: it.rules() }).await,
+        Command::Encryption { switch } => super::network_encryption::run(app, *switch).await,
         Command::Allowed => {
             app.out.data(&app.client().await?.get_egress(app.project().as_deref()).await?, allowed)
         }

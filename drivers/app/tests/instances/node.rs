@@ -80,7 +80,6 @@ impl Node {
             logs: path("logs"),
             database_socket: path("database.sock"),
             router_socket: path("router.sock"),
-            mtu: 1400,
             limits,
         };
         let driver = Instances::new(config.clone());
@@ -145,7 +144,7 @@ impl Node {
             hosts: vec![HOST.into()],
             card: None,
         };
-        App { order, inputs: Inputs { code: file, ..Inputs::default() } }
+        App { order, inputs: Inputs { code: file, mtu: 1400, ..Inputs::default() } }
     }
 
     fn key(&self) -> InstanceKey {

@@ -15,13 +15,14 @@ use scp_model::{
     network::{
         egress::{Perimeter, Step, TUNNEL_PORT, Tenant},
         node::OwnFloating,
+        tunnel::TunnelEncryption,
     },
 };
 
 use super::{Chain, Ruleset, Table, router::protocol};
 use crate::{
     entries::Entries,
-    names::{self, TRANSIT, TRANSIT_PREFIX},
+    names::{self, OVS_PORT_PREFIX, TRANSIT, TRANSIT_PREFIX, WIREGUARD},
 };
 
 /// Where the routers' DNS servers ask for names of the outside. Not 53: the server may have a resolver of its own there, on
@@ -33,6 +34,8 @@ pub(crate) const RESOLVER_PORT: u16 = 5301;
 pub(crate) struct Surroundings {
     /// This node's mesh address.
     pub(crate) own_address: IpAddr,
+    pub(crate) encryption: TunnelEncryption,
+    pub(crate) has_ovs: bool,
     /// Mesh addresses, this node's included.
     pub(crate) members: BTreeSet<IpAddr>,
     pub(crate) perimeter: Perimeter,
@@ -65,10 +68,20 @@ pub(crate) fn rules(around: &Surroundings) -> Ruleset {
     let (family, members) = if own.is_ipv4() { ("ip", "@members4") } else { ("ip6", "@members6") };
     let received = format!("udp dport {TUNNEL_PORT} {family} daddr {own} {family} saddr {members}");
     let sent = format!("udp dport {TUNNEL_PORT} {family} saddr {own} {family} daddr {members}");
+    let (mut incoming, mut outgoing) = (vec![format!("{received} notrack")], vec![format!("{sent} notrack")]);
+    if around.encryption == TunnelEncryption::On {
+        incoming.push(format!("{received} iifname != \"{WIREGUARD}\" drop"));
+        // To any address: a removed member may still be a destination.
+        outgoing.push(format!("udp dport {TUNNEL_PORT} oifname != \"{WIREGUARD}\" drop"));
+    }
+    if around.has_ovs {
+        // The server itself would receive the frames of a port that Open vSwitch has not taken.
+        incoming.push(format!("iifname \"{OVS_PORT_PREFIX}*\" drop"));
+    }
     let hook = "type filter hook prerouting priority raw; policy accept;";
-    table.chain("tunnels_in", Chain::hooked(hook, vec![format!("{received} notrack")]));
+    table.chain("tunnels_in", Chain::hooked(hook, incoming));
     let hook = "type filter hook output priority raw; policy accept;";
-    table.chain("tunnels_out", Chain::hooked(hook, vec![format!("{sent} notrack")]));
+    table.chain("tunnels_out", Chain::hooked(hook, outgoing));
 
     let input = "type filter hook input priority filter; policy accept;";
     table.chain("input", Chain::hooked(input, input_rules(&received)));

@@ -220,6 +220,7 @@ impl Node {
             dir: PathBuf::from("/var/lib/scp/network"),
             run_dir: PathBuf::from("/run/scp/network"),
             own_address: address,
+            ovs: None,
         };
         let mut node = Self { networks: None, runtime, config, address };
         node.restart();

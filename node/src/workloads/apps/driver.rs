@@ -39,6 +39,7 @@ impl Applications {
             root: order.root.map(file),
             shares: BTreeMap::new(),
             link: port.map(scp_network::tap),
+            mtu: self.networks.as_ref().map_or(0, |networks| networks.mtu()),
         };
         for mount in &order.mounts {
             let mut dir = self.shares.mount(mount.share).await?;

@@ -84,7 +84,6 @@ impl Applications {
             logs: logs.clone(),
             database_socket: databases.proxy_socket(),
             router_socket: router_socket.clone(),
-            mtu: scp_network::mtu(config.mesh_address.ip()),
             limits: scp_app::Limits::default(),
         });
         let shares =

@@ -100,6 +100,7 @@ impl Site {
             log_json: false,
             sendmail: dir.path().join("sendmail"),
             alert_after_s: 1,
+            ovs: None,
         }
     }
 

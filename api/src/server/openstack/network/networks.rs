@@ -96,12 +96,12 @@ fn network_type(vlan: Option<u16>) -> &'static str {
     if vlan.is_some() { "vlan" } else { "flat" }
 }
 
-/// VXLAN takes 50 bytes of a frame, or 70 between servers that use IPv6. A bridged network uses no tunnel.
+/// A bridged network uses no tunnel.
 fn mtu(os: &Os, external: Option<ResourceId>) -> u32 {
     if external.is_some() {
         return ETHERNET_MTU;
     }
-    if os.state.nodes.values().all(|node| node.profile.mesh_address.is_ipv4()) { 1450 } else { 1430 }
+    crate::server::view::tunnels::mtu(&os.state)
 }
 
 fn network_view(os: &Os, resource: &Resource, network: Network, subnets: &[String]) -> Value {

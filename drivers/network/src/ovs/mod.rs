@@ -1,0 +1,333 @@
+//! Open vSwitch as the tunnel layer. It uses the server's own `ovs-vswitchd`, and owns one bridge there.
+//!
+//! ```text
+//!   router:  br101 ── vx101 ═══ veth ═══ scpt101 ── bridge scp-tunnels ── scp-vxlan ═══ other nodes
+//!                                                          └─ mirror port, sFlow
+//! ```
+//! A network's link is a veth pair and not an internal port, so it survives a restart of Open vSwitch. The alias of the
+//! router's end names the other end.
+//!
+//! # Guarantees
+//! - Flows are lost when Open vSwitch restarts, and the bridge then drops everything. [`TunnelLayer::prepare`] notices that.
+//! - A port's flows are removed before the port, so none leads to a later port with the same number.
+//!
+//! # Caveats
+//! - The userspace datapath is used where the server's address is on a bridge of that datapath. Its packets bypass the
+//!   kernel's routes and packet filter, so it carries nothing in an encrypted city. It does not fragment.
+
+mod flows;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    sync::{Mutex, OnceLock, PoisonError},
+};
+
+use scp_model::network::{
+    egress::TUNNEL_PORT,
+    node::NetNumber,
+    tunnel::{TunnelBackEnd, TunnelEncryption},
+};
+
+use crate::{
+    Missing, NetworkError, missing, names,
+    seen::{self, LinkRow},
+    tools,
+    tunnel::{Destinations, Remote, Tunnel, TunnelLayer, Tunnels, Underlay},
+};
+
+const BRIDGE: &str = "scp-tunnels";
+const VXLAN: &str = "scp-vxlan";
+/// The tools would wait for a hung daemon forever.
+const TIMEOUT: &str = "--timeout=30";
+/// sFlow samples one frame in so many, as Open vSwitch does by default.
+const SAMPLING: u32 = 400;
+
+/// What an administrator has configured on this server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OvsOptions {
+    /// An interface that gets a copy of every frame that the tunnels carry.
+    pub mirror: Option<String>,
+    /// An sFlow collector.
+    pub sflow: Option<SocketAddr>,
+}
+
+#[derive(Debug)]
+pub struct Ovs {
+    local: IpAddr,
+    options: OvsOptions,
+    /// Known once a datapath was usable.
+    back_end: OnceLock<TunnelBackEnd>,
+    /// What the bridge was set up for, and how it was listed afterwards.
+    prepared: Mutex<Option<(Underlay, String)>>,
+}
+
+/// `commands` are separated by `--`, and contain no text with blanks.
+fn vsctl(commands: &str) -> Result<String, NetworkError> {
+    let words: Vec<&str> = [TIMEOUT, "--"].into_iter().chain(commands.split_whitespace()).collect();
+    tools::run("ovs-vsctl", &words, "")
+}
+
+/// Applies all changes in one step.
+fn change_flows(changes: &[String]) -> Result<(), NetworkError> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let words = [TIMEOUT, "-O", "OpenFlow14", "--bundle", "add-flows", BRIDGE, "-"];
+    tools::run("ovs-ofctl", &words, &(changes.join("\n") + "\n")).map(drop)
+}
+
+fn list_flows(matching: &str) -> Result<String, NetworkError> {
+    let words = [TIMEOUT, "-O", "OpenFlow14", "--names", "--no-stats", "dump-flows", BRIDGE, matching];
+    tools::run("ovs-ofctl", &words, "")
+}
+
+/// Fails immediately where `ovs-vsctl` would wait.
+fn check_running() -> Result<(), Missing> {
+    tools::run("ovs-appctl", &[TIMEOUT, "version"], "").map(drop).map_err(|_| Missing {
+        what: "a running Open vSwitch".into(),
+        command: "apt-get install openvswitch-switch && systemctl restart openvswitch-switch".into(),
+    })
+}
+
+/// The router's ends of veth pairs that lead to the bridge, with their tunnels' ids.
+fn ends() -> Result<Vec<(LinkRow, u32)>, NetworkError> {
+    let rows: Vec<LinkRow> = seen::read("ip", &["link", "show", "type", "veth"])?;
+    let with_id = |row: LinkRow| names::ovs_port_of(row.alias()?).map(|id| (row, id));
+    Ok(rows.into_iter().filter_map(with_id).collect())
+}
+
+/// Takes the ports of these tunnels out of the bridge, with their flows.
+fn remove_ports(ids: &[u32]) -> Result<(), NetworkError> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+    change_flows(&ids.iter().map(|id| flows::delete(*id)).collect::<Vec<_>>())?;
+    let commands: Vec<_> =
+        ids.iter().map(|id| format!("--if-exists del-port {}", names::ovs_port(*id))).collect();
+    vsctl(&commands.join(" -- ")).map(drop)
+}
+
+/// Removes the bridge, which frees the VXLAN port for the kernel's devices.
+pub(crate) fn remove_bridge() -> Result<(), NetworkError> {
+    check_running().map_err(NetworkError::Lacks)?;
+    vsctl(&format!("--if-exists del-br {BRIDGE}")).map(drop)
+}
+
+/// The bridge's settings and table 0. What cannot be read is left out.
+fn listing() -> String {
+    let settings = vsctl(&format!(
+        "--if-exists get bridge {BRIDGE} datapath_type fail_mode mirrors sflow -- \
+         --if-exists get interface {VXLAN} ofport options"
+    ));
+    let flows = list_flows("table=0").unwrap_or_default();
+    let flows: BTreeSet<&str> = flows.lines().collect();
+    format!("{}{flows:?}", settings.unwrap_or_default())
+}
+
+/// The bridge would take an interface away from the server.
+fn check_mirror(name: &str) -> Result<(), NetworkError> {
+    let rows = seen::links()?;
+    let is_used = |row: &LinkRow| {
+        let is_link_local = |it| matches!(it, IpAddr::V6(it) if it.is_unicast_link_local());
+        row.addresses().any(|(address, _)| !is_link_local(address))
+            || row.master().is_some_and(|master| master != "ovs-system")
+            || rows.iter().any(|other| other.vlan().is_some_and(|(_, on)| on == name))
+    };
+    let why = match rows.iter().find(|row| row.name() == name && names::is_interface(name)) {
+        None => "the server has no such interface",
+        Some(row) if is_used(row) => "it has an address or a VLAN, or is part of a bridge or a bond",
+        Some(_) => return Ok(()),
+    };
+    Err(NetworkError::Mirror { interface: name.into(), why })
+}
+
+impl Ovs {
+    /// `local` is this node's mesh address. Touches nothing.
+    pub fn new(local: IpAddr, options: OvsOptions) -> Self {
+        Self { local, options, back_end: OnceLock::new(), prepared: Mutex::default() }
+    }
+
+    fn datapath(&self) -> Result<TunnelBackEnd, Missing> {
+        if let Some(known) = self.back_end.get() {
+            return Ok(*known);
+        }
+        check_running()?;
+        let rows = seen::links().unwrap_or_default();
+        let device = rows.iter().find(|row| row.addresses().any(|(address, _)| address == self.local));
+        let datapath =
+            device.map(|row| vsctl(&format!("--if-exists get bridge {} datapath_type", row.name())));
+        let found = if datapath.is_some_and(|it| it.is_ok_and(|it| it.trim() == "netdev")) {
+            // The userspace datapath does not complete checksums, so the routers' links have to.
+            tools::run("ethtool", &["--version"], "").map_err(|_| missing::program("ethtool", "ethtool"))?;
+            TunnelBackEnd::OvsUserspace
+        } else if Path::new("/sys/module/openvswitch").exists() {
+            TunnelBackEnd::Ovs
+        } else {
+            return Err(missing::module("openvswitch"));
+        };
+        Ok(*self.back_end.get_or_init(|| found))
+    }
+
+    fn is_userspace(&self) -> Result<bool, NetworkError> {
+        Ok(self.datapath().map_err(NetworkError::Lacks)? == TunnelBackEnd::OvsUserspace)
+    }
+
+    fn set_up(&self, underlay: &Underlay) -> Result<(), NetworkError> {
+        check_running().map_err(NetworkError::Lacks)?;
+        let (local, number, is_userspace) = (self.local, flows::VXLAN_PORT, self.is_userspace()?);
+        let has_port = || {
+            let found = vsctl(&format!("--if-exists get interface {VXLAN} ofport"))?;
+            Ok::<_, NetworkError>(found.trim() == number.to_string())
+        };
+        if !has_port()? {
+            // Open vSwitch does not retry a port that failed.
+            vsctl(&format!("--if-exists del-port {VXLAN}"))?;
+        }
+        let datapath = if is_userspace { "netdev" } else { "system" };
+        vsctl(&format!(
+            "--may-exist add-br {BRIDGE} -- set bridge {BRIDGE} datapath_type={datapath} fail_mode=secure -- \
+             --may-exist add-port {BRIDGE} {VXLAN} -- set interface {VXLAN} type=vxlan ofport_request={number} \
+             options={{key=flow,remote_ip=flow,local_ip=\"{local}\",dst_port=\"{TUNNEL_PORT}\",df_default=\"false\"}}"
+        ))?;
+        let is_blocked = is_userspace && underlay.encryption == TunnelEncryption::On;
+        change_flows(&flows::admit(&if is_blocked { BTreeSet::new() } else { underlay.members.clone() }))?;
+        self.remove_stale_ports()?;
+        self.monitor()?;
+        match has_port()? {
+            true => Ok(()),
+            false => Err(NetworkError::Tool {
+                program: "ovs-vsctl".into(),
+                why: format!(
+                    "UDP port {TUNNEL_PORT} cannot be opened; see why: ovs-vsctl list interface {VXLAN}"
+                ),
+            }),
+        }
+    }
+
+    /// Open vSwitch remembers ports across a reboot, and a former mirror.
+    fn remove_stale_ports(&self) -> Result<(), NetworkError> {
+        let (devices, ports) = (seen::devices()?, vsctl(&format!("list-ports {BRIDGE}"))?);
+        for port in ports.lines().filter(|it| *it != VXLAN && Some(*it) != self.options.mirror.as_deref()) {
+            match names::ovs_port_of(port) {
+                Some(_) if devices.contains_key(port) => {}
+                Some(id) => remove_ports(&[id])?,
+                None => drop(tools::run("ovs-vsctl", &[TIMEOUT, "--", "del-port", BRIDGE, port], "")?),
+            }
+        }
+        Ok(())
+    }
+
+    fn monitor(&self) -> Result<(), NetworkError> {
+        let mut commands = vec![format!("clear bridge {BRIDGE} mirrors sflow")];
+        if let Some(collector) = self.options.sflow {
+            commands.push(format!(
+                "--id=@sflow create sflow targets=\"{collector}\" agent=\"{}\" sampling={SAMPLING} -- \
+                 set bridge {BRIDGE} sflow=@sflow",
+                self.local
+            ));
+        }
+        vsctl(&commands.join(" -- "))?;
+        let Some(interface) = &self.options.mirror else { return Ok(()) };
+        check_mirror(interface)?;
+        vsctl(&format!("--may-exist add-port {BRIDGE} {interface}"))?;
+        vsctl(&format!(
+            "--id=@port get port {interface} -- --id=@mirror create mirror name=scp select_all=true output_port=@port -- \
+             set bridge {BRIDGE} mirrors=@mirror"
+        ))?;
+        tools::batch("ip", &[format!("link set dev {interface} up")])
+    }
+}
+
+impl TunnelLayer for Ovs {
+    fn back_end(&self) -> Result<TunnelBackEnd, Missing> {
+        self.datapath()
+    }
+
+    fn prepare(&self, underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
+        let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = prepared.take().map(|(last, listed)| (listed != listing(), last, listed));
+        let is_touched = last.as_ref().is_some_and(|(is_touched, _, _)| *is_touched);
+        let listed = match last {
+            Some((false, last, listed)) if last == *underlay => listed,
+            Some(_) | None => self.set_up(underlay).map(|()| listing())?,
+        };
+        *prepared = Some((underlay.clone(), listed));
+        Ok(is_touched
+            .then(|| format!("Open vSwitch had restarted, or bridge {BRIDGE} was changed"))
+            .into_iter()
+            .collect())
+    }
+
+    fn release(&self) -> Result<(), NetworkError> {
+        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        remove_bridge()
+    }
+
+    fn create(&self, tunnels: &Tunnels) -> Result<(), NetworkError> {
+        if tunnels.is_empty() {
+            return Ok(());
+        }
+        // A link that somebody deleted has left its port behind.
+        remove_ports(&tunnels.values().map(|tunnel| tunnel.id).collect::<Vec<_>>())?;
+        let devices = seen::devices()?;
+        for (link, Tunnel { router, id, local }) in tunnels {
+            let (namespace, port) = (names::namespace(*router), names::ovs_port(*id));
+            let stale = devices.contains_key(&port).then(|| format!("link del dev {port}"));
+            let new = [
+                format!("link add {port} type veth peer name {link} netns {namespace}"),
+                format!("link set dev {port} arp off addrgenmode none up"),
+            ];
+            tools::batch("ip", &stale.into_iter().chain(new).collect::<Vec<_>>())?;
+            tools::run("ip", &["-n", &namespace, "link", "set", "dev", link, "alias", &port], "")?;
+            if self.is_userspace()? {
+                tools::run("ip", &["netns", "exec", &namespace, "ethtool", "-K", link, "tx", "off"], "")?;
+            }
+            vsctl(&format!("add-port {BRIDGE} {port}"))?;
+            // Last: without this flow the link is not observed as a tunnel, and is replaced.
+            change_flows(&[flows::receive(*id, &port, *local)])?;
+        }
+        Ok(())
+    }
+
+    fn remove(&self, links: &[String]) -> Result<(), NetworkError> {
+        if links.is_empty() {
+            return Ok(());
+        }
+        let ends = ends()?.into_iter().filter(|(row, _)| links.iter().any(|link| link == row.name()));
+        remove_ports(&ends.map(|(_, id)| id).collect::<Vec<_>>())?;
+        tools::batch("ip", &links.iter().map(|name| format!("link del dev {name}")).collect::<Vec<_>>())
+    }
+
+    fn forward(&self, wanted: &Destinations, seen: &Destinations) -> Result<(), NetworkError> {
+        let changed = wanted.symmetric_difference(seen).map(|(remote, _)| (remote, Vec::new()));
+        let mut changed: BTreeMap<&Remote, Vec<IpAddr>> = changed.collect();
+        if changed.is_empty() {
+            return Ok(());
+        }
+        for (remote, node) in wanted {
+            changed.get_mut(remote).into_iter().for_each(|nodes| nodes.push(*node));
+        }
+        let ends = ends()?;
+        let change = |(Remote { link, mac }, nodes): (&Remote, Vec<IpAddr>)| {
+            let gone = || NetworkError::Tool { program: "ip".into(), why: format!("link {link} is gone") };
+            let (_, id) = ends.iter().find(|(row, _)| row.name() == link).ok_or_else(gone)?;
+            Ok(flows::send(*id, &names::ovs_port(*id), mac, &nodes))
+        };
+        change_flows(&changed.into_iter().map(change).collect::<Result<Vec<_>, NetworkError>>()?)
+    }
+
+    fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError> {
+        let (mut tunnels, mut destinations) = (Tunnels::new(), Destinations::new());
+        for (row, id) in ends()? {
+            let seen = flows::parse(&list_flows(&flows::of_tunnel(id))?, &names::ovs_port(id));
+            let is_other_end_down = row.has_flag("UP") && !row.has_flag("LOWER_UP");
+            let Some(local) = seen.local.filter(|_| !is_other_end_down) else { continue };
+            tunnels.insert(row.name().into(), Tunnel { router, id, local });
+            let remote = |(mac, node)| (Remote { link: row.name().into(), mac }, node);
+            destinations.extend(seen.destinations.into_iter().map(remote));
+        }
+        Ok((tunnels, destinations))
+    }
+}

@@ -1,0 +1,119 @@
+//! What all tunnels of a node share: the back end that its configuration selects, and their encryption.
+
+use std::{fs, path::PathBuf, sync::Arc};
+
+use scp_model::network::{
+    node::NodeNetwork,
+    tunnel::{NodeTunnels, TunnelBackEnd, TunnelEncryption, WireGuardKey},
+};
+
+use crate::{
+    Config, Missing, NetworkError,
+    ovs::{self, Ovs, OvsOptions},
+    tunnel::{TunnelLayer, Underlay, Vxlan},
+    wireguard::WireGuard,
+};
+
+#[derive(Debug)]
+pub(crate) struct Transport {
+    pub(crate) layer: Arc<dyn TunnelLayer>,
+    ovs: Option<OvsOptions>,
+    /// Exists while Open vSwitch may have our bridge, which it remembers across reboots.
+    ovs_marker: PathBuf,
+    wireguard: WireGuard,
+    /// `None` until this process has applied a desired state.
+    blocks_clear_text: Option<bool>,
+}
+
+/// A node's tunnels as they are now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelStatus {
+    /// `None` until a desired state has been applied.
+    pub report: Option<NodeTunnels>,
+    /// Why the node cannot encrypt.
+    pub lacks: Option<Missing>,
+}
+
+impl Transport {
+    pub(crate) fn new(config: &Config) -> Self {
+        let layer: Arc<dyn TunnelLayer> = match &config.ovs {
+            Some(options) => Arc::new(Ovs::new(config.own_address, options.clone())),
+            None => Arc::new(Vxlan),
+        };
+        Self {
+            layer,
+            ovs: config.ovs.clone(),
+            ovs_marker: config.dir.join("ovs.used"),
+            wireguard: WireGuard::new(config),
+            blocks_clear_text: None,
+        }
+    }
+
+    fn is_userspace(&self) -> bool {
+        self.layer.back_end() == Ok(TunnelBackEnd::OvsUserspace)
+    }
+
+    fn key(&mut self) -> Result<WireGuardKey, Missing> {
+        if self.is_userspace() {
+            return Err(Missing {
+                what: "a tunnel back end that can use WireGuard, unlike Open vSwitch's userspace datapath"
+                    .into(),
+                command: "start scpd with --network-driver kernel".into(),
+            });
+        }
+        self.wireguard.key()
+    }
+
+    pub(crate) fn status(&mut self) -> TunnelStatus {
+        let (key, OvsOptions { mirror, sflow }) = (self.key(), self.ovs.clone().unwrap_or_default());
+        let back_end = self.layer.back_end().unwrap_or(TunnelBackEnd::Ovs);
+        let report = self.blocks_clear_text.map(|blocks_clear_text| NodeTunnels {
+            back_end,
+            key: key.clone().ok(),
+            blocks_clear_text,
+            mirror,
+            sflow,
+        });
+        TunnelStatus { report, lacks: key.err() }
+    }
+
+    /// Switches WireGuard. The node's rules must be in force: they drop clear text, also where this fails or there is no key.
+    pub(crate) fn encrypt(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
+        let is_on = order.encryption == TunnelEncryption::On;
+        self.blocks_clear_text = Some(is_on);
+        match is_on.then(|| self.key().ok()).flatten() {
+            Some(key) => self.wireguard.ensure(key, &order.keys),
+            None => self.wireguard.remove().map(|()| vec![]),
+        }
+    }
+
+    /// Before the routers: sets up what the back end needs for any tunnel.
+    pub(crate) fn prepare(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
+        let marker = &self.ovs_marker;
+        match (&self.ovs, marker.exists()) {
+            (Some(_), false) => fs::write(marker, "").map_err(|error| NetworkError::file(marker, &error))?,
+            // An Open vSwitch that does not run holds no port. Its bridge is removed when it runs again.
+            (None, true) if ovs::remove_bridge().is_ok() => {
+                fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;
+            }
+            (Some(_), true) | (None, _) => {}
+        }
+        let done =
+            self.layer.prepare(&Underlay { members: order.members.clone(), encryption: order.encryption });
+        if done.is_err() && self.is_userspace() {
+            // Only its flows hold clear text back.
+            self.blocks_clear_text = Some(false);
+        }
+        done
+    }
+
+    /// After the last router has gone.
+    pub(crate) fn release(&mut self) -> Result<Vec<String>, NetworkError> {
+        if self.ovs.is_some() && self.ovs_marker.exists() {
+            self.layer.release()?;
+            fs::remove_file(&self.ovs_marker)
+                .map_err(|error| NetworkError::file(&self.ovs_marker, &error))?;
+        }
+        Ok(vec![])
+    }
+}

@@ -67,6 +67,7 @@ fn beside(bench: &str) -> &'static [Step] {
     match bench {
         "gossip" => &[Step::BesideSerf],
         "kv" => &[Step::BesideEtcd],
+        "net" => &[Step::Servers],
         "router" => &[Step::BesideHaproxy],
         "volume" => &[Step::Servers, Step::BesideCeph],
         _ => &[],

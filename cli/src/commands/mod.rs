@@ -13,6 +13,7 @@ pub mod deletion;
 pub mod department;
 pub mod encryption;
 pub mod events;
+mod exit;
 pub mod explain;
 pub mod federate;
 pub mod flavor;

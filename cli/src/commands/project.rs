@@ -4,7 +4,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    commands::{data_rules, label},
+    commands::{data_rules, exit, label},
     error::Result,
     output::{fields, mib, table},
     quantity,
@@ -76,6 +76,21 @@ pub enum Command {
     /// Example: scpctl project classify vm web public --project health
     #[command(verbatim_doc_comment)]
     Classify(data_rules::Classify),
+    /// Write a project to a directory, in open formats
+    ///
+    /// Example: scpctl project export library library-export
+    ///
+    /// It writes disks as qcow2, databases as dumps, shares as tar, applications' packages, users and roles, a Terraform
+    /// configuration for OpenStack, and a signed list of checksums. The same command continues after an interruption.
+    #[command(verbatim_doc_comment)]
+    Export(exit::export::Args),
+    /// Rebuild a project from the directory of an export
+    ///
+    /// Example: scpctl project import library-export --ca lisboa.pem
+    ///
+    /// It verifies the export before it creates anything. The same command continues after an interruption.
+    #[command(verbatim_doc_comment)]
+    Import(exit::import::Args),
     /// Delete an empty project, and purge its trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
@@ -132,6 +147,10 @@ impl Limits {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
+    // Its --dry-run needs no city.
+    if let Command::Import(args) = command {
+        return exit::import::run(args, app).await;
+    }
     let client = app.client().await?;
     match command {
         Command::List(label) => {
@@ -162,6 +181,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Policy { name, rules } => data_rules::policy(app, name, rules).await,
         Command::Classify(args) => data_rules::classify(app, args).await,
+        Command::Export(args) => exit::export::run(args, app).await,
+        Command::Import(_) => unreachable!("it was run above"),
         Command::Delete { name, yes } => super::trash::delete_project(app, name, *yes).await,
     }
 }

@@ -267,12 +267,18 @@ async fn check_names(order: &Import, name: &str, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Only operators create flavors. Others get the smallest one that is large enough.
 async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> {
     if let Some(flavor) = &order.flavor {
         return Ok(flavor.clone());
     }
-    let (client, Machine { vcpus, memory_mib, .. }) = (app.client().await?, machine);
+    let (vcpus, memory_mib, disk_mib) = (machine.vcpus, machine.memory_mib, machine.disks[0].size_mib);
+    fitting_flavor(v1::Resources { vcpus, memory_mib, disk_mib }, "choose one with --flavor, or ask", app)
+        .await
+}
+
+/// Only operators create flavors. Others get the smallest one that is large enough. `ask` begins the remedy if there is none.
+pub(super) async fn fitting_flavor(wanted: v1::Resources, ask: &str, app: &App) -> Result<String> {
+    let (client, v1::Resources { vcpus, memory_mib, .. }) = (app.client().await?, &wanted);
     let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
     let size = |it: &v1::Flavor| (it.resources.memory_mib, it.resources.vcpus);
     let fitting = flavors.into_iter().filter(|it| size(it).0 >= *memory_mib && size(it).1 >= *vcpus);
@@ -280,7 +286,7 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
     if let Some(exact) = smallest.as_ref().filter(|it| size(it) == (*memory_mib, *vcpus)) {
         return Ok(exact.id.clone());
     }
-    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), machine.disks[0].size_mib.max(1));
+    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), wanted.disk_mib.max(1));
     let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };
     let new = v1::FlavorCreate { id: None, name: name.clone(), resources, nested_virtualisation: None };
     let create =
@@ -299,7 +305,7 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
             Ok(larger.id)
         }
         (Err(_), None) => Err(CliError::new(Exit::Refused, "no_flavor", "no flavor is as large as the VM")
-            .remedy(format!("choose one with --flavor, or ask an operator for: {create}"))),
+            .remedy(format!("{ask} an operator for: {create}"))),
     }
 }
 

@@ -92,6 +92,14 @@ fn data_that_leaves_or_stays_behind_is_listed_until_it_is_erased() {
     play(&Options { count: 3, libvirt: true }, &["whereabouts"]);
 }
 
+/// The slow rows need `SCP_TOFU`, the directory in which OpenTofu and its OpenStack provider are installed.
+#[test]
+fn an_exported_project_is_rebuilt_in_another_city_with_the_same_data() {
+    // Both engines and two cities on one machine.
+    const DATA_MIB: u64 = 40;
+    table::play_with_data(&Options { count: 2, libvirt: true }, &["exit"], DATA_MIB);
+}
+
 #[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);

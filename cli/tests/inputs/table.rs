@@ -63,6 +63,7 @@ impl Row<'_> {
         command.envs(std::env::var_os("SCP_GUEST_IMAGE").map(|image| ("GUEST_IMAGE", image)));
         command.envs(std::env::var_os("SCP_INSTALLER").map(|image| ("INSTALLER", image)));
         command.envs(std::env::var_os("SCP_FOREIGN_OVA").map(|file| ("FOREIGN_OVA", file)));
+        command.envs(std::env::var_os("SCP_TOFU").map(|prefix| ("TOFU_PREFIX", prefix)));
         command.env("SIZE_MIB", size_mib.to_string()).stdin(Stdio::null()).output().unwrap()
     }
 

@@ -171,7 +171,7 @@ fn cloud_image() -> Result<PathBuf> {
     Ok(dir.join("cloud.qcow2"))
 }
 
-fn install_tofu() -> Result<PathBuf> {
+pub fn install_tofu() -> Result<PathBuf> {
     let dir = cached("opentofu", TOFU, |dir| {
         let mut create = Command::new("micromamba");
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);

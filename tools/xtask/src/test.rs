@@ -271,6 +271,7 @@ fn slow_tables() -> Result<Counts> {
     let mut command = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
     command.env("SCP_INSTALLER", crate::guest::installer::iso()?);
     command.env("SCP_FOREIGN_OVA", crate::guest::foreign::ova()?);
+    command.env("SCP_TOFU", crate::openstack::install_tofu()?);
     run_counted(command.env("SCP_SLOW_TABLES", "1").env("SCP_GUEST_IMAGE", crate::guest::image()?))
 }
 

@@ -19,6 +19,7 @@ use std::process::Stdio;
 use scp_client::v1::{self, Resource, ResourceKind};
 
 use self::change::Named;
+pub use self::transfer::save_to;
 use super::{Verb, run as run_verb};
 use crate::{
     app::App,

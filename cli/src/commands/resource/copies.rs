@@ -58,11 +58,27 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
     let mut half = OsString::from(file);
     half.push(".part");
     let half = PathBuf::from(half);
-    let failed = |error: io::Error| CliError::file(&half, &error);
+    let again = format!("repeat it: scpctl volume export {volume} {}", file.display());
+    let to = download(app, volume, &half, |path| fs::File::create(path)).await;
+    let to = to.map_err(|error| if &*error.code == "failed" { error.remedy(again) } else { error })?;
+    let done = to.sync_all().and_then(|()| fs::rename(&half, file)).and_then(|()| to.metadata());
+    let length = done.map_err(|error| CliError::file(&half, &error))?.len();
+    app.out.talk(format!("{} has what was in volume {volume} ({}).", file.display(), bytes(length)));
+    Ok(())
+}
+
+/// Writes a volume to a sparse file, which is created once the city has agreed.
+pub(crate) async fn download(
+    app: &App,
+    volume: &str,
+    path: &Path,
+    create: fn(&Path) -> io::Result<fs::File>,
+) -> Result<fs::File> {
+    let failed = |error: io::Error| CliError::file(path, &error);
     let client = app.client().await?;
     let (length, contents) = client.read_volume(volume, app.within(volume).as_deref()).await?;
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
-    let to = fs::File::create(&half).map_err(failed)?;
+    let to = create(path).map_err(failed)?;
     let (mut contents, mut at) = (pin!(contents), 0);
     while let Some(piece) = contents.next().await {
         let piece = piece?;
@@ -73,17 +89,15 @@ pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
     bar.finish_and_clear();
     if at != length {
         let what =
-            format!("volume {volume} was interrupted after {}; {} is incomplete", bytes(at), half.display());
-        return Err(CliError::failed(what)
-            .remedy(format!("repeat it: scpctl volume export {volume} {}", file.display())));
+            format!("volume {volume} was interrupted after {}; {} is incomplete", bytes(at), path.display());
+        return Err(CliError::failed(what));
     }
-    let done = to.set_len(length).and_then(|()| to.sync_all()).and_then(|()| fs::rename(&half, file));
-    done.map_err(failed)?;
-    app.out.talk(format!("{} has what was in volume {volume} ({}).", file.display(), bytes(length)));
-    Ok(())
+    to.set_len(length).map_err(failed)?;
+    Ok(to)
 }
 
-fn write(to: &fs::File, at: u64, piece: &[u8]) -> io::Result<()> {
+/// Leaves holes where the piece has zeros.
+pub(crate) fn write(to: &fs::File, at: u64, piece: &[u8]) -> io::Result<()> {
     let parts = (at..).step_by(HOLE_BYTES).zip(piece.chunks(HOLE_BYTES));
     parts
         .filter(|(_, part)| part.iter().any(|byte| *byte != 0))

@@ -18,8 +18,11 @@ use scp_client::v1::{
 };
 use scp_package::push::new_password;
 
-pub(super) use self::seed::{Seed, seed};
 use self::{changes::Changed, programs::Who, users::UserCommand};
+pub use self::{
+    export::dump,
+    seed::{Seed, seed},
+};
 use super::{Shown, Verb, run as run_verb};
 use crate::{app::App, commands::explain, error::Result, moment::moment, output::fields, quantity, wait};
 

@@ -101,13 +101,21 @@ async fn unless_silent<T>(step: impl Future<Output = std::result::Result<T, Clie
 /// Writes a download to a file. The connection fails if the answer is shorter than announced.
 pub async fn save<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
     request: impl Future<Output = std::result::Result<S, ClientError>>,
-    mut file: NamedTempFile,
+    file: NamedTempFile,
 ) -> Result<NamedTempFile> {
+    save_to(request, file.as_file(), file.path()).await.map(|()| file)
+}
+
+pub async fn save_to<S: Stream<Item = std::result::Result<Bytes, ClientError>>>(
+    request: impl Future<Output = std::result::Result<S, ClientError>>,
+    mut file: &std::fs::File,
+    path: &Path,
+) -> Result<()> {
     let mut bytes = std::pin::pin!(unless_silent(request).await?);
     while let Some(chunk) = unless_silent(bytes.try_next()).await? {
-        file.write_all(&chunk).map_err(|error| CliError::file(file.path(), &error))?;
+        file.write_all(&chunk).map_err(|error| CliError::file(path, &error))?;
     }
-    Ok(file)
+    Ok(())
 }
 
 /// The number of the release that an application's settings describe, if that release is live.

@@ -8,6 +8,7 @@ use std::{
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
+use scp_client::v1::{Database, DatabaseUser, Resource};
 use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{
@@ -59,10 +60,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
     let output = part.as_file().try_clone().map_err(failed)?;
     let who = Who { name: &args.name, user: args.user.as_deref(), database: args.database.as_deref() };
-    let exporting = programs::through_tunnel(who, app, move |target| match target.engine {
-        Engine::Postgres => export_postgres(target, &output),
-        Engine::MariaDb => export_mariadb(target, &output),
-    });
+    let exporting = programs::through_tunnel(who, app, move |target| export(target, &output));
     let exported = tokio::select! {
         exported = exporting => exported,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
@@ -78,6 +76,29 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         file.display()
     ));
     Ok(())
+}
+
+/// For an export that is a step of another command.
+pub async fn dump(
+    database: &Resource<Database>,
+    inner: &str,
+    user: &DatabaseUser,
+    output: File,
+    app: &App,
+) -> Result<()> {
+    let who = Who { name: &database.id, user: Some(&user.name), database: Some(inner) };
+    let (name, password) = (database.name.clone(), Some(user.password.clone()));
+    programs::through_tunnel(who, app, move |target| {
+        export(&Target { name, password, ..target.clone() }, &output)
+    })
+    .await
+}
+
+fn export(target: &Target, output: &File) -> Result<()> {
+    match target.engine {
+        Engine::Postgres => export_postgres(target, output),
+        Engine::MariaDb => export_mariadb(target, output),
+    }
 }
 
 fn io_failed(error: io::Error) -> CliError {

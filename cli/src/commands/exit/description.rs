@@ -1,0 +1,316 @@
+//! `project.json`: the project's objects as the v1 API shows them, and the files that hold their data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_client::{
+    client::{Client, collect},
+    v1::{self, Resource, ResourceKind},
+};
+use scp_model::Name;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{CliError, Exit, Result};
+
+/// Raised when an older `scpctl` would import an export wrongly.
+pub const FORMAT: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Description {
+    pub format: u32,
+    pub project: v1::Project,
+    pub data_rules: v1::DataRules,
+    /// By the object's id.
+    pub data_classes: BTreeMap<String, String>,
+    pub roles: BTreeMap<String, v1::ProjectRole>,
+    pub keypairs: Vec<v1::Keypair>,
+    pub networks: Vec<Resource<v1::Network>>,
+    pub subnets: Vec<Resource<v1::Subnet>>,
+    pub routers: Vec<Resource<v1::Router>>,
+    pub security_groups: Vec<Resource<v1::SecurityGroup>>,
+    pub ports: Vec<Resource<v1::Port>>,
+    pub floating_ips: Vec<Resource<v1::FloatingIp>>,
+    pub server_groups: Vec<Resource<v1::ServerGroup>>,
+    pub images: Vec<v1::Image>,
+    pub volumes: Vec<Resource<v1::Volume>>,
+    pub shares: Vec<Resource<v1::Volume>>,
+    pub databases: Vec<Resource<v1::Database>>,
+    pub vms: Vec<v1::Vm>,
+    pub apps: Vec<Resource<v1::App>>,
+    pub load_balancers: Vec<Resource<v1::LoadBalancer>>,
+    /// When the reading of each file's data began, by its path.
+    pub taken_at: BTreeMap<String, v1::Time>,
+    pub not_exported: Vec<String>,
+}
+
+/// `secrets.json`, by the names of applications and VMs.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Secrets {
+    pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
+    pub user_data_base64: BTreeMap<String, String>,
+}
+
+/// A file with data.
+#[derive(Clone, Copy)]
+pub enum Item<'a> {
+    Image(&'a v1::Image),
+    Volume(&'a Resource<v1::Volume>),
+    Share(&'a Resource<v1::Volume>),
+    /// One of the databases within a managed database.
+    Dump(&'a Resource<v1::Database>, &'a str),
+    /// The live release, as it was pushed.
+    Package(&'a Resource<v1::App>),
+    /// The same with the dependencies that its build installed.
+    Built(&'a Resource<v1::App>),
+}
+
+impl Item<'_> {
+    pub fn path(self) -> String {
+        match self {
+            Self::Image(it) => format!("images/{}.{}", it.name, if it.is_iso { "iso" } else { "qcow2" }),
+            Self::Volume(it) => format!("volumes/{}.qcow2", it.name),
+            Self::Share(it) => format!("shares/{}.tar", it.name),
+            Self::Dump(it, inner) => {
+                let ending = if it.spec.engine == "mysql" { "sql" } else { "dump" };
+                format!("databases/{}/{inner}.{ending}", it.name)
+            }
+            Self::Package(it) => format!("apps/{}/package.tar.zst", it.name),
+            Self::Built(it) => format!("apps/{}/built.tar.zst", it.name),
+        }
+    }
+
+    /// Its object, as `--without` names it.
+    pub fn object(self) -> String {
+        match self {
+            Self::Image(it) => format!("image/{}", it.name),
+            Self::Volume(it) => format!("volume/{}", it.name),
+            Self::Share(it) => format!("share/{}", it.name),
+            Self::Dump(it, _) => format!("database/{}", it.name),
+            Self::Package(it) | Self::Built(it) => format!("app/{}", it.name),
+        }
+    }
+
+    /// Differs when a file of an interrupted export no longer matches the description of its object.
+    pub fn version(self) -> String {
+        match self {
+            Self::Image(it) => it.digest.clone(),
+            Self::Volume(it) | Self::Share(it) => format!("{} {}", it.id, it.spec.size_mib),
+            Self::Dump(it, _) => it.id.clone(),
+            Self::Package(it) | Self::Built(it) => format!("{} {:?}", it.id, it.spec.release),
+        }
+    }
+}
+
+fn query(project: &str) -> v1::ListQuery {
+    v1::ListQuery { project: Some(project.into()), limit: Some(v1::LIMIT_MAX), ..Default::default() }
+}
+
+/// Ordered by id.
+pub async fn list<T: ResourceKind>(client: &Client, project: &str) -> Result<Vec<Resource<T>>> {
+    Ok(collect(query(project), |query| client.list_resources::<T>(query)).await?)
+}
+
+pub async fn list_vms(client: &Client, project: &str) -> Result<Vec<v1::Vm>> {
+    Ok(collect(query(project), |query| client.list_vms(query)).await?)
+}
+
+pub async fn list_keypairs(client: &Client, project: &str) -> Result<Vec<v1::Keypair>> {
+    Ok(collect(query(project), |query| client.list_keypairs(query)).await?)
+}
+
+/// Without those that other projects share.
+pub async fn list_images(client: &Client, project: &str) -> Result<Vec<v1::Image>> {
+    let all = collect(query(project), |query| client.list_images(query)).await?;
+    Ok(all.into_iter().filter(|it| it.project.id == project).collect())
+}
+
+fn remove<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
+    all.iter().position(is_it).map(|at| all.remove(at)).is_some()
+}
+
+/// The names of one kind become paths and arguments, and identify the objects.
+fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    for name in names {
+        let why = match Name::new(name) {
+            Err(error) => error.to_string(),
+            Ok(_) if !seen.insert(name) => "it occurs twice".into(),
+            Ok(_) => continue,
+        };
+        return Err(CliError::usage(format!("{name:.80} cannot be the name of a {kind}")).because(why));
+    }
+    Ok(())
+}
+
+fn names<T>(all: &[Resource<T>]) -> impl Iterator<Item = &String> {
+    all.iter().map(|it| &it.name)
+}
+
+impl Description {
+    pub async fn read(client: &Client, project: v1::Project, parts: &v1::ProjectExport) -> Result<Self> {
+        let id = &project.id.clone();
+        let volumes = list::<v1::Volume>(client, id).await?;
+        let (shares, volumes) = volumes.into_iter().partition(|it| it.spec.share.is_some());
+        Ok(Self {
+            format: FORMAT,
+            project,
+            data_rules: client.get_data_rules(id).await?.rules,
+            data_classes: parts.data_classes.clone(),
+            roles: parts.roles.clone(),
+            keypairs: list_keypairs(client, id).await?,
+            networks: list(client, id).await?,
+            subnets: list(client, id).await?,
+            routers: list(client, id).await?,
+            security_groups: list(client, id).await?,
+            ports: list(client, id).await?,
+            floating_ips: list(client, id).await?,
+            server_groups: list(client, id).await?,
+            images: list_images(client, id).await?,
+            volumes,
+            shares,
+            databases: list(client, id).await?,
+            vms: list_vms(client, id).await?,
+            apps: list(client, id).await?,
+            load_balancers: list(client, id).await?,
+            taken_at: BTreeMap::new(),
+            not_exported: Vec::new(),
+        })
+    }
+
+    pub fn check_names(&self) -> Result<()> {
+        check_names("project", [&self.project.name])?;
+        check_names("department", [&self.project.department.name])?;
+        check_names("user", self.roles.keys())?;
+        check_names("keypair", self.keypairs.iter().map(|it| &it.name))?;
+        check_names("network", names(&self.networks))?;
+        check_names("subnet", names(&self.subnets))?;
+        check_names("router", names(&self.routers))?;
+        check_names("security group", names(&self.security_groups))?;
+        check_names("port", names(&self.ports))?;
+        check_names("floating IP", names(&self.floating_ips))?;
+        check_names("server group", names(&self.server_groups))?;
+        check_names("image", self.images.iter().map(|it| &it.name))?;
+        check_names("volume", names(&self.volumes).chain(names(&self.shares)))?;
+        check_names("database", names(&self.databases))?;
+        for it in &self.databases {
+            check_names("database", &it.spec.databases)?;
+            check_names("database user", &it.spec.users)?;
+        }
+        check_names("VM", self.vms.iter().map(|it| &it.name))?;
+        check_names("application", names(&self.apps))?;
+        check_names("load balancer", names(&self.load_balancers))
+    }
+
+    pub fn items(&self) -> Vec<Item<'_>> {
+        let mut items = Vec::new();
+        for it in &self.apps {
+            items.push(Item::Package(it));
+            items.extend(it.spec.program.needs_build.then_some(Item::Built(it)));
+        }
+        for it in &self.databases {
+            items.extend(it.spec.databases.iter().map(|inner| Item::Dump(it, inner)));
+        }
+        items.extend(self.shares.iter().map(Item::Share));
+        items.extend(self.volumes.iter().map(Item::Volume));
+        items.extend(self.images.iter().map(Item::Image));
+        items
+    }
+
+    /// Removes the object that `KIND/NAME` names.
+    pub fn leave_out(&mut self, object: &str) -> Result<()> {
+        let (kind, name) = object.split_once('/').unwrap_or_default();
+        let is_found = match kind {
+            "image" => remove(&mut self.images, |it| it.name == name),
+            "volume" => remove(&mut self.volumes, |it| it.name == name),
+            "share" => remove(&mut self.shares, |it| it.name == name),
+            "database" | "db" => remove(&mut self.databases, |it| it.name == name),
+            "vm" => remove(&mut self.vms, |it| it.name == name),
+            "app" => remove(&mut self.apps, |it| it.name == name),
+            "lb" => remove(&mut self.load_balancers, |it| it.name == name),
+            _ => {
+                return Err(CliError::usage(format!("--without {object} is not KIND/NAME"))
+                    .remedy("the kinds are app, database, image, lb, share, vm and volume"));
+            }
+        };
+        is_found.then_some(()).ok_or_else(|| CliError::not_found(format!("the project has no {kind} {name}")))
+    }
+
+    /// The exported volumes of a VM, in the guest's order. None without the one that it boots from.
+    pub fn disks_of(&self, vm: &v1::Vm) -> Option<Vec<&Resource<v1::Volume>>> {
+        let disks = vm.volumes.iter().filter_map(|disk| self.volumes.iter().find(|it| it.id == disk.id));
+        Some(disks.collect::<Vec<_>>()).filter(|disks| disks.first().is_some_and(|it| it.spec.boots))
+    }
+
+    /// The ports of a VM, in the guest's order.
+    pub fn ports_of(&self, vm: &v1::Vm) -> Vec<&Resource<v1::Port>> {
+        let own = self.ports.iter().filter(|it| it.spec.vm.as_ref().is_some_and(|it| it.id == vm.id));
+        let mut ports: Vec<_> = own.filter(|it| self.has_network(&it.spec.network)).collect();
+        ports.sort_by_key(|it| (it.spec.mac != vm.mac, &it.id));
+        ports
+    }
+
+    /// False for a network that is bridged to a LAN of the exporting city.
+    pub fn has_network(&self, network: &v1::Reference) -> bool {
+        self.networks.iter().any(|it| it.name == network.name && it.spec.external_network.is_none())
+    }
+
+    /// Removes the objects that have no data yet, and names them with all else that an export lacks.
+    pub async fn note_omissions(&mut self, client: &Client) -> Result<()> {
+        let (id, notes) = (&self.project.id, &mut self.not_exported);
+        for it in self.images.extract_if(.., |it| it.pending.is_some()) {
+            notes.push(format!("image {}: it has no data", it.name));
+        }
+        let is_unreleased = |it: &v1::App| it.release.is_none() && it.next_release.is_none();
+        for it in self.apps.extract_if(.., |it| is_unreleased(&it.spec)) {
+            notes.push(format!("app {}: it has no live release", it.name));
+        }
+        for it in &self.apps {
+            notes.push(format!("app {}: its logs, and its releases other than the live one", it.name));
+        }
+        for it in &self.databases {
+            notes.push(format!("database {}: its backups, its log, and the passwords of its users", it.name));
+        }
+        for vm in &self.vms {
+            notes.push(vm_omissions(vm, &self.volumes));
+        }
+        for it in list::<v1::Certificate>(client, id).await? {
+            notes.push(format!("certificate of {}: private keys do not leave the city", it.spec.host));
+        }
+        for it in list::<v1::BackupSchedule>(client, id).await? {
+            notes.push(format!("backup schedule {}, and its backups in {}", it.name, it.spec.folder));
+        }
+        for it in list::<v1::IscsiExport>(client, id).await? {
+            notes.push(format!("iSCSI export {} of volume {}", it.name, it.spec.volume.name));
+        }
+        for it in collect(query(id), |query| client.list_trash(query)).await? {
+            notes.push(format!("{} {}: it is in the trash", it.kind, it.name));
+        }
+        notes.push("users' passwords, second factors and API tokens".into());
+        notes.push(format!(
+            "events, metrics and the audit log. For the log: scpctl audit export audit.txt --project {}",
+            self.project.name
+        ));
+        Ok(())
+    }
+
+    /// An application's settings describe its newest release, which has to be the exported one.
+    pub fn require_settled(&self) -> Result<()> {
+        let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
+        let (name, project) = (&it.name, &self.project.name);
+        Err(CliError::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
+            .remedy(format!(
+                "repeat the export when it is, or add --without app/{name}: scpctl app releases {name} --project {project}"
+            )))
+    }
+}
+
+fn vm_omissions(vm: &v1::Vm, volumes: &[Resource<v1::Volume>]) -> String {
+    let is_boot_disk = |disk: &v1::Reference| volumes.iter().any(|it| it.id == disk.id && it.spec.boots);
+    let lacks = [
+        (!vm.volumes.iter().any(is_boot_disk), "the disk that it boots from, which is ephemeral or left out"),
+        (vm.hardware.tpm, "the keys in its TPM"),
+        (vm.hardware.firmware == v1::Firmware::Uefi, "its UEFI variables"),
+        (true, "its console log"),
+    ];
+    let lacks: Vec<&str> = lacks.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+    format!("vm {}: {}", vm.name, lacks.join("; "))
+}

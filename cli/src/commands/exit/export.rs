@@ -1,0 +1,351 @@
+//! `scpctl project export`: writes the directory, or continues one that was interrupted.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FlockOperation, flock},
+    io::Errno,
+};
+use scp_client::v1;
+use scp_model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED, blocking,
+    checksums::{self, Checksums},
+    contents, create_private,
+    description::{Description, Item, Secrets},
+    share_tar::remove_tree,
+    terraform,
+};
+use crate::{
+    app::{App, now_ms},
+    error::{CliError, Exit, Result},
+    output::{bytes, clean, count, quoted},
+};
+
+const JOURNAL: &str = "journal.json";
+const SCRATCH: &str = "scratch";
+const README: &str = include_str!("README.txt");
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Name or id of the project
+    #[arg(id = "project_name", value_name = "PROJECT")]
+    name: String,
+    /// A new or empty directory, or that of an interrupted export
+    dir: PathBuf,
+    /// Leave out an app, database, image, lb, share, vm or volume, such as volume/scratch; may be repeated
+    #[arg(long, value_name = "KIND/NAME")]
+    without: Vec<String>,
+}
+
+/// The progress of an export.
+#[derive(Serialize, Deserialize)]
+struct Journal {
+    project: String,
+    /// The name of the export's user in each database.
+    login: String,
+    /// By path.
+    files: BTreeMap<String, Written>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Written {
+    version: String,
+    sha256: String,
+    size_bytes: u64,
+    taken_at: v1::Time,
+}
+
+#[derive(Serialize)]
+struct Report<'a> {
+    project: &'a str,
+    directory: String,
+    /// Of the files with data.
+    size_bytes: u64,
+    files: Vec<&'a String>,
+    not_exported: &'a [String],
+}
+
+/// The directory of an export, locked against a second one.
+struct Directory {
+    path: PathBuf,
+    journal: Journal,
+    _lock: File,
+}
+
+pub async fn run(args: &Args, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let project = client.get_project(&args.name).await?;
+    let parts = client.project_export(&project.id).await?;
+    let mut description = Description::read(client, project, &parts).await?;
+    for object in &args.without {
+        description.leave_out(object)?;
+        description.not_exported.push(format!("{}: left out with --without", object.replace('/', " ")));
+    }
+    description.note_omissions(client).await?;
+    description.check_names()?;
+    description.require_settled()?;
+    contents::require_tools(&description.items())?;
+    let mut secrets = Secrets { user_data_base64: parts.user_data_base64, ..Secrets::default() };
+    secrets.user_data_base64.retain(|name, _| description.vms.iter().any(|vm| vm.name == *name));
+    for it in &description.apps {
+        secrets.app_variables.insert(it.name.clone(), client.app_env(&it.id, None).await?.env);
+    }
+
+    let mut directory = Directory::open(&args.dir, &description.project)?;
+    let login = contents::login(directory.journal.login.clone());
+    description.databases.iter_mut().for_each(|it| it.spec.users.retain(|user| *user != login.name));
+    warn_if_running(&description, app);
+    let downloaded = tokio::select! {
+        downloaded = directory.download_all(&description, &login, app) => downloaded,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
+    };
+    let removed = contents::remove_logins(&description.project.id, &login, app).await;
+    let finished = match downloaded.and(removed) {
+        Ok(()) => directory.finish(&mut description, &secrets, &parts.authority, app).await,
+        Err(error) => Err(error),
+    };
+    finished.map_err(|error| args.resumable(error))?;
+    report(args, &description, &directory.journal, app)
+}
+
+impl Args {
+    fn resumable(&self, mut error: CliError) -> CliError {
+        let without: String = self.without.iter().map(|it| format!(" --without {}", quoted(it))).collect();
+        let (name, dir) = (quoted(&self.name), quoted(&self.dir.to_string_lossy()));
+        error.why.extend(error.remedy.take());
+        error.remedy(format!(
+            "to continue after the complete files: scpctl project export {name} {dir}{without}"
+        ))
+    }
+}
+
+fn warn_if_running(description: &Description, app: &App) {
+    let vms = description.vms.iter().filter(|it| it.phase != v1::VmPhase::Stopped);
+    let apps = description.apps.iter().filter(|it| it.spec.phase != v1::AppPhase::Stopped);
+    let running: Vec<&str> = vms.map(|it| it.name.as_str()).chain(apps.map(|it| it.name.as_str())).collect();
+    if !running.is_empty() {
+        app.out.talk(format!(
+            "warning: each file shows its own moment, and lacks later writes. For a final export, stop these first: {}",
+            running.join(", ")
+        ));
+    }
+}
+
+fn report(args: &Args, description: &Description, journal: &Journal, app: &App) -> Result<()> {
+    let report = Report {
+        project: &description.project.name,
+        directory: args.dir.display().to_string(),
+        size_bytes: journal.files.values().map(|it| it.size_bytes).sum(),
+        files: journal.files.keys().collect(),
+        not_exported: &description.not_exported,
+    };
+    app.out.talk(format!(
+        "Exported {} with data ({}). They are not encrypted, and hold secrets. In another city: scpctl project import {}",
+        count(report.files.len(), "file"),
+        bytes(report.size_bytes),
+        quoted(&report.directory)
+    ));
+    app.out.data(&report, |it| {
+        it.not_exported.iter().map(|it| format!("not exported: {}\n", clean(it))).collect()
+    })
+}
+
+fn create_dirs(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+fn has_only(dir: &Path, names: &[&str]) -> bool {
+    let is_named = |entry: fs::DirEntry| names.iter().any(|name| entry.file_name() == *name);
+    !dir.exists() || fs::read_dir(dir).is_ok_and(|mut entries| entries.all(|it| it.is_ok_and(is_named)))
+}
+
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string_pretty(value).expect("it is plain data") + "\n"
+}
+
+impl Directory {
+    fn open(given: &Path, project: &v1::Project) -> Result<Self> {
+        let failed = |error: io::Error| CliError::file(given, &error);
+        let refused = |why: &str| {
+            CliError::new(Exit::Refused, "in_use", format!("{} {why}", given.display()))
+                .remedy("name a new directory")
+        };
+        let path = std::path::absolute(given).map_err(failed)?;
+        let lock = create_dirs(&path).and_then(|()| File::open(&path)).map_err(failed)?;
+        if flock(&lock, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+            return Err(refused("is being written by another export"));
+        }
+        let journal = match fs::read(path.join(UNFINISHED).join(JOURNAL)) {
+            Ok(bytes) => serde_json::from_slice::<Journal>(&bytes)
+                .ok()
+                .filter(|it| it.files.keys().all(|path| checksums::is_plain_path(path)))
+                .ok_or_else(|| refused("has a damaged journal"))?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+            Err(_) if path.join(SIGNATURE).exists() => return Err(refused("has a complete export already")),
+            Err(_) => {
+                // An export may have been killed before its first journal.
+                if !has_only(&path, &[UNFINISHED, "lost+found"])
+                    || !has_only(&path.join(UNFINISHED), &[SCRATCH])
+                {
+                    return Err(refused("is not empty"));
+                }
+                let login = format!("export-{:08x}", rand::random::<u32>());
+                Journal { project: project.id.clone(), login, files: BTreeMap::new() }
+            }
+        };
+        if journal.project != project.id {
+            return Err(refused("has an unfinished export of another project"));
+        }
+        let directory = Self { path, journal, _lock: lock };
+        directory.save_journal()?;
+        Ok(directory)
+    }
+
+    /// An empty directory, on the same file system as the export.
+    fn scratch(&self) -> Result<PathBuf> {
+        let path = self.path.join(UNFINISHED).join(SCRATCH);
+        remove_tree(&path)
+            .and_then(|()| create_dirs(&path))
+            .map_err(|error| CliError::file(&path, &error))?;
+        Ok(path)
+    }
+
+    /// Makes a file durable under its final name.
+    fn place(&self, from: &Path, name: &str) -> io::Result<()> {
+        let to = self.path.join(name);
+        let parent = to.parent().expect("it is within the directory");
+        File::open(from)?.sync_all()?;
+        create_dirs(parent)?;
+        fs::rename(from, &to)?;
+        let mut dirs = parent.ancestors().take_while(|dir| dir.starts_with(&self.path));
+        dirs.try_for_each(|dir| File::open(dir)?.sync_all())
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        let part = self.scratch()?.join(contents::OUTPUT);
+        let written = create_private(&part).and_then(|mut file| file.write_all(text.as_bytes()));
+        written
+            .and_then(|()| self.place(&part, name))
+            .map_err(|error| CliError::file(&self.path.join(name), &error))
+    }
+
+    fn save_journal(&self) -> Result<()> {
+        self.write(&format!("{UNFINISHED}/{JOURNAL}"), &json(&self.journal))
+    }
+
+    /// A failed file does not hold up the others.
+    async fn download_all(
+        &mut self,
+        description: &Description,
+        login: &v1::DatabaseUser,
+        app: &App,
+    ) -> Result<()> {
+        let (items, mut failures) = (description.items(), Vec::new());
+        self.remove_obsolete(&items)?;
+        for (item, number) in items.iter().zip(1..) {
+            let title = format!("[{number}/{}] {}", items.len(), item.path());
+            if let Some(taken_at) = self.intact_since(*item, app).await {
+                app.out.talk(format!("{title}: complete since {taken_at}"));
+                continue;
+            }
+            app.out.talk(&title);
+            match self.download(*item, login, app).await {
+                Ok(()) => {}
+                Err(error) if error.exit == Exit::Denied => return Err(error),
+                Err(error) => {
+                    app.out.talk(format!("{title} failed: {}", error.what));
+                    failures.push((item.object(), error));
+                }
+            }
+        }
+        let Some((object, first)) = failures.first() else { return Ok(()) };
+        let what = format!("the export lacks {}", count(failures.len(), "file"));
+        let mut error = CliError::new(first.exit, "incomplete", what);
+        for (object, failure) in &failures {
+            error.why.push(format!("{object}: {}", failure.what));
+            error.why.extend(failure.why.iter().chain(&failure.remedy).map(|line| format!("  {line}")));
+        }
+        Err(error.because(format!("to do without one, add for example: --without {object}")))
+    }
+
+    /// Removes the files of objects that were deleted or left out since the interruption.
+    fn remove_obsolete(&mut self, items: &[Item<'_>]) -> Result<()> {
+        let wanted: BTreeSet<String> = items.iter().map(|item| item.path()).collect();
+        for path in self.journal.files.keys().filter(|it| !wanted.contains(*it)).map(|it| self.path.join(it))
+        {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(CliError::file(&path, &error));
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        self.journal.files.retain(|path, _| wanted.contains(path));
+        self.save_journal()
+    }
+
+    async fn intact_since(&self, item: Item<'_>, app: &App) -> Option<v1::Time> {
+        let written = self.journal.files.get(&item.path()).filter(|it| it.version == item.version())?;
+        let (file, out) = (File::open(self.path.join(item.path())).ok()?, app.out);
+        let sha256 = blocking(move || checksums::of_file(&file, out)).await.ok()?;
+        (sha256 == written.sha256).then_some(written.taken_at)
+    }
+
+    async fn download(&mut self, item: Item<'_>, login: &v1::DatabaseUser, app: &App) -> Result<()> {
+        let (scratch, taken_at, out) = (self.scratch()?, Timestamp(now_ms()).into(), app.out);
+        contents::download(item, &scratch, login, app).await?;
+        let output = scratch.join(contents::OUTPUT);
+        let failed = |error: io::Error| CliError::file(&output, &error);
+        let file = File::open(&output).map_err(failed)?;
+        let size_bytes = file.metadata().map_err(failed)?.len();
+        let sha256 = blocking(move || checksums::of_file(&file, out)).await.map_err(failed)?;
+        // The journal comes first, so that it knows every file. An entry without its file is downloaded again.
+        let held = self.path.join(UNFINISHED).join(contents::OUTPUT);
+        fs::rename(&output, &held).map_err(failed)?;
+        self.journal
+            .files
+            .insert(item.path(), Written { version: item.version(), sha256, size_bytes, taken_at });
+        self.save_journal()?;
+        self.place(&held, &item.path()).map_err(failed)
+    }
+
+    async fn finish(
+        &self,
+        description: &mut Description,
+        secrets: &Secrets,
+        authority: &str,
+        app: &App,
+    ) -> Result<()> {
+        let files = &self.journal.files;
+        description.taken_at = files.iter().map(|(path, it)| (path.clone(), it.taken_at)).collect();
+        let mut list: Checksums = files.iter().map(|(path, it)| (path.clone(), it.sha256.clone())).collect();
+        let omissions: String = description.not_exported.iter().map(|it| format!("- {it}\n")).collect();
+        for (name, text) in [
+            (DESCRIPTION, json(description)),
+            (SECRETS, json(secrets)),
+            (AUTHORITY, authority.to_owned()),
+            ("main.tf", terraform::configuration(description)),
+            ("README.txt", format!("{README}{omissions}")),
+        ] {
+            self.write(name, &text)?;
+            list.insert(name.into(), checksums::of_bytes(text.as_bytes()));
+        }
+        let list = checksums::text(&list);
+        let query = v1::ExportSignQuery { checksums: checksums::of_bytes(list.as_bytes()) };
+        let signed = app.client().await?.sign_project_export(&description.project.id, &query).await?;
+        self.write(CHECKSUMS, &list)?;
+        self.write(SIGNATURE, &signed.text)?;
+        let removed =
+            remove_tree(&self.path.join(UNFINISHED)).and_then(|()| File::open(&self.path)?.sync_all());
+        removed.map_err(|error| CliError::file(&self.path, &error))
+    }
+}

@@ -1,0 +1,183 @@
+//! Images, volumes and databases.
+
+use scp_client::{
+    client::FilePart,
+    v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource},
+};
+use scp_package::push::new_password;
+
+use super::{Head, Import, Progress, found};
+use crate::{
+    commands::{
+        exit::{checksums, description::Item},
+        image,
+        resource::database::{Seed, seed},
+    },
+    error::Result,
+    wait,
+};
+
+impl Import<'_> {
+    /// The name of something temporary, the same in a repeated import.
+    pub(super) fn temporary_name(&self, item: Item<'_>) -> String {
+        format!("import-{:.16}", checksums::of_bytes(format!("{} {}", self.mark, item.path()).as_bytes()))
+    }
+
+    async fn own_image(&self, name: &str) -> Result<Option<v1::Image>> {
+        let image = found(self.client.get_image(name, Some(&self.project.id)).await)?;
+        Ok(image.filter(|it| it.project.id == self.project.id))
+    }
+
+    async fn upload(&self, item: Item<'_>, name: &str, firmware: Option<v1::Firmware>) -> Result<v1::Image> {
+        let about =
+            v1::ImageUpload { name: name.into(), project: self.project_id(), firmware, ..Default::default() };
+        image::send(self.app, &[FilePart::whole(&self.export.file(item)?)], &item.path(), &about).await
+    }
+
+    pub(super) async fn image(&self, source: &v1::Image) -> Result<()> {
+        if source.visibility == v1::Visibility::Public || !source.shared_with.is_empty() {
+            self.note(format!("image {} is private here", source.name));
+        }
+        let made = match self.progress(self.own_image(&source.name).await?, |it| &it.labels) {
+            Progress::Missing => {
+                self.upload(Item::Image(source), &source.name, Some(source.firmware)).await?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        let change = v1::ImageChange {
+            protected: Some(source.protected),
+            deactivated: Some(source.deactivated),
+            min_disk_mib: Some(source.min_disk_mib),
+            min_memory_mib: Some(source.min_memory_mib),
+            ..Default::default()
+        };
+        self.client.change_image(&made.id, &change).await?;
+        let (id, name, labels, annotations) =
+            (&source.id, &source.name, &source.labels, source.annotations.as_ref());
+        self.finish(
+            Head { collection: "images", id, name, labels, annotations, is_protected: false },
+            &made.id,
+        )
+        .await
+    }
+
+    pub(super) fn note_if_unencrypted(&self, what: &str, before: EncryptionState, now: EncryptionState) {
+        if before != EncryptionState::Unencrypted && now == EncryptionState::Unencrypted {
+            self.note(format!("{what} is not encrypted at rest here"));
+        }
+    }
+
+    /// It begins as an image. An encrypted volume copies the data, and the image is deleted.
+    pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        let (client, item, name) = (self.client, Item::Volume(source), &source.name);
+        let image_name = self.temporary_name(item);
+        if source.spec.iops_limit.or(source.spec.mib_per_s_limit).is_some() {
+            self.note(format!("volume {name} has no limits here; an operator sets them"));
+        }
+        let mut made = match self.progress_of(source).await? {
+            Progress::Missing => {
+                let image = match self.own_image(&image_name).await? {
+                    Some(uploaded) => uploaded,
+                    None => self.upload(item, &image_name, None).await?,
+                };
+                let request = v1::VolumeCreate {
+                    id: Some(source.id.clone()),
+                    size_mib: Some(source.spec.size_mib),
+                    image: Some(image.id),
+                    replicas: Some(source.spec.wanted_replicas),
+                    ..Default::default()
+                };
+                self.create(source, &request).await?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        self.note_if_unencrypted(&format!("volume {name}"), source.spec.encryption, made.spec.encryption);
+        if made.spec.encryption != EncryptionState::Unencrypted {
+            let change = v1::VolumeChange { encrypt: true, ..Default::default() };
+            made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
+        }
+        if let Some(image) = self.own_image(&image_name).await? {
+            match made.spec.encryption == EncryptionState::Converting || made.spec.flattened {
+                true => client.delete_image(&image.id, None).await?,
+                false => self.note(format!("volume {name} depends on the new image {image_name}")),
+            }
+        }
+        if made.id != source.id && !source.spec.boots {
+            self.note(format!("volume {name} has a new id, and so a new name in a guest's /dev/disk/by-id"));
+        }
+        wait::volume(self.app, client, &made.id).await?;
+        self.finish(source.into(), &made.id).await
+    }
+
+    pub(super) async fn database(&self, source: &Resource<v1::Database>) -> Result<()> {
+        let (client, it, name) = (self.client, &source.spec, &source.name);
+        let owner = DatabaseUser { name: name.clone(), password: new_password() };
+        let request = v1::DatabaseCreate {
+            engine: it.engine.clone(),
+            members: Some(it.wanted_members),
+            vcpus: Some(it.vcpus),
+            memory_mib: Some(it.memory_mib),
+            storage_mib: Some(it.storage_mib),
+            durability: it.durability,
+            network: self.network_of(it.network.as_ref()),
+            password: owner.password.clone(),
+            locale: it.locale.clone(),
+            ..Default::default()
+        };
+        self.note_passwords(source);
+        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        self.app.out.talk(format!("Importing database {name}."));
+        self.note_if_unencrypted(&format!("database {name}"), it.encryption, made.spec.encryption);
+        // Commits would wait for a replica for ever.
+        let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
+        if is_alone && it.wanted_members > 1 {
+            self.note(format!(
+                "database {name} has one member instead of {}: the city has one server",
+                it.wanted_members
+            ));
+        }
+        let first = DatabaseChange {
+            members: is_alone.then_some(1),
+            user: Some(owner.clone()),
+            settings: it.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            ..Default::default()
+        };
+        let inner = it.databases.iter().filter(|it| !made.spec.databases.contains(it));
+        let inner = inner.map(|it| DatabaseChange { database: Some(it.clone()), ..Default::default() });
+        let extensions = it
+            .extensions
+            .iter()
+            .map(|it| DatabaseChange { extension: Some(it.clone()), ..Default::default() });
+        let users = it.users.iter().filter(|it| !made.spec.users.contains(it)).map(|name| DatabaseChange {
+            user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
+            ..Default::default()
+        });
+        for change in [first].into_iter().chain(inner).chain(extensions).chain(users) {
+            client.change_resource::<v1::Database>(&made.id, None, &change).await?;
+        }
+        let made = wait::database(self.app, client, &made.id).await?;
+        for schema in &it.databases {
+            let file = self.export.file(Item::Dump(source, schema))?;
+            seed(Seed { database: &made, schema, user: &owner, file: &file }, self.app).await?;
+        }
+        self.finish(source.into(), &made.id).await
+    }
+
+    /// Applications get their new passwords with their bindings. Other clients need a person.
+    fn note_passwords(&self, source: &Resource<v1::Database>) {
+        let (name, project) = (&source.name, &self.project.name);
+        let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);
+        for user in &source.spec.users {
+            if !bindings().any(|it| it.database.id == source.id && it.user == *user) {
+                self.note(format!(
+                    "user {user} of database {name} needs a new password: scpctl db user add {name} {user} --project {project}"
+                ));
+            }
+        }
+        if let Some(public) = &source.spec.public {
+            self.note(format!("database {name} is private here; its public address was {}", public.address));
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The receiving project: its creation, the checks that precede the first object, and its roles.
+
+use std::collections::BTreeSet;
+
+use scp_client::v1::{self, Resource, ResourceKind};
+use scp_package::push::check_runtime;
+
+use super::{Args, Import, MARK_CHARACTERS, found};
+use crate::{
+    app::App,
+    commands::exit::{
+        description::{self, Description, Item},
+        verify::Verified,
+    },
+    error::{CliError, Exit, Result},
+    output::quoted,
+};
+
+fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
+    let policy = rules.policy.iter().map(|it| it.rule.clone()).collect();
+    v1::DataRulesSet { classes: rules.classes.clone(), policy, move_data: false }
+}
+
+/// With the exported quota and policy.
+async fn create(args: &Args, source: &Description, name: &str, app: &App) -> Result<v1::Project> {
+    let (client, quota) = (app.client().await?, &source.project.quota);
+    let department = match &args.department {
+        Some(given) => Some(given.clone()),
+        None => found(client.get_department(&source.project.department.name).await)?.map(|it| it.id),
+    };
+    let quota = v1::QuotaSet {
+        vms: Some(quota.vms),
+        vcpus: Some(quota.vcpus),
+        memory_mib: Some(quota.memory_mib),
+        disk_mib: Some(quota.disk_mib),
+        // Each volume arrives as an image.
+        images: Some(quota.images.max((source.images.len() + source.volumes.len()) as u64)),
+        keypairs: Some(quota.keypairs),
+    };
+    let request = v1::ProjectCreate { id: None, name: name.into(), department, quota: Some(quota) };
+    let project = client.create_project(&request).await.map_err(|error| match CliError::from(error) {
+        error if error.exit == Exit::Denied => error.remedy(format!(
+            "name a project that you manage with --as, or ask an administrator for one: scpctl project create {name}"
+        )),
+        error => error,
+    })?;
+    app.out.talk(format!("Created the project {name}, with the quota and the policy of the export."));
+    if client.get_data_rules(&project.id).await?.rules != source.data_rules {
+        client.set_data_rules(&project.id, &rules_request(&source.data_rules)).await?;
+    }
+    for it in &source.project.resources {
+        if project.resources.iter().any(|own| own.kind == it.kind && own.limit != it.limit) {
+            client.set_resource_quota(&project.id, &it.kind, it.limit).await?;
+        }
+    }
+    let labels: v1::LabelsSet =
+        source.project.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+    if !labels.is_empty() {
+        client.label::<v1::Project>("projects", &project.id, None, &labels).await?;
+    }
+    if let Some(it) = &source.project.annotations {
+        let metadata = it.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        let change = v1::AnnotationsChange { description: it.description.clone(), metadata };
+        client.annotate("project", &project.id, None, &change).await?;
+    }
+    Ok(project)
+}
+
+impl<'a> Import<'a> {
+    pub(super) async fn prepare(
+        args: &'a Args,
+        export: &'a Verified,
+        name: &str,
+        app: &'a App,
+    ) -> Result<Self> {
+        let (client, source) = (app.client().await?, &export.description);
+        for it in source.apps.iter().filter(|it| it.spec.program.root.is_some()) {
+            let checked = check_runtime(&it.spec.program, &client.app_settings().await?);
+            checked.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
+        }
+        let qualified = args.department.as_ref().map_or_else(|| name.into(), |it| format!("{it}/{name}"));
+        let project = match found(client.get_project(&qualified).await)? {
+            Some(project) => project,
+            None => create(args, source, name, app).await?,
+        };
+        if project.id == source.project.id {
+            return Err(CliError::new(
+                Exit::Refused,
+                "name_taken",
+                format!("{name} is the exported project itself"),
+            )
+            .remedy("import it in another city, or as a copy: add --as PROJECT"));
+        }
+        let here = client
+            .get_where(&v1::WhereQuery { project: Some(project.id.clone()), ..Default::default() })
+            .await?;
+        let import = Self {
+            args,
+            app,
+            client,
+            export,
+            source,
+            project,
+            mark: &export.statement.checksums[..MARK_CHARACTERS],
+            keeps_ids: here.city.id != export.statement.city.id,
+            notes: Vec::new().into(),
+        };
+        import.check_policy(&here.country).await?;
+        import.check_names().await?;
+        Ok(import)
+    }
+
+    /// Data does not lose its protection unnoticed.
+    async fn check_policy(&self, country: &str) -> Result<()> {
+        let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
+        let (name, there) = (&self.project.name, rules_request(&self.source.data_rules));
+        let classes = there.classes.iter().filter(|it| !here.classes.contains(it));
+        let lacking = classes.chain(there.policy.iter().filter(|it| !here.policy.contains(it)));
+        let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
+        let former = &self.export.statement.country;
+        if country != former && here.policy.iter().any(|it| it.contains("home")) {
+            self.note(format!("home in the policy meant {former}, and means {country} here"));
+        }
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        if self.args.keep_policy {
+            self.note(format!("the policy of {name} lacks {lacking}"));
+            return Ok(());
+        }
+        let clauses: String = there.policy.iter().map(|it| format!(" --clause {}", quoted(it))).collect();
+        let classes = quoted(&there.classes.join(","));
+        Err(CliError::new(Exit::Refused, "policy_differs", format!("the policy of {name} lacks {lacking}"))
+            .because("nothing was imported; --keep-policy accepts the project as it is")
+            .remedy(format!("as an administrator: scpctl project policy {name} --class {classes}{clauses}")))
+    }
+
+    async fn taken<T: ResourceKind>(&self, wanted: &[Resource<T>]) -> Result<Vec<String>> {
+        let wanted: BTreeSet<String> = wanted.iter().map(|it| it.name.to_lowercase()).collect();
+        let all = description::list::<T>(self.client, &self.project.id).await?.into_iter();
+        let taken = all.filter(|it| wanted.contains(&it.name.to_lowercase()) && !self.is_marked(&it.labels));
+        Ok(taken.map(|it| format!("{} {}", T::WORD, it.name)).collect())
+    }
+
+    async fn check_names(&self) -> Result<()> {
+        let (source, client, project) = (self.source, self.client, &self.project.id);
+        let mut taken = [
+            self.taken(&source.networks).await?,
+            self.taken(&source.subnets).await?,
+            self.taken(&source.routers).await?,
+            self.taken(&source.security_groups).await?,
+            self.taken(&source.ports).await?,
+            self.taken(&source.floating_ips).await?,
+            self.taken(&source.server_groups).await?,
+            self.taken(&source.volumes).await?,
+            self.taken(&source.shares).await?,
+            self.taken(&source.databases).await?,
+            self.taken(&source.apps).await?,
+            self.taken(&source.load_balancers).await?,
+        ]
+        .concat();
+        for it in description::list_vms(client, project).await? {
+            if !self.is_marked(&it.labels)
+                && source.vms.iter().any(|vm| vm.name.eq_ignore_ascii_case(&it.name))
+            {
+                taken.push(format!("vm {}", it.name));
+            }
+        }
+        // Images and keypairs get their labels later, and are known by their contents.
+        for it in description::list_images(client, project).await? {
+            let same = source.images.iter().find(|image| image.name.eq_ignore_ascii_case(&it.name));
+            if same.is_some_and(|image| self.export.checksums[&Item::Image(image).path()] != it.digest) {
+                taken.push(format!("image {}", it.name));
+            }
+        }
+        for it in description::list_keypairs(client, project).await? {
+            let same = source.keypairs.iter().find(|key| key.name.eq_ignore_ascii_case(&it.name));
+            if same.is_some_and(|key| key.fingerprint != it.fingerprint) {
+                taken.push(format!("keypair {}", it.name));
+            }
+        }
+        if taken.is_empty() {
+            return Ok(());
+        }
+        let what = format!("the project {} has objects that are not from this export", self.project.name);
+        Err(CliError::new(Exit::Refused, "name_taken", what)
+            .because(taken.join(", "))
+            .because("nothing was imported")
+            .remedy("import into a new or empty project: add --as PROJECT"))
+    }
+
+    /// A user of the same name may be another person here.
+    pub(super) async fn roles(&self) -> Result<()> {
+        let project = &self.project.name;
+        let present =
+            self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;
+        let present = present.map(|it| it.roles).unwrap_or_default();
+        for (user, role) in self.source.roles.iter().filter(|(user, role)| present.get(*user) < Some(*role)) {
+            let word = format!("{role:?}").to_lowercase();
+            if self.args.grant_roles {
+                let granted = self.client.set_grant(user, &self.project.id, *role).await;
+                self.attempt(&format!("the role {word} of {user}"), granted)?;
+            } else {
+                self.note(format!(
+                    "{user} is not {word} of {project} here; --grant-roles grants the exported roles"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,362 @@
+//! VMs, applications, and the addresses and load balancers in front of them.
+
+use scp_client::{
+    client::Client,
+    v1::{self, Resource},
+};
+use scp_model::site::BALANCER_PORTS;
+use scp_package::push::{Binding, Owner, WantedDatabase};
+
+use super::{Head, Import, Progress, found, within};
+use crate::{
+    commands::{
+        exit::{checksums, description::Item},
+        resource::application::rollout,
+        vm_import,
+    },
+    error::Result,
+    wait,
+};
+
+/// Without the last one, which is the name below the city's domain.
+fn own_routes(routes: &[String]) -> &[String] {
+    routes.split_last().map_or(routes, |(_, own)| own)
+}
+
+impl Import<'_> {
+    pub(super) async fn workloads(&self) -> Result<()> {
+        let source = self.source;
+        for it in &source.keypairs {
+            self.keypair(it).await.map_err(within("keypair", &it.name))?;
+        }
+        for it in &source.server_groups {
+            let request = v1::ServerGroupCreate {
+                id: None,
+                name: it.name.clone(),
+                project: None,
+                policy: it.spec.policy,
+            };
+            self.ensure(it, &request).await?;
+        }
+        for it in &source.vms {
+            self.vm(it).await.map_err(within("vm", &it.name))?;
+        }
+        for it in &source.apps {
+            self.application(it).await.map_err(within("app", &it.name))?;
+        }
+        for it in &source.floating_ips {
+            self.attempt(&format!("floating IP {}", it.name), self.floating_ip(it).await)?;
+        }
+        for it in &source.load_balancers {
+            self.load_balancer(it).await.map_err(within("lb", &it.name))?;
+        }
+        Ok(())
+    }
+
+    async fn keypair(&self, source: &v1::Keypair) -> Result<()> {
+        let there = found(self.client.get_keypair(&source.name, Some(&self.project.id)).await)?;
+        let made = match self.progress(there, |it| &it.labels) {
+            Progress::Missing => {
+                let (name, public_key) = (source.name.clone(), source.public_key.clone());
+                self.client
+                    .create_keypair(&v1::KeypairCreate {
+                        id: None,
+                        name,
+                        project: self.project_id(),
+                        public_key,
+                    })
+                    .await?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        let (id, name, labels, annotations) =
+            (&source.id, &source.name, &source.labels, source.annotations.as_ref());
+        self.finish(
+            Head { collection: "keypairs", id, name, labels, annotations, is_protected: false },
+            &made.id,
+        )
+        .await
+    }
+
+    fn has_vm(&self, vm: &v1::Reference) -> bool {
+        self.source.vms.iter().any(|it| it.id == vm.id && self.source.disks_of(it).is_some())
+    }
+
+    async fn vm(&self, source: &v1::Vm) -> Result<()> {
+        let name = &source.name;
+        let Some(disks) = self.source.disks_of(source) else {
+            self.note(format!("vm {name} is not imported: the disk that it boots from is missing"));
+            return Ok(());
+        };
+        self.note_vm(source, disks.len());
+        let there = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
+        let made = match self.progress(there, |it| &it.labels) {
+            Progress::Missing => {
+                self.app.out.talk(format!("Creating vm {name}."));
+                let request = self.vm_request(source, &disks).await?;
+                let create =
+                    async |id| self.client.create_vm(&v1::VmCreate { id: Some(id), ..request.clone() }).await;
+                self.create_with_id(Some(&source.id), create).await?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        if (made.resources.vcpus, made.resources.memory_mib)
+            != (source.resources.vcpus, source.resources.memory_mib)
+        {
+            self.note(format!("vm {name} has the larger flavor {}", made.flavor));
+        }
+        if self.app.global.wait && made.power == v1::Power::Running {
+            wait::vm(self.app, self.client, &made.id, wait::Goal::Running).await?;
+        }
+        let (id, labels, annotations) = (&source.id, &source.labels, source.annotations.as_ref());
+        self.finish(
+            Head { collection: "vms", id, name, labels, annotations, is_protected: source.protected },
+            &made.id,
+        )
+        .await
+    }
+
+    fn note_vm(&self, source: &v1::Vm, disks: usize) {
+        let cd = source.hardware.cdrom.as_ref();
+        let differences = [
+            (source.user_data_bytes > 0, "its user data is not applied again, and is in secrets.json"),
+            (disks < source.volumes.len(), "a volume is missing"),
+            (source.zone.is_some(), "it is not bound to a zone"),
+            (source.locked || source.paused, "it is neither locked nor paused"),
+            (
+                cd.is_some_and(|cd| !self.source.images.iter().any(|it| it.id == cd.id)),
+                "its CD drive is empty",
+            ),
+            (self.keypairs_of(source).count() < source.ssh_keys.len(), "an SSH key is only on its disk"),
+        ];
+        for (_, difference) in differences.into_iter().filter(|it| it.0) {
+            self.note(format!("vm {}: {difference}", source.name));
+        }
+    }
+
+    fn keypairs_of(&self, vm: &v1::Vm) -> impl Iterator<Item = String> {
+        let keypairs =
+            vm.ssh_keys.iter().filter_map(|key| self.source.keypairs.iter().find(|it| it.public_key == *key));
+        keypairs.map(|it| it.name.clone())
+    }
+
+    /// Without user data: cloud-init may take the VM for a new instance, and would run it on a disk that is in use.
+    async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
+        let (it, size) = (&source.hardware, |it: &v1::Resources| (it.vcpus, it.memory_mib));
+        let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|it| it.id == cd.id));
+        let hardware = v1::HardwareChange {
+            firmware: Some(it.firmware),
+            disk_bus: Some(it.disk_bus),
+            nic_model: Some(it.nic_model),
+            secure_boot: Some(it.secure_boot),
+            tpm: Some(it.tpm),
+            clock: Some(it.clock),
+            cd_drive: Some(it.cd_drive),
+            cdrom: cd.map(|it| it.name.clone()),
+            boot: Some(it.boot),
+        };
+        let flavor = match found(self.client.get_flavor(&source.flavor).await)? {
+            Some(same) if size(&same.resources) == size(&source.resources) => same.id,
+            Some(_) | None => vm_import::fitting_flavor(source.resources, "ask", self.app).await?,
+        };
+        let mut volumes = disks.iter().map(|it| v1::VmVolume {
+            volume: it.name.clone(),
+            delete_with_vm: it.spec.boots && !source.has_boot_volume,
+        });
+        let ports = self.source.ports_of(source).into_iter();
+        Ok(v1::VmCreate {
+            name: source.name.clone(),
+            project: self.project_id(),
+            flavor,
+            hardware,
+            keypairs: self.keypairs_of(source).collect(),
+            anti_affinity: source.anti_affinity.clone(),
+            affinity: source.affinity.clone(),
+            restart: source.restart,
+            power: if self.args.stopped { v1::Power::Stopped } else { source.power },
+            ports: ports.map(|it| v1::VmPort { port: Some(it.name.clone()), ..Default::default() }).collect(),
+            boot_volume: volumes.next(),
+            volumes: volumes.collect(),
+            labels: self.incomplete_label(),
+            ..Default::default()
+        })
+    }
+
+    async fn application(&self, source: &Resource<v1::App>) -> Result<()> {
+        let (client, it, name) = (self.client, &source.spec, &source.name);
+        let lacks_data =
+            it.databases.iter().any(|it| !self.source.databases.iter().any(|db| db.id == it.database.id))
+                || it.mounts.iter().any(|it| !self.source.shares.iter().any(|share| share.name == it.share));
+        if lacks_data {
+            self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
+            return Ok(());
+        }
+        if it.published_release.is_some() || it.origin.is_some() {
+            self.note(format!("app {name} is not published here, and has no origin in a catalog"));
+        }
+        let made = match self.progress_of(source).await? {
+            Progress::Missing => {
+                self.app.out.talk(format!("Creating app {name}."));
+                let (network, settings) =
+                    (self.network_of(it.network.as_ref()), self.app_settings(source).await?);
+                self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
+            }
+            Progress::Incomplete(made) if made.spec.phase == v1::AppPhase::Failed => {
+                let change = v1::AppChange { restart: true, ..Default::default() };
+                client.change_resource::<v1::App>(&made.id, None, &change).await?
+            }
+            Progress::Incomplete(made) => made,
+            Progress::Complete => return Ok(()),
+        };
+        let made = rollout::follow(made, self.app).await?;
+        made.spec.url.iter().for_each(|url| self.app.out.talk(format!("App {name} is at {url}")));
+        for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
+            let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
+            let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
+            self.note_route(route, added.map(|it| it.spec.router_addresses).map_err(Into::into))?;
+        }
+        self.finish(source.into(), &made.id).await
+    }
+
+    fn note_route(&self, route: &str, added: Result<Vec<String>>) -> Result<()> {
+        if let Some(addresses) = self.attempt(&format!("the route {route}"), added)? {
+            self.note(format!(
+                "{route} has to resolve to {}, and needs its certificate",
+                addresses.join(" or ")
+            ));
+        }
+        Ok(())
+    }
+
+    /// Uploads the package, and gives the application a user in each of its databases.
+    async fn app_settings(&self, source: &Resource<v1::App>) -> Result<v1::AppChange> {
+        let (client, it) = (self.client, &source.spec);
+        let file = self.export.file(if it.program.needs_build {
+            Item::Built(source)
+        } else {
+            Item::Package(source)
+        })?;
+        let about =
+            v1::PackageUpload { name: source.name.clone(), project: self.project_id(), runtime: false };
+        let bar = checksums::progress(self.app.out, file.metadata().map_or(0, |it| it.len()));
+        let moved = bar.clone();
+        let package = client
+            .upload_package(Client::new_image_id(), &about, &file, move |sent, _| moved.set_position(sent))
+            .await;
+        bar.finish_and_clear();
+        let (owner, mut binds) = (Owner::new(&source.name, None, self.project_id(), &it.program), Vec::new());
+        for bound in &it.databases {
+            let database =
+                client.get_resource::<v1::Database>(&bound.database.name, Some(&self.project.id)).await?;
+            let wanted = WantedDatabase {
+                schema: Some(bound.schema.clone()),
+                any_login: Some(bound.any_login),
+                scheme: bound.scheme.clone(),
+                ..Default::default()
+            };
+            let Binding { change, bind, .. } = owner.binding(&wanted, &database);
+            client.change_resource::<v1::Database>(&database.id, None, &change.unwrap_or_default()).await?;
+            wait::database(self.app, client, &database.id).await?;
+            binds.push(bind);
+        }
+        let variables = self.export.secrets.app_variables.get(&source.name).into_iter().flatten();
+        let is_stopped =
+            self.args.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
+        Ok(v1::AppChange {
+            package: Some(package?.id),
+            // A second build could install other versions.
+            program: Some(v1::AppProgram { needs_build: false, build_command: None, ..it.program.clone() }),
+            env: variables.map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+            memory_mib: Some(it.memory_mib),
+            vcpus: Some(it.vcpus),
+            bind: binds,
+            mounts: Some(it.mounts.clone()),
+            min_instances: Some(it.min_instances),
+            max_instances: Some(it.max_instances),
+            running: Some(!is_stopped),
+            default_route: Some(it.default_route),
+            allow_http: Some(it.allow_http),
+            security_groups: Some(it.security_groups.iter().map(|it| it.name.clone()).collect()),
+            cron: it.cron.clone(),
+            ..Default::default()
+        })
+    }
+
+    /// Its address belongs to the other city, so it gets a new one.
+    async fn floating_ip(&self, source: &Resource<v1::FloatingIp>) -> Result<()> {
+        let (it, client) = (&source.spec, self.client);
+        let external =
+            found(client.get_resource::<v1::ExternalNetwork>(&it.external_network.name, None).await)?;
+        let port = it.port.as_ref().map(|it| it.name.clone());
+        let request =
+            v1::FloatingIpCreate { external_network: external.map(|it| it.id), port, ..Default::default() };
+        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        for forward in
+            it.forwards.iter().filter(|it| !made.spec.forwards.iter().any(|there| there.port == it.port))
+        {
+            let vm = forward.vm.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+            let request = v1::PortForwardCreate { port: forward.port.clone(), vm, to: Some(forward.to) };
+            let change = v1::FloatingIpChange { forward: vec![request], ..Default::default() };
+            let changed = client.change_resource::<v1::FloatingIp>(&made.id, None, &change).await;
+            self.attempt(&format!("port {} of floating IP {}", forward.port, source.name), changed)?;
+        }
+        self.note(format!("floating IP {} is {} instead of {}", source.name, made.spec.address, it.address));
+        self.finish(source.into(), &made.id).await
+    }
+
+    async fn load_balancer(&self, source: &Resource<v1::LoadBalancer>) -> Result<()> {
+        let it = &source.spec;
+        let is_selected = |member: &v1::Reference| {
+            let has_labels =
+                |vm: &v1::Vm| it.selector.iter().all(|(key, value)| vm.labels.get(key) == Some(value));
+            !it.selector.is_empty() && self.source.vms.iter().any(|vm| vm.id == member.id && has_labels(vm))
+        };
+        let members = it.members.iter().filter(|member| self.has_vm(member) && !is_selected(member));
+        let settings = v1::LoadBalancerChange {
+            member_port: Some(it.member_port),
+            add_members: members.map(|it| it.name.clone()).collect(),
+            selector: Some(it.selector.clone()),
+            health_path: it.health_path.clone(),
+            sticky: Some(it.sticky),
+            allow_http: Some(it.allow_http),
+            round_robin: Some(it.round_robin),
+            monitor: it.monitor.clone(),
+            ..Default::default()
+        };
+        let network = self.network_of(it.network.as_ref());
+        if network.is_none() && it.network.is_some() {
+            self.note(format!("lb {} is not imported: its network is missing", source.name));
+            return Ok(());
+        }
+        // Other ports of the city's routers are an operator's to give, and one of these may be taken.
+        let port = it.port.filter(|port| network.is_some() || BALANCER_PORTS.contains(port));
+        let mut request = v1::LoadBalancerCreate {
+            protocol: it.protocol.clone(),
+            port,
+            network,
+            settings,
+            ..Default::default()
+        };
+        let mut made = self.begin(source, &request).await;
+        if made.is_err() && request.network.is_none() && request.port.take().is_some() {
+            made = self.begin(source, &request).await;
+        }
+        let Some(made) = made? else { return Ok(()) };
+        if let Some((now, before)) = made.spec.port.zip(it.port).filter(|(now, before)| now != before) {
+            self.note(format!("lb {} has port {now} instead of {before}", source.name));
+        }
+        if let Some((now, before)) =
+            made.spec.address.as_ref().zip(it.address.as_ref()).filter(|(now, before)| now != before)
+        {
+            self.note(format!("lb {} has the address {now} instead of {before}", source.name));
+        }
+        for route in own_routes(&it.routes) {
+            let change = v1::LoadBalancerChange { add_routes: vec![route.clone()], ..Default::default() };
+            let added = self.client.change_resource::<v1::LoadBalancer>(&made.id, None, &change).await;
+            self.note_route(route, added.map(|it| it.spec.router_addresses).map_err(Into::into))?;
+        }
+        self.finish(source.into(), &made.id).await
+    }
+}

@@ -1,0 +1,119 @@
+//! The files of a share as a tar archive: written from a copy of the share's ext4, and checked before an import.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, BufWriter, Write},
+    os::unix::fs::PermissionsExt,
+    path::{Component, Path},
+};
+
+use tar::{EntryType, Header};
+
+use super::Tool;
+use crate::error::{CliError, Result};
+
+pub const E2FSCK: Tool = Tool { program: "e2fsck", package: "e2fsprogs" };
+pub const DEBUGFS: Tool = Tool { program: "debugfs", package: "e2fsprogs" };
+/// The directory of a share's file system that its clients see.
+const EXPORTED: &str = "files";
+
+/// Reads the file system in `scratch/disk` without mounting it, so that it needs no privileges.
+pub fn write(scratch: &Path, disk: &str, output: &File) -> Result<()> {
+    // The copy is of a mounted file system: this replays its journal.
+    let checked = E2FSCK.run(&["-f", "-p", disk], scratch)?;
+    if !matches!(checked.status.code(), Some(0..=3)) {
+        return Err(E2FSCK.failure(&checked));
+    }
+    let dumped = DEBUGFS.run(&["-R", &format!("rdump /{EXPORTED} ."), disk], scratch)?;
+    // debugfs reports failures only in its output, after a line with its version. The files of a share have no owners.
+    let errors = String::from_utf8_lossy(&dumped.stderr);
+    let is_harmless =
+        |line: &str| line.starts_with("debugfs ") || line.contains(" while changing ownership of ");
+    let errors: Vec<&str> = errors.lines().filter(|line| !is_harmless(line)).take(10).collect();
+    if !dumped.status.success() || !errors.is_empty() {
+        let error = CliError::failed("debugfs cannot read all files of the share");
+        return Err(errors.into_iter().fold(error, CliError::because));
+    }
+    let (root, mut archive) = (scratch.join(EXPORTED), tar::Builder::new(BufWriter::new(output)));
+    let written = fs::remove_file(scratch.join(disk))
+        .and_then(|()| append_tree(&mut archive, &root))
+        .and_then(|()| archive.into_inner()?.flush());
+    written.map_err(|error| CliError::file(&root, &error))
+}
+
+/// Moves the files into the archive, so that their space is not needed twice.
+fn append_tree(archive: &mut tar::Builder<impl Write>, root: &Path) -> io::Result<()> {
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        let name = path.strip_prefix(root).expect("it was found below the root");
+        let (metadata, mut header) = (fs::symlink_metadata(&path)?, Header::new_gnu());
+        header.set_metadata(&metadata);
+        header.set_uid(0);
+        header.set_gid(0);
+        if metadata.is_symlink() {
+            archive.append_link(&mut header, name, fs::read_link(&path)?)?;
+            continue;
+        }
+        // The header has the mode already, which may forbid reading.
+        fs::set_permissions(&path, Permissions::from_mode(0o700))?;
+        if metadata.is_file() {
+            archive.append_data(&mut header, name, File::open(&path)?)?;
+            fs::remove_file(&path)?;
+            continue;
+        }
+        if path != root {
+            archive.append_data(&mut header, name, io::empty())?;
+        }
+        let mut children = fs::read_dir(&path)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+        children.sort_by(|a, b| b.cmp(a));
+        pending.extend(children);
+    }
+    Ok(())
+}
+
+/// Removes a directory, even if a share's modes forbid writing in parts of it.
+pub fn remove_tree(root: &Path) -> io::Result<()> {
+    let mut pending = Vec::from_iter(root.exists().then(|| root.to_owned()));
+    while let Some(dir) = pending.pop() {
+        fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
+        for entry in fs::read_dir(&dir)? {
+            let entry = entry?;
+            pending.extend(entry.file_type()?.is_dir().then(|| entry.path()));
+        }
+    }
+    if root.exists() { fs::remove_dir_all(root) } else { Ok(()) }
+}
+
+/// Refuses what no export writes. The archive is unpacked only in a sandbox of the city, which has nothing but the share.
+pub fn check(file: &File, size_bytes_max: u64) -> io::Result<()> {
+    let (mut archive, mut size_bytes) = (tar::Archive::new(file), 0_u64);
+    // The library holds a long name in memory.
+    for entry in archive.entries_with_seek()?.raw(true) {
+        let entry = entry?;
+        let kind = entry.header().entry_type();
+        let is_name =
+            matches!(kind, EntryType::GNULongName | EntryType::GNULongLink) && entry.size() <= 1 << 16;
+        if !is_name && !matches!(kind, EntryType::Regular | EntryType::Directory | EntryType::Symlink) {
+            let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+            return Err(io::Error::other(format!("{name} is not a file, a directory or a symbolic link")));
+        }
+    }
+    let mut file = archive.into_inner();
+    io::Seek::rewind(&mut file)?;
+    for entry in tar::Archive::new(file).entries_with_seek()? {
+        let entry = entry?;
+        let path = entry.path()?;
+        if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+            return Err(io::Error::other(format!("{} is outside the share", path.display())));
+        }
+        size_bytes = size_bytes.saturating_add(entry.size());
+    }
+    if size_bytes > size_bytes_max {
+        return Err(io::Error::other("its files are larger than the share"));
+    }
+    Ok(())
+}
+
+pub fn is_empty(path: &Path) -> io::Result<bool> {
+    Ok(tar::Archive::new(File::open(path)?).entries()?.next().is_none())
+}

@@ -1,0 +1,373 @@
+//! `main.tf`: the project's networks, disks and VMs, for the stock OpenStack provider of Terraform and OpenTofu.
+
+use std::fmt::Write;
+
+use scp_client::v1::{self, Resource};
+
+use super::description::{Description, Item};
+
+const HEAD: &str = r#"# Run it in this directory, with the OS_* variables of the target cloud:
+#   tofu init && tofu apply -var external_network=NAME
+
+terraform {
+  required_providers {
+    openstack = { source = "terraform-provider-openstack/openstack" }
+  }
+}
+
+variable "external_network" {
+  description = "The network for routers' gateways and floating IPs"
+  default     = "public"
+}
+
+variable "flavors" {
+  description = "The target's flavor for each exported flavor, where the names differ"
+  type        = map(string)
+  default     = {}
+}
+
+data "openstack_networking_network_v2" "external" {
+  name = var.external_network
+}
+"#;
+const NETWORK: &str = "openstack_networking_network_v2";
+const SUBNET: &str = "openstack_networking_subnet_v2";
+const ROUTER: &str = "openstack_networking_router_v2";
+const INTERFACE: &str = "openstack_networking_router_interface_v2";
+const GROUP: &str = "openstack_networking_secgroup_v2";
+const PORT: &str = "openstack_networking_port_v2";
+const IMAGE: &str = "openstack_images_image_v2";
+const VOLUME: &str = "openstack_blockstorage_volume_v3";
+const SERVER_GROUP: &str = "openstack_compute_servergroup_v2";
+const INSTANCE: &str = "openstack_compute_instance_v2";
+
+/// A string in which nothing is evaluated.
+fn string(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.replace("${", "$${").replace("%{", "%%{").chars() {
+        match c {
+            '"' | '\\' => quoted.extend(['\\', c]),
+            c if c.is_control() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
+            c => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}
+
+fn list(items: impl IntoIterator<Item = String>) -> String {
+    format!("[{}]", items.into_iter().collect::<Vec<_>>().join(", "))
+}
+
+/// A different identifier for each name. It has no point, and starts with no digit.
+fn label(name: &str) -> String {
+    let start = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
+    format!("{start}{}", name.replace('_', "__").replace('.', "_-"))
+}
+
+fn id(kind: &str, name: &str) -> String {
+    format!("{kind}.{}.id", label(name))
+}
+
+/// The lines of a block.
+#[derive(Default)]
+struct Body(Vec<String>);
+
+impl Body {
+    fn named(name: &str) -> Self {
+        Self::default().text("name", name)
+    }
+
+    fn set(mut self, key: &str, expression: impl std::fmt::Display) -> Self {
+        self.0.push(format!("{key} = {expression}"));
+        self
+    }
+
+    fn text(self, key: &str, text: &str) -> Self {
+        self.set(key, string(text))
+    }
+
+    fn maybe(self, key: &str, expression: Option<impl std::fmt::Display>) -> Self {
+        expression.into_iter().fold(self, |body, expression| body.set(key, expression))
+    }
+
+    fn blocks(mut self, key: &str, blocks: impl IntoIterator<Item = Self>) -> Self {
+        for block in blocks {
+            self.0.push(format!("{key} {{"));
+            self.0.extend(block.0.iter().map(|line| format!("  {line}")));
+            self.0.push("}".into());
+        }
+        self
+    }
+}
+
+struct Writer<'a> {
+    description: &'a Description,
+    text: String,
+}
+
+pub fn configuration(description: &Description) -> String {
+    let mut writer = Writer { description, text: HEAD.into() };
+    writer.omissions();
+    writer.networks();
+    description.routers.iter().for_each(|it| writer.router(it));
+    description.security_groups.iter().for_each(|it| writer.security_group(it));
+    description
+        .ports
+        .iter()
+        .filter(|it| description.has_network(&it.spec.network))
+        .for_each(|it| writer.port(it));
+    writer.disks();
+    writer.servers();
+    writer.floating_ips();
+    writer.text
+}
+
+impl Writer<'_> {
+    fn resource(&mut self, kind: &str, name: &str, body: Body) {
+        let lines: String = body.0.iter().map(|line| format!("  {line}\n")).collect();
+        let _ = write!(self.text, "\nresource \"{kind}\" \"{}\" {{\n{lines}}}\n", label(name));
+    }
+
+    /// What OpenStack's core services have no counterpart for.
+    fn omissions(&mut self) {
+        let it = self.description;
+        let bridged = it.networks.iter().filter(|it| it.spec.external_network.is_some());
+        let forwarding = it.floating_ips.iter().filter(|it| !it.spec.forwards.is_empty());
+        let objects = (it.apps.iter().map(|it| ("app", &it.name)))
+            .chain(it.databases.iter().map(|it| ("database", &it.name)))
+            .chain(it.shares.iter().map(|it| ("share", &it.name)))
+            .chain(it.load_balancers.iter().map(|it| ("load balancer", &it.name)))
+            .chain(bridged.map(|it| ("bridged network", &it.name)))
+            .chain(forwarding.map(|it| ("the forwarded ports of floating IP", &it.name)))
+            .chain(it.vms.iter().filter(|vm| it.disks_of(vm).is_none()).map(|it| ("vm", &it.name)));
+        self.text.push_str(
+            "\n# Not in this configuration; see project.json:\n#   users, roles, labels and user data\n",
+        );
+        for (kind, name) in objects {
+            let _ = writeln!(self.text, "#   {kind} {name}");
+        }
+    }
+
+    fn networks(&mut self) {
+        let description = self.description;
+        for it in description.networks.iter().filter(|it| it.spec.external_network.is_none()) {
+            let v1::NetworkSettings { enabled, port_security } = it.spec.settings;
+            let body = Body::named(&it.name).maybe("admin_state_up", enabled);
+            self.resource(NETWORK, &it.name, body.maybe("port_security_enabled", port_security));
+        }
+        for it in description.subnets.iter().filter(|it| description.has_network(&it.spec.network)) {
+            let (settings, is_ipv6) = (&it.spec.settings, it.spec.range.contains(':'));
+            let has_gateway = settings.default_route != Some(false) && !it.spec.gateway.is_empty();
+            let pools = settings.pools.iter().flatten().filter_map(|pool| pool.split_once('-'));
+            let pools = pools.map(|(start, end)| Body::default().text("start", start).text("end", end));
+            let servers = settings.dns_servers.as_ref().filter(|it| !it.is_empty());
+            let mode = (is_ipv6 && settings.dhcp != Some(false)).then(|| string("dhcpv6-stateful"));
+            let body = Body::named(&it.name)
+                .set("network_id", id(NETWORK, &it.spec.network.name))
+                .text("cidr", &it.spec.range)
+                .set("ip_version", if is_ipv6 { 6 } else { 4 })
+                .maybe("ipv6_address_mode", mode.as_ref())
+                .maybe("ipv6_ra_mode", mode.as_ref())
+                .maybe("gateway_ip", has_gateway.then(|| string(&it.spec.gateway)))
+                .maybe("no_gateway", (!has_gateway).then_some(true))
+                .maybe("enable_dhcp", settings.dhcp)
+                .maybe("dns_nameservers", servers.map(|all| list(all.iter().map(|it| string(it)))))
+                .blocks("allocation_pool", pools);
+            self.resource(SUBNET, &it.name, body);
+            for (route, number) in routes(settings.routes.as_deref()).zip(1..) {
+                let body = route.set("subnet_id", id(SUBNET, &it.name));
+                self.resource("openstack_networking_subnet_route_v2", &format!("{}-{number}", it.name), body);
+            }
+        }
+    }
+
+    /// The exported subnets that a router connects.
+    fn interfaces<'a>(&self, router: &'a Resource<v1::Router>) -> Vec<&'a str> {
+        let all = &self.description.subnets;
+        let exported = |name: &&str| {
+            all.iter().any(|it| it.name == *name && self.description.has_network(&it.spec.network))
+        };
+        router.spec.subnets.iter().map(|it| it.name.as_str()).filter(exported).collect()
+    }
+
+    fn after_interfaces<'a>(&self, routers: impl IntoIterator<Item = &'a Resource<v1::Router>>) -> String {
+        let subnets = routers.into_iter().flat_map(|router| self.interfaces(router));
+        list(subnets.map(|name| format!("{INTERFACE}.{}", label(name))))
+    }
+
+    fn router(&mut self, it: &Resource<v1::Router>) {
+        let gateway = it.spec.way_out.then_some("data.openstack_networking_network_v2.external.id");
+        let body = Body::named(&it.name).maybe("admin_state_up", it.spec.settings.enabled);
+        self.resource(ROUTER, &it.name, body.maybe("external_network_id", gateway));
+        for subnet in self.interfaces(it) {
+            let body = Body::default().set("router_id", id(ROUTER, &it.name));
+            self.resource(INTERFACE, subnet, body.set("subnet_id", id(SUBNET, subnet)));
+        }
+        for (route, number) in routes(it.spec.settings.routes.as_deref()).zip(1..) {
+            let body =
+                route.set("router_id", id(ROUTER, &it.name)).set("depends_on", self.after_interfaces([it]));
+            self.resource("openstack_networking_router_route_v2", &format!("{}-{number}", it.name), body);
+        }
+    }
+
+    fn security_group(&mut self, it: &Resource<v1::SecurityGroup>) {
+        // Neutron reserves this name.
+        let name = if it.name.eq_ignore_ascii_case("default") { "exported-default" } else { &it.name };
+        self.resource(GROUP, &it.name, Body::named(name).set("delete_default_rules", true));
+        for (rule, number) in it.spec.all_rules.iter().zip(1..) {
+            let (protocol, range) = rule.allow.split_once(':').unwrap_or((&rule.allow, ""));
+            let (first, last) = range.split_once(['-', '/']).unzip();
+            let (first, last) =
+                (first.unwrap_or(range).parse::<u16>().ok(), last.and_then(|it| it.parse::<u16>().ok()));
+            let (protocol, first, last) = match protocol {
+                "any" => (None, None, None),
+                "ip" => (Some(range), None, None),
+                "icmp" if rule.ipv6 == Some(true) => (Some("ipv6-icmp"), first, last),
+                "icmp" => (Some(protocol), first, last),
+                _ => (Some(protocol), first, last.or(first)),
+            };
+            let prefix = rule.peer.as_deref().filter(|peer| peer.contains(['/', ':']));
+            let group = rule.peer.as_deref().filter(|_| prefix.is_none());
+            let body = Body::default()
+                .set("security_group_id", id(GROUP, &it.name))
+                .text("direction", if rule.egress { "egress" } else { "ingress" })
+                .text("ethertype", if rule.ipv6 == Some(true) { "IPv6" } else { "IPv4" })
+                .maybe("protocol", protocol.map(string))
+                .maybe("port_range_min", first)
+                .maybe("port_range_max", last)
+                .maybe("remote_ip_prefix", prefix.map(string))
+                .maybe("remote_group_id", group.map(|name| id(GROUP, name)))
+                .maybe("description", (!rule.description.is_empty()).then(|| string(&rule.description)));
+            self.resource("openstack_networking_secgroup_rule_v2", &format!("{}-{number}", it.name), body);
+        }
+    }
+
+    fn port(&mut self, it: &Resource<v1::Port>) {
+        let (port, subnets) = (&it.spec, &self.description.subnets);
+        let fixed = port.addresses.iter().filter_map(|address| {
+            let has_it = |range: &str| {
+                let range = range.parse::<scp_model::network::IpRange>().ok();
+                range.zip(address.parse().ok()).is_some_and(|(range, address)| range.contains(address))
+            };
+            let subnet =
+                subnets.iter().find(|it| it.spec.network.id == port.network.id && has_it(&it.spec.range))?;
+            Some(Body::default().set("subnet_id", id(SUBNET, &subnet.name)).text("ip_address", address))
+        });
+        let pairs = port.settings.address_pairs.iter().flatten().map(|pair| {
+            let (range, mac) = pair.split_once('=').unzip();
+            Body::default().text("ip_address", range.unwrap_or(pair)).maybe("mac_address", mac.map(string))
+        });
+        let groups = list(port.security_groups.iter().map(|it| id(GROUP, &it.name)));
+        let body = Body::named(&it.name)
+            .set("network_id", id(NETWORK, &port.network.name))
+            .text("mac_address", &port.mac)
+            .maybe("admin_state_up", port.settings.enabled)
+            .maybe("port_security_enabled", port.settings.port_security);
+        let body = match port.security_groups.is_empty() {
+            true => body.set("no_security_groups", true),
+            false => body.set("security_group_ids", groups),
+        };
+        self.resource(PORT, &it.name, body.blocks("fixed_ip", fixed).blocks("allowed_address_pairs", pairs));
+    }
+
+    fn image(&mut self, label: &str, name: &str, item: Item<'_>, hardware: v1::Hardware) {
+        let path = item.path();
+        let properties = [
+            (hardware.firmware == v1::Firmware::Uefi, "hw_firmware_type = \"uefi\""),
+            (hardware.secure_boot, "os_secure_boot = \"required\""),
+            (hardware.disk_bus == v1::DiskBus::Sata, "hw_disk_bus = \"sata\""),
+            (hardware.nic_model == v1::NicModel::E1000e, "hw_vif_model = \"e1000e\""),
+        ];
+        let properties: Vec<&str> = properties.into_iter().filter(|it| it.0).map(|it| it.1).collect();
+        let body = Body::named(name)
+            .set("local_file_path", format!("\"${{path.module}}/{path}\""))
+            .text("container_format", "bare")
+            .text("disk_format", if path.ends_with(".iso") { "iso" } else { "qcow2" })
+            .text("visibility", "private")
+            .maybe(
+                "properties",
+                (!properties.is_empty()).then(|| format!("{{ {} }}", properties.join(", "))),
+            );
+        self.resource(IMAGE, label, body);
+    }
+
+    fn disks(&mut self) {
+        let description = self.description;
+        for it in &description.images {
+            let hardware = v1::Hardware { firmware: it.firmware, ..Default::default() };
+            self.image(&format!("image-{}", it.name), &it.name, Item::Image(it), hardware);
+        }
+        for it in &description.volumes {
+            let vm = it.spec.vm.as_ref().and_then(|vm| description.vms.iter().find(|it| it.id == vm.id));
+            let (image, hardware) = (format!("volume-{}", it.name), vm.map(|vm| vm.hardware.clone()));
+            self.image(&image, &image, Item::Volume(it), hardware.unwrap_or_default());
+            let body = Body::named(&it.name).set("size", it.spec.size_mib.div_ceil(1024));
+            self.resource(VOLUME, &it.name, body.set("image_id", id(IMAGE, &image)));
+        }
+    }
+
+    fn servers(&mut self) {
+        let description = self.description;
+        for it in &description.keypairs {
+            let body = Body::named(&it.name).text("public_key", &it.public_key);
+            self.resource("openstack_compute_keypair_v2", &it.name, body);
+        }
+        for it in &description.server_groups {
+            let policy =
+                if it.spec.policy == v1::GroupPolicy::Affinity { "affinity" } else { "anti-affinity" };
+            self.resource(
+                SERVER_GROUP,
+                &it.name,
+                Body::named(&it.name).set("policies", list([string(policy)])),
+            );
+        }
+        for vm in &description.vms {
+            let Some(disks) = description.disks_of(vm) else { continue };
+            let disks = disks.into_iter().map(|disk| {
+                let body = Body::default().set("uuid", id(VOLUME, &disk.name)).text("source_type", "volume");
+                body.text("destination_type", "volume")
+                    .set("boot_index", if disk.spec.boots { 0 } else { -1 })
+            });
+            let ports = description
+                .ports_of(vm)
+                .into_iter()
+                .map(|it| Body::default().set("port", id(PORT, &it.name)));
+            let group =
+                description.server_groups.iter().find(|it| it.spec.members.iter().any(|it| it.id == vm.id));
+            let (flavor, v1::Resources { vcpus, memory_mib, .. }) = (string(&vm.flavor), vm.resources);
+            let body = Body::named(&vm.name)
+                .set(
+                    "flavor_name",
+                    format!("lookup(var.flavors, {flavor}, {flavor}) # {vcpus} vCPUs, {memory_mib} MiB"),
+                )
+                .text("power_state", if vm.power == v1::Power::Running { "active" } else { "shutoff" })
+                .blocks("block_device", disks)
+                .blocks("network", ports)
+                .blocks(
+                    "scheduler_hints",
+                    group.map(|it| Body::default().set("group", id(SERVER_GROUP, &it.name))),
+                );
+            self.resource(INSTANCE, &vm.name, body);
+        }
+    }
+
+    fn floating_ips(&mut self) {
+        let description = self.description;
+        for it in &description.floating_ips {
+            let port =
+                it.spec.port.as_ref().and_then(|port| description.ports.iter().find(|it| it.id == port.id));
+            let port = port.filter(|it| description.has_network(&it.spec.network));
+            let body = Body::default()
+                .set("pool", "var.external_network")
+                .maybe("port_id", port.map(|it| id(PORT, &it.name)))
+                .set("depends_on", self.after_interfaces(&description.routers));
+            self.resource("openstack_networking_floatingip_v2", &it.name, body);
+        }
+    }
+}
+
+/// From texts such as `10.9.0.0/16=10.1.0.5`.
+fn routes(routes: Option<&[String]>) -> impl Iterator<Item = Body> {
+    let routes = routes.unwrap_or_default().iter().filter_map(|route| route.split_once('='));
+    routes.map(|(to, via)| Body::default().text("destination_cidr", to).text("next_hop", via))
+}

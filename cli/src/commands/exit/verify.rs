@@ -1,0 +1,225 @@
+//! Verifies the directory of an export, which is untrusted input. Needs no city.
+//!
+//! Only regular files that the signed list names are read, and none through a symbolic link.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Read, Seek},
+    os::unix::fs::{FileExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use scp_client::{
+    signed::{self, Said},
+    v1,
+};
+use scp_model::image::IMAGE_BYTES_MAX;
+
+use super::{
+    AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED,
+    checksums::{self, Checksums},
+    description::{Description, FORMAT, Item, Secrets},
+    share_tar,
+};
+use crate::{
+    dump::{self, DumpError, Engine},
+    error::{CliError, Result},
+    output::{Out, bytes},
+};
+
+/// Of the files that are held in memory. An object takes about a kilobyte, and user data up to 88.
+const TEXT_BYTES_MAX: u64 = 128 << 20;
+const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
+
+pub struct Verified {
+    pub statement: v1::ExportStatement,
+    pub description: Description,
+    pub secrets: Secrets,
+    pub checksums: Checksums,
+    dir: PathBuf,
+    /// Of each file, when it was verified.
+    identities: BTreeMap<String, Identity>,
+}
+
+/// Changes when a file is written or replaced.
+#[derive(PartialEq, Eq)]
+struct Identity {
+    device: u64,
+    inode: u64,
+    size_bytes: u64,
+    changed_at: [i64; 2],
+}
+
+impl Identity {
+    fn of(file: &File) -> io::Result<Self> {
+        let it = file.metadata()?;
+        Ok(Self {
+            device: it.dev(),
+            inode: it.ino(),
+            size_bytes: it.len(),
+            changed_at: [it.ctime(), it.ctime_nsec()],
+        })
+    }
+}
+
+fn refused(name: &str, why: impl std::fmt::Display) -> CliError {
+    CliError::failed(format!("{name} of the export is refused: {why}"))
+}
+
+fn damaged(name: &str) -> CliError {
+    refused(name, "it does not match its checksum").remedy("copy it again from the original export")
+}
+
+fn open(dir: &Path, name: &str) -> Result<File> {
+    let mut path = dir.to_owned();
+    for part in name.split('/') {
+        path.push(part);
+        let kind = fs::symlink_metadata(&path).map_err(|error| refused(name, error))?.file_type();
+        let is_expected = if path == dir.join(name) { kind.is_file() } else { kind.is_dir() };
+        if !is_expected {
+            return Err(refused(name, format!("{part} is a symbolic link or a special file")));
+        }
+    }
+    File::open(&path).map_err(|error| CliError::file(&path, &error))
+}
+
+fn text(dir: &Path, name: &str) -> Result<String> {
+    let (file, mut text) = (open(dir, name)?, String::new());
+    if file.metadata().is_ok_and(|it| it.len() > TEXT_BYTES_MAX) {
+        return Err(refused(name, format!("it has more than {}", bytes(TEXT_BYTES_MAX))));
+    }
+    file.take(TEXT_BYTES_MAX).read_to_string(&mut text).map_err(|error| refused(name, error))?;
+    Ok(text)
+}
+
+fn listed_text(dir: &Path, name: &str, checksums: &Checksums) -> Result<String> {
+    let text = text(dir, name)?;
+    let is_intact = checksums.get(name) == Some(&checksums::of_bytes(text.as_bytes()));
+    if is_intact { Ok(text) } else { Err(damaged(name)) }
+}
+
+/// Without an `authority`, the signature is checked with the certificate in the export.
+fn signed_list(dir: &Path, authority: Option<&str>) -> Result<(v1::ExportStatement, Checksums)> {
+    let authority = authority.map_or_else(|| text(dir, AUTHORITY), |given| Ok(given.to_owned()))?;
+    let said =
+        signed::verify(&text(dir, SIGNATURE)?, &authority).map_err(|error| refused(SIGNATURE, error))?;
+    let Said::Export(statement) = said else { return Err(refused(SIGNATURE, "it is not about an export")) };
+    let list = text(dir, CHECKSUMS)?;
+    if checksums::of_bytes(list.as_bytes()) != statement.checksums {
+        return Err(refused(CHECKSUMS, "it is not the list that the city signed"));
+    }
+    Ok((*statement, checksums::parse(&list).map_err(|why| refused(CHECKSUMS, why))?))
+}
+
+fn description(text: &str) -> Result<Description> {
+    #[derive(serde::Deserialize)]
+    struct Head {
+        format: u32,
+    }
+    let Head { format } = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
+    if format != FORMAT {
+        return Err(refused(DESCRIPTION, format!("it has format {format}, and this program reads {FORMAT}"))
+            .remedy("use the release of scpctl that wrote it, or a later one"));
+    }
+    let description: Description = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
+    description.check_names()?;
+    Ok(description)
+}
+
+impl Verified {
+    /// The files of the objects that are left out `without` are not read.
+    pub fn read(dir: &Path, authority: Option<&str>, without: &[String], out: Out) -> Result<Self> {
+        fs::read_dir(dir).map_err(|error| CliError::file(dir, &error))?;
+        if !dir.join(SIGNATURE).exists() {
+            return Err(match dir.join(UNFINISHED).exists() {
+                true => CliError::failed(format!("the export in {} is unfinished", dir.display()))
+                    .remedy("repeat the command that exported it, which continues"),
+                false => CliError::usage(format!("{} has no export: {SIGNATURE} is missing", dir.display())),
+            });
+        }
+        let (statement, checksums) = signed_list(dir, authority)?;
+        let mut description = description(&listed_text(dir, DESCRIPTION, &checksums)?)?;
+        if description.project.id != statement.project.id {
+            return Err(refused(DESCRIPTION, "it describes another project than the city signed for"));
+        }
+        // A parser's message could quote a secret.
+        let secrets = serde_json::from_str(&listed_text(dir, SECRETS, &checksums)?)
+            .map_err(|error| refused(SECRETS, format!("line {} is not valid", error.line())))?;
+        let paths = |it: &Description| it.items().into_iter().map(Item::path).collect::<Vec<_>>();
+        let mut wanted = checksums.clone();
+        for path in paths(&description) {
+            wanted.remove(&path).ok_or_else(|| refused(&path, format!("{CHECKSUMS} does not list it")))?;
+        }
+        without.iter().try_for_each(|object| description.leave_out(object))?;
+        let mut identities = BTreeMap::new();
+        let items = description.items().into_iter().map(|item| (item.path(), Some(item)));
+        for (name, item) in wanted.into_keys().map(|name| (name, None)).chain(items) {
+            item.iter().for_each(|_| out.talk(format!("Verifying {name}")));
+            let mut file = open(dir, &name)?;
+            let identity = Identity::of(&file).map_err(|error| refused(&name, error))?;
+            if identity.size_bytes > IMAGE_BYTES_MAX {
+                return Err(refused(&name, format!("it has more than {}", bytes(IMAGE_BYTES_MAX))));
+            }
+            if checksums::of_file(&file, out).map_err(|error| refused(&name, error))? != checksums[&name] {
+                return Err(damaged(&name));
+            }
+            if let Some(item) = item {
+                let checked = file.rewind().and_then(|()| check_contents(item, &file, &dir.join(&name)));
+                checked.map_err(|error| refused(&name, error))?;
+            }
+            identities.insert(name, identity);
+        }
+        Ok(Self { statement, description, secrets, checksums, dir: dir.to_owned(), identities })
+    }
+
+    /// The path of a file that has not changed since it was verified.
+    pub fn file(&self, item: Item<'_>) -> Result<PathBuf> {
+        let name = item.path();
+        let identity = Identity::of(&open(&self.dir, &name)?).map_err(|error| refused(&name, error))?;
+        match self.identities.get(&name) == Some(&identity) {
+            true => Ok(self.dir.join(name)),
+            false => Err(refused(&name, "it changed after it was verified")),
+        }
+    }
+}
+
+/// Finds early what the city would refuse. The city checks each upload itself.
+fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
+    match item {
+        Item::Image(it) if it.is_iso => Ok(()),
+        Item::Image(_) => check_qcow2(file, IMAGE_BYTES_MAX),
+        Item::Volume(it) => check_qcow2(file, it.spec.size_mib.saturating_mul(1 << 20).min(IMAGE_BYTES_MAX)),
+        Item::Share(it) => share_tar::check(file, it.spec.size_mib.saturating_mul(1 << 20)),
+        Item::Dump(it, _) => {
+            let engine = if it.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
+            let options = dump::Options { engine, only: None, is_edited: false };
+            dump::translate(path, &options, &mut io::sink()).map(drop).map_err(|error| match error {
+                DumpError::Command { line, name } => {
+                    io::Error::other(format!("line {line} has the client command {name}"))
+                }
+                DumpError::NoPgRestore(_) => {
+                    io::Error::other("it needs pg_restore: apt install postgresql-client")
+                }
+                DumpError::Archive(why) => io::Error::other(why),
+                _ => io::Error::other(format!("it is not a complete dump of one {} database", engine.name())),
+            })
+        }
+        Item::Package(_) | Item::Built(_) => Ok(()),
+    }
+}
+
+fn check_qcow2(file: &File, size_bytes_max: u64) -> io::Result<()> {
+    let mut header = [0; 32];
+    if file.read_exact_at(&mut header, 0).is_err() || !header.starts_with(QCOW2_MAGIC) {
+        return Err(io::Error::other("it is not in the format qcow2"));
+    }
+    let [_, backing_file, _, size_bytes] = header.as_chunks::<8>().0 else { unreachable!("it has 32 bytes") };
+    if *backing_file != [0; 8] {
+        return Err(io::Error::other("it refers to a backing file"));
+    }
+    match u64::from_be_bytes(*size_bytes) > size_bytes_max {
+        true => Err(io::Error::other(format!("its disk is larger than {}", bytes(size_bytes_max)))),
+        false => Ok(()),
+    }
+}

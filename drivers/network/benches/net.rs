@@ -1,8 +1,9 @@
 //! Benchmarks of tenant networks, on servers that share one machine.
 //!
 //! # What is measured
-//! - **Throughput** of one TCP connection: between guests of two servers, with bridge, rules and VXLAN; and between the two
-//!   servers over plain VXLAN. The runs alternate; results are medians.
+//! - **Throughput** of one TCP connection: between guests of two servers, with bridge, rules and each back end; and between
+//!   the two servers over plain VXLAN. The runs alternate; results are medians, also of each turn's ratios. Open vSwitch uses its
+//!   userspace datapath unless the module `openvswitch` is loaded, and the names of its measures say so.
 //! - **Rules** of 10,000 ports on one server: changing a security group that all ports have, and reloading all rules after an
 //!   external deletion. The time runs from the request to its completion, and includes all other checks of that pass; results
 //!   are medians.
@@ -11,6 +12,7 @@
 mod city;
 
 use std::{
+    collections::BTreeMap,
     io::{Read, Write},
     net::{IpAddr, Ipv4Addr, TcpListener, TcpStream},
     time::Duration,
@@ -26,6 +28,7 @@ use scp_model::{
         LocalPort, NetNumber, NodeNetwork, Policy, Protocol, Router, Rule, Segment, Source, Subnet,
     },
 };
+use scp_network::OvsOptions;
 use scp_servers::now;
 use serde_json::json;
 
@@ -49,34 +52,61 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-fn throughput() {
-    let city = City::new(2);
+/// A guest on each of the city's two servers.
+fn guests(city: &City) -> BTreeMap<&'static str, Guest> {
     let tenants = Tenants {
         networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
         ports: vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)],
         ..Tenants::default()
     };
     city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    city.guests(&tenants)
+}
+
+fn throughput() {
+    let (city, mut ovs_city) = (City::new(2), City::new(2));
     for (node, other) in [(0, 1), (1, 0)] {
         let [own, other] = [node, other].map(|node| city.nodes[node].address);
         city.ip(node, &format!("link add plain type vxlan id 9999 local {own} remote {other} dstport 4789"));
         city.ip(node, &format!("address add 192.168.250.{}/24 dev plain", node + 1));
         city.ip(node, "link set plain mtu 1450 up");
+        ovs_city.start_ovs(node);
+        ovs_city.select_ovs(node, Some(OvsOptions::default()));
     }
-    let (mut of_guests, mut plain) = (Vec::new(), Vec::new());
-    for _ in 0..TURNS {
-        of_guests.push(gbit_per_s(&guests["a1"], &guests["a2"], "10.0.0.12"));
-        plain.push(gbit_per_s(&city.server(0), &city.server(1), "192.168.250.2"));
-    }
-    let (of_guests, plain) = (median(of_guests), median(plain));
-    print("guest_to_guest", of_guests, "Gbit/s");
-    print("plain_vxlan", plain, "Gbit/s");
-    print("guest_beside_plain", of_guests / plain, "times plain VXLAN");
+    let (of_kernel, of_ovs) = (guests(&city), guests(&ovs_city));
+    let turn = |_| {
+        [
+            send(&city.server(0), &city.server(1), "192.168.250.2"),
+            send(&of_kernel["a1"], &of_kernel["a2"], "10.0.0.12"),
+            send(&of_ovs["a1"], &of_ovs["a2"], "10.0.0.12"),
+        ]
+    };
+    let turns: Vec<[Sent; 3]> = (0..TURNS).map(turn).collect();
+    let middle = |of: fn(&[Sent; 3]) -> f64| median(turns.iter().map(of).collect());
+    print("plain_vxlan", middle(|it| it[0].gbit_per_s), "Gbit/s");
+    print("guest_to_guest", middle(|it| it[1].gbit_per_s), "Gbit/s");
+    print("guest_beside_plain", middle(|it| it[1].gbit_per_s / it[0].gbit_per_s), "times plain VXLAN");
+    let per_cpu = middle(|it| it[1].gbit_per_cpu_s / it[0].gbit_per_cpu_s);
+    print("guest_per_cpu_second_beside_plain", per_cpu, "times plain VXLAN");
+    let ovs = if city::ovs::is_userspace() { "ovs_userspace" } else { "ovs" };
+    print(&format!("{ovs}_guest_to_guest"), middle(|it| it[2].gbit_per_s), "Gbit/s");
+    let beside = middle(|it| it[2].gbit_per_s / it[0].gbit_per_s);
+    print(&format!("{ovs}_guest_beside_plain"), beside, "times plain VXLAN");
+}
+
+struct Sent {
+    gbit_per_s: f64,
+    /// Of sender and receiver, on whose threads the kernel forwards and filters.
+    gbit_per_cpu_s: f64,
+}
+
+fn thread_cpu_s() -> f64 {
+    let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux counts it");
+    stat.split(' ').next().and_then(|it| it.parse::<f64>().ok()).expect("it begins with nanoseconds") / 1e9
 }
 
 /// How fast one sends to the other, until all has arrived.
-fn gbit_per_s(from: &Guest, to: &Guest, address: &str) -> f64 {
+fn send(from: &Guest, to: &Guest, address: &str) -> Sent {
     let listener = to.inside(|| TcpListener::bind("0.0.0.0:0")).expect("a port is free");
     let port = listener.local_addr().expect("it is bound").port();
     let receiver = std::thread::spawn(move || {
@@ -84,19 +114,20 @@ fn gbit_per_s(from: &Guest, to: &Guest, address: &str) -> f64 {
         let (mut buffer, mut bytes) = (vec![0; 1 << 18], 0);
         loop {
             match stream.read(&mut buffer).expect("the connection holds") {
-                0 => return bytes,
+                0 => return (bytes, thread_cpu_s()),
                 some => bytes += some,
             }
         }
     });
     let mut stream = from.inside(|| TcpStream::connect((address, port))).expect("the other one answers");
-    let (buffer, begun) = (vec![0; 1 << 18], now());
+    let (buffer, begun, cpu_before_s) = (vec![0; 1 << 18], now(), thread_cpu_s());
     while begun.elapsed() < SENT_FOR {
         stream.write_all(&buffer).expect("the connection holds");
     }
     drop(stream);
-    let bytes = receiver.join().expect("the receiver counts to the end");
-    bytes as f64 * 8.0 / begun.elapsed().as_secs_f64() / 1e9
+    let (bytes, receiver_cpu_s) = receiver.join().expect("the receiver counts to the end");
+    let (gbit, cpu_s) = (bytes as f64 * 8.0 / 1e9, thread_cpu_s() - cpu_before_s + receiver_cpu_s);
+    Sent { gbit_per_s: gbit / begun.elapsed().as_secs_f64(), gbit_per_cpu_s: gbit / cpu_s }
 }
 
 fn rules() {

@@ -4,7 +4,7 @@
 //!   router's namespace:  bridge ── tunnel link ═══ VXLAN, UDP port 4789, in the node's namespace ═══ other nodes
 //! ```
 //! Bridges, rules and addresses are the same for every back end. A back end provides the link, and sends each frame to the
-//! node that has its destination. `tests/tunnels.rs` is the contract suite.
+//! node that has its destination. `tests/tunnels/main.rs` is the contract suite.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -75,7 +75,9 @@ fn change_flows(changes: &[String]) -> Result<(), NetworkError> {
         return Ok(());
     }
     let words = [TIMEOUT, "-O", "OpenFlow14", "--bundle", "add-flows", BRIDGE, "-"];
-    tools::run("ovs-ofctl", &words, &(changes.join("\n") + "\n")).map(drop)
+    tools::run("ovs-ofctl", &words, &(changes.join("\n") + "\n"))?;
+    // The datapath follows its cache of the old flows until that has been revalidated.
+    tools::run("ovs-appctl", &[TIMEOUT, "revalidator/wait"], "").map(drop)
 }
 
 fn list_flows(matching: &str) -> Result<String, NetworkError> {

@@ -6,6 +6,7 @@
 //! A driver's threads run in its server's namespaces, so one process holds several drivers and a test can inspect them all.
 #![allow(dead_code, reason = "each test program uses its own part")]
 
+pub mod ovs;
 pub mod tenants;
 
 use std::{
@@ -96,11 +97,16 @@ impl City {
         guest.ip(&format!("address add {address} dev eth0"));
         guest.ip("link set eth0 up");
         // The kernel enables the port in the background, and a lost ARP request is repeated only after a second.
-        let switch = Guest { name: "switch".into(), namespace: network };
+        let switch = self.switch();
         until(&format!("{link} forwards"), || {
             switch.says(&format!("ip -d link show {link}")).contains("state forwarding")
         });
         guest
+    }
+
+    /// The switch between the servers.
+    pub fn switch(&self) -> Guest {
+        Guest { name: "switch".into(), namespace: self.name("net") }
     }
 
     /// A second cable of a server, to somebody outside. Its own end is up and has no address.

@@ -1,15 +1,22 @@
 //! The contract suite of the tunnel layer. A back end runs on one server, and the kernel's VXLAN on the others.
+//!
+//! `cargo xtask test tunnels` runs these tests, and the ignored ones, on a kernel that has WireGuard and Open vSwitch.
 
+#[path = "../city/mod.rs"]
 mod city;
+mod encrypted;
+mod ovs;
+mod traffic;
 
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 
 use city::City;
-use scp_model::network::node::NetNumber;
+use scp_model::network::{node::NetNumber, tunnel::TunnelEncryption};
 use scp_network::{
+    Ovs, OvsOptions,
     namespace::Namespace,
     router_namespace,
-    tunnel::{Destinations, Remote, Tunnel, TunnelLayer, Tunnels, Vxlan},
+    tunnel::{Destinations, FLOOD, Remote, Tunnel, TunnelLayer, Tunnels, Underlay, Vxlan},
 };
 
 const ROUTER: NetNumber = NetNumber(17);
@@ -29,6 +36,9 @@ fn mac(node: usize) -> String {
 impl<'a> End<'a> {
     fn new(city: &'a City, node: usize, layer: Arc<dyn TunnelLayer>) -> Self {
         city.on_server(node, &format!("ip netns add {}", router_namespace(ROUTER)));
+        let members = city.nodes.iter().map(|it| it.address).collect();
+        let (underlay, prepared) = (Underlay { members, encryption: TunnelEncryption::Off }, layer.clone());
+        city.nodes[node].run(move |_| async move { prepared.prepare(&underlay).expect("it is prepared") });
         Self { city, node, layer }
     }
 
@@ -65,7 +75,18 @@ impl<'a> End<'a> {
     /// Sends frames for that host to a server, or to none.
     fn forward(&self, to: Option<usize>) -> Destinations {
         let to = to.map(|node| (Remote { link: LINK.into(), mac: mac(8) }, self.city.nodes[node].address));
-        let wanted: Destinations = to.into_iter().collect();
+        self.set_destinations(to.into_iter().collect())
+    }
+
+    /// Sends frames without a destination of their own to these servers.
+    fn flood(&self, to: &[usize]) -> Destinations {
+        let remote = Remote { link: LINK.into(), mac: FLOOD.into() };
+        self.set_destinations(
+            to.iter().map(|node| (remote.clone(), self.city.nodes[*node].address)).collect(),
+        )
+    }
+
+    fn set_destinations(&self, wanted: Destinations) -> Destinations {
         let (ordered, (_, seen)) = (wanted.clone(), self.observe());
         self.in_router(move |layer| layer.forward(&ordered, &seen).expect("the destinations change"));
         wanted
@@ -91,10 +112,9 @@ impl<'a> End<'a> {
     }
 }
 
-fn suite(layer: Arc<dyn TunnelLayer>) {
-    let city = City::new(3);
-    let tested = End::new(&city, 0, layer);
-    let peers = [1, 2].map(|node| End::new(&city, node, Arc::new(Vxlan)));
+fn suite(city: &City, layer: Arc<dyn TunnelLayer>) {
+    let tested = End::new(city, 0, layer);
+    let peers = [1, 2].map(|node| End::new(city, node, Arc::new(Vxlan)));
     let [first, second] = peers.each_ref().map(|peer| {
         peer.create(101);
         peer.listen()
@@ -111,6 +131,12 @@ fn suite(layer: Arc<dyn TunnelLayer>) {
     assert_eq!(tested.reaches([&first, &second]), [false, true], "a destination moves");
     tested.forward(None);
     assert_eq!(tested.reaches([&first, &second]), [false, false], "a destination is removed");
+
+    let destinations = tested.flood(&[1, 2]);
+    assert_eq!(tested.observe().1, destinations);
+    assert_eq!(tested.reaches([&first, &second]), [true, true], "a flooded frame goes to every listed node");
+    tested.flood(&[2]);
+    assert_eq!(tested.reaches([&first, &second]), [false, true], "a node leaves the flood list");
 
     tested.forward(Some(1));
     tested.remove();
@@ -134,5 +160,12 @@ fn suite(layer: Arc<dyn TunnelLayer>) {
 
 #[test]
 fn vxlan_passes_the_tunnel_suite() {
-    suite(Arc::new(Vxlan));
+    suite(&City::new(3), Arc::new(Vxlan));
+}
+
+#[test]
+fn ovs_passes_the_tunnel_suite() {
+    let city = City::new(3);
+    city.start_ovs(0);
+    suite(&city, Arc::new(Ovs::new(city.nodes[0].address, OvsOptions::default())));
 }

@@ -1,0 +1,103 @@
+//! Guests on several servers, and a capture of what passes between them.
+
+use std::{
+    io::{Read, Write},
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    time::Duration,
+};
+
+use rustix::net::{AddressFamily, SocketType, eth, socket};
+use scp_model::network::{
+    node::NodeNetwork,
+    tunnel::{NodeTunnels, TunnelEncryption},
+};
+
+use crate::city::{
+    City, Guest, SOON,
+    tenants::{Network, Port, Tenants},
+};
+
+/// What guests send, and a capture is searched for.
+pub const SECRET: &[u8] = b"the mayor's tax return";
+const QUIET: Duration = Duration::from_millis(500);
+
+/// The guests `a`, `b`, … with the addresses 10.0.0.11, 10.0.0.12, …, on these servers.
+pub fn tenants(nodes: &[usize]) -> Tenants {
+    let ports = ["a", "b", "c"].into_iter().zip(nodes).zip(11..);
+    Tenants {
+        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
+        ports: ports.map(|((name, node), number)| Port::new(name, *node, 101, number)).collect(),
+        ..Tenants::default()
+    }
+}
+
+/// What a node would report; none before its first desired state.
+pub fn report(city: &City, node: usize) -> Option<NodeTunnels> {
+    city.nodes[node].run(|networks| async move { networks.tunnels().await }).expect("the driver runs").report
+}
+
+/// A node's desired state, with the keys that the others report.
+pub fn order(city: &City, node: usize, tenants: &Tenants, encryption: TunnelEncryption) -> NodeNetwork {
+    let servers: Vec<IpAddr> = city.nodes.iter().map(|it| it.address).collect();
+    let others = (0..servers.len()).filter(|other| *other != node);
+    let keys = others.filter_map(|other| Some((servers[other], report(city, other)?.key?)));
+    NodeNetwork { encryption, keys: keys.collect(), ..tenants.order(node, &servers) }
+}
+
+/// Returns the repairs, or the error.
+pub fn apply_order(city: &City, node: usize, order: NodeNetwork) -> Result<String, String> {
+    let done = city.nodes[node].run(move |networks| async move { networks.apply(&order).await });
+    let repairs = done.map_err(|error| error.to_string())?;
+    Ok(repairs.into_iter().map(|repair| repair.what).collect::<Vec<_>>().join("; "))
+}
+
+/// Gives every node its desired state, and returns the repairs.
+pub fn apply(city: &City, tenants: &Tenants, encryption: TunnelEncryption) -> String {
+    let each = |node| apply_order(city, node, order(city, node, tenants, encryption)).expect("it is applied");
+    (0..city.nodes.len()).map(each).collect()
+}
+
+/// Whether [`SECRET`] arrives, in one of three datagrams.
+pub fn delivers(from: &Guest, to: &Guest, address: &str) -> bool {
+    let (sender, receiver) = (from.datagrams(0), to.datagrams(0));
+    let port = receiver.local_addr().expect("it is bound").port();
+    receiver.set_read_timeout(Some(QUIET)).expect("above zero");
+    (0..3).any(|_| sender.send_to(SECRET, (address, port)).is_ok() && receiver.recv(&mut [0; 64]).is_ok())
+}
+
+/// Sends a megabyte each way over TCP.
+pub fn transfer(client: &Guest, server: &Guest, address: &str) {
+    let data = SECRET.repeat(50_000);
+    let listener = server.inside(|| TcpListener::bind("0.0.0.0:0")).expect("a port is free");
+    let to =
+        SocketAddr::new(address.parse().expect("an address"), listener.local_addr().expect("bound").port());
+    let near = client.inside(|| TcpStream::connect_timeout(&to, SOON)).expect("it is admitted");
+    let far = listener.accept().expect("it has connected").0;
+    for (mut from, mut to) in [(&near, &far), (&far, &near)] {
+        from.set_write_timeout(Some(SOON)).and(to.set_read_timeout(Some(SOON))).expect("above zero");
+        let mut received = vec![0; data.len()];
+        std::thread::scope(|scope| {
+            scope.spawn(|| from.write_all(&data));
+            to.read_exact(&mut received).expect("everything arrives");
+        });
+        assert!(received == data, "the data differs");
+    }
+}
+
+pub fn has_secret(bytes: &[u8]) -> bool {
+    bytes.windows(SECRET.len()).any(|window| window == SECRET)
+}
+
+/// The frames on all interfaces of a namespace during some work, as far as the socket's buffer holds them.
+pub fn capture(at: &Guest, work: impl FnOnce()) -> Vec<u8> {
+    let packets = at.inside(|| socket(AddressFamily::PACKET, SocketType::RAW, Some(eth::ALL)));
+    let packets = UdpSocket::from(packets.expect("root may capture"));
+    rustix::net::sockopt::set_socket_recv_buffer_size_force(&packets, 64 << 20).expect("root may");
+    work();
+    packets.set_read_timeout(Some(Duration::from_millis(100))).expect("above zero");
+    let (mut frames, mut frame) = (Vec::new(), vec![0; 1 << 16]);
+    while let Ok(length) = packets.recv(&mut frame) {
+        frames.extend(&frame[..length]);
+    }
+    frames
+}

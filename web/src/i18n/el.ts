@@ -84,6 +84,9 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
   "Ctrl+Alt+Shift leaves the screen.": "Με Ctrl+Alt+Shift βγαίνετε από την οθόνη.",
   "Disk bus": "Δίαυλος δίσκων",
+  Encrypt: "Κρυπτογράφηση",
+  "Encryption lowers the MTU of networks. Running VMs keep working.":
+    "Η κρυπτογράφηση μειώνει το MTU των δικτύων. Τα VM που εκτελούνται συνεχίζουν να λειτουργούν.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Τα αρχεία που γράφει η εφαρμογή οπουδήποτε αλλού χάνονται. Χωρίστε τους καταλόγους με κόμματα.",
   "For a guest without virtio drivers: SATA and e1000e.": "Για σύστημα χωρίς οδηγούς virtio: SATA και e1000e.",
@@ -94,7 +97,9 @@ export const catalog: Catalog = {
   "ISO image": "Εικόνα ISO",
   "LVM volume group": "Ομάδα τόμων LVM",
   "Local time": "Τοπική ώρα",
+  "Mirror port {name}": "Θύρα κατοπτρισμού {name}",
   "Network card": "Κάρτα δικτύου",
+  "Network driver": "Οδηγός δικτύου",
   "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
   "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
   "Removing it destroys its keys.": "Η αφαίρεσή του καταστρέφει τα κλειδιά του.",
@@ -102,8 +107,14 @@ export const catalog: Catalog = {
   Screen: "Οθόνη",
   "Send Ctrl+Alt+Del": "Αποστολή Ctrl+Alt+Del",
   "Set shared addresses": "Ορισμός κοινόχρηστων διευθύνσεων",
+  "Some servers have not confirmed the encryption of their traffic yet.":
+    "Ορισμένοι διακομιστές δεν έχουν επιβεβαιώσει ακόμη την κρυπτογράφηση της κίνησής τους.",
+  "Stop encrypting": "Διακοπή κρυπτογράφησης",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Σταματήστε το VM για να αλλάξετε υλικολογισμικό, Secure Boot, TPM ή δίαυλο δίσκων. Τα υπόλοιπα αλλάζουν στην επόμενη εκκίνηση.",
+  "The traffic of VMs between servers is encrypted with WireGuard.":
+    "Η κίνηση των VM μεταξύ διακομιστών κρυπτογραφείται με WireGuard.",
+  "The traffic of VMs between servers is not encrypted.": "Η κίνηση των VM μεταξύ διακομιστών δεν κρυπτογραφείται.",
   "The VM gets a CD drive at its next start.": "Το VM αποκτά μονάδα CD στην επόμενη εκκίνηση.",
   "The change may have been made. You can submit this form again, unchanged.":
     "Η αλλαγή ίσως έχει γίνει. Μπορείτε να υποβάλετε ξανά αυτή τη φόρμα, χωρίς αλλαγές.",
@@ -115,6 +126,7 @@ export const catalog: Catalog = {
     "Η οθόνη δεν ανοίγει. Μια VM που ξεκίνησε πριν από την αναβάθμιση δεν έχει οθόνη μέχρι να τη σταματήσετε και να την ξεκινήσετε.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
+  "Traffic between servers": "Κίνηση μεταξύ διακομιστών",
   "Workloads that have yet to move: {count}.": "Φόρτοι εργασίας που δεν έχουν μετακινηθεί ακόμη: {count}.",
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Μπορείτε να απενεργοποιήσετε τον διακομιστή. Στο μεταξύ, οι βάσεις δεδομένων και οι τόμοι λειτουργούν χωρίς τα αντίγραφά του.",

@@ -82,6 +82,9 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Corrija los campos marcados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Mayús sale de la pantalla.",
   "Disk bus": "Bus de los discos",
+  Encrypt: "Cifrar",
+  "Encryption lowers the MTU of networks. Running VMs keep working.":
+    "El cifrado reduce la MTU de las redes. Las VM en ejecución siguen funcionando.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Los archivos que la aplicación escriba en otro lugar se pierden. Separe los directorios con comas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para un sistema sin controladores virtio: SATA y e1000e.",
@@ -92,7 +95,9 @@ export const catalog: Catalog = {
   "ISO image": "Imagen ISO",
   "LVM volume group": "Grupo de volúmenes LVM",
   "Local time": "Hora local",
+  "Mirror port {name}": "Puerto espejo {name}",
   "Network card": "Tarjeta de red",
+  "Network driver": "Controlador de red",
   "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
   "Removing it destroys its keys.": "Quitarlo destruye sus claves.",
@@ -100,8 +105,14 @@ export const catalog: Catalog = {
   Screen: "Pantalla",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Supr",
   "Set shared addresses": "Definir direcciones compartidas",
+  "Some servers have not confirmed the encryption of their traffic yet.":
+    "Algunos servidores aún no han confirmado el cifrado de su tráfico.",
+  "Stop encrypting": "Dejar de cifrar",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Detenga la VM para cambiar el firmware, Secure Boot, el TPM o el bus de los discos. El resto cambia en el próximo arranque.",
+  "The traffic of VMs between servers is encrypted with WireGuard.":
+    "El tráfico de las VM entre servidores se cifra con WireGuard.",
+  "The traffic of VMs between servers is not encrypted.": "El tráfico de las VM entre servidores no se cifra.",
   "The VM gets a CD drive at its next start.": "La VM recibe una unidad de CD en el próximo arranque.",
   "The change may have been made. You can submit this form again, unchanged.":
     "Puede que el cambio se haya realizado. Puede enviar este formulario de nuevo, sin modificarlo.",
@@ -113,6 +124,7 @@ export const catalog: Catalog = {
     "No se puede abrir la pantalla. Una VM iniciada antes de la actualización no la tiene hasta que se detiene y se inicia.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
+  "Traffic between servers": "Tráfico entre servidores",
   "Workloads that have yet to move: {count}.": "Cargas de trabajo que faltan por mover: {count}.",
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Puede apagar el servidor. Mientras tanto, las bases de datos y los volúmenes funcionan sin sus réplicas.",

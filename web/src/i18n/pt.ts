@@ -82,6 +82,9 @@ export const catalog: Catalog = {
   "Correct the marked fields.": "Corrija os campos assinalados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Shift sai do ecrã.",
   "Disk bus": "Barramento dos discos",
+  Encrypt: "Cifrar",
+  "Encryption lowers the MTU of networks. Running VMs keep working.":
+    "A cifragem reduz a MTU das redes. As VMs em execução continuam a funcionar.",
   "Files that the application writes anywhere else are lost. Separate the directories with commas.":
     "Os ficheiros que a aplicação escrever noutro local perdem-se. Separe as pastas com vírgulas.",
   "For a guest without virtio drivers: SATA and e1000e.": "Para um sistema sem controladores virtio: SATA e e1000e.",
@@ -92,7 +95,9 @@ export const catalog: Catalog = {
   "ISO image": "Imagem ISO",
   "LVM volume group": "Grupo de volumes LVM",
   "Local time": "Hora local",
+  "Mirror port {name}": "Porta de espelhamento {name}",
   "Network card": "Placa de rede",
+  "Network driver": "Controlador de rede",
   "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Substituir dados de formato desconhecido",
   "Removing it destroys its keys.": "Removê-lo destrói as suas chaves.",
@@ -100,8 +105,14 @@ export const catalog: Catalog = {
   Screen: "Ecrã",
   "Send Ctrl+Alt+Del": "Enviar Ctrl+Alt+Del",
   "Set shared addresses": "Definir endereços partilhados",
+  "Some servers have not confirmed the encryption of their traffic yet.":
+    "Alguns servidores ainda não confirmaram a cifragem do seu tráfego.",
+  "Stop encrypting": "Deixar de cifrar",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Pare a VM para alterar o firmware, o Secure Boot, o TPM ou o barramento dos discos. O resto muda no próximo arranque.",
+  "The traffic of VMs between servers is encrypted with WireGuard.":
+    "O tráfego das VMs entre servidores é cifrado com WireGuard.",
+  "The traffic of VMs between servers is not encrypted.": "O tráfego das VMs entre servidores não é cifrado.",
   "The VM gets a CD drive at its next start.": "A VM recebe um leitor de CD no próximo arranque.",
   "The change may have been made. You can submit this form again, unchanged.":
     "A alteração pode ter sido feita. Pode submeter este formulário de novo, sem o alterar.",
@@ -113,6 +124,7 @@ export const catalog: Catalog = {
     "Não é possível abrir o ecrã. Uma VM iniciada antes da atualização só tem ecrã depois de ser parada e iniciada.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
+  "Traffic between servers": "Tráfego entre servidores",
   "Workloads that have yet to move: {count}.": "Cargas de trabalho ainda por mover: {count}.",
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Pode desligar o servidor. Entretanto, as bases de dados e os volumes funcionam sem as réplicas dele.",

@@ -24,6 +24,7 @@ import {
   removeDisk,
   serverActions,
 } from "./server-forms";
+import { NetworkDriver, TunnelEncryption } from "./tunnels";
 import { nodePhase, useWorkloads, WorkloadList } from "./workloads";
 
 type Node = Api["Node"];
@@ -174,6 +175,7 @@ const Pages = screenOf<Node>({
         <Said text={it.compute_reason} />
       </>,
     ],
+    [t("Network driver"), <NetworkDriver node={it.id} />],
     [t("Release"), it.software],
     [t("Databases"), <Codes of={it.engines} />],
     [t("Uptime"), typeof it.live?.uptime_s === "number" && !it.down ? duration(it.live.uptime_s) : undefined],
@@ -182,4 +184,11 @@ const Pages = screenOf<Node>({
   tabs: () => [load(), { route: "disks", title: t("Disks"), View: Disks }, may.audit() && eventsTab()],
 });
 
-export const servers: Screen = { ...Pages, View: (props) => <Pages.View {...props} siblings={<Applicants />} /> };
+const notices = (
+  <>
+    <Applicants />
+    <TunnelEncryption />
+  </>
+);
+
+export const servers: Screen = { ...Pages, View: (props) => <Pages.View {...props} siblings={notices} /> };

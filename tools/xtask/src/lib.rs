@@ -24,6 +24,7 @@ mod python;
 mod release;
 mod released;
 mod test;
+mod tunnels;
 mod verify;
 mod web;
 

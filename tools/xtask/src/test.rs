@@ -58,6 +58,7 @@ const NIGHTLY: &[TestStep] = &[
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
     ("debian-storage", || crate::debian::storage().map(|()| ONE_PASSED)),
+    ("tunnels", || crate::tunnels::check().map(|()| ONE_PASSED)),
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
     ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),
     ("all-interruptions", || interruptions::check(Extent::All).map(|()| ONE_PASSED)),

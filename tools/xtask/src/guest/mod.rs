@@ -23,7 +23,7 @@
 mod check;
 mod disk;
 pub mod foreign;
-mod initramfs;
+pub mod initramfs;
 pub mod installer;
 
 use std::{

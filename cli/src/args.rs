@@ -42,6 +42,7 @@ The city:
   events       What happened, or is happening
   explain      Why a VM or an application is where it is, or waits
   audit        The audit log: who did what, from where, with which result
+  approval     The two-person rule: approvers, requests, emergency access
   federate     Treaties with other cities
   where        Where data is, by which law, and since when
   processing   The record of processing activities, and the controller
@@ -179,6 +180,8 @@ pub enum Command {
     Storage(storage::Command),
     #[command(subcommand)]
     Encryption(crate::commands::encryption::Command),
+    #[command(subcommand, visible_alias = "approvals")]
+    Approval(crate::commands::approval::Command),
     #[command(subcommand)]
     Overcommit(overcommit::Command),
     #[command(subcommand, visible_alias = "alerts")]

@@ -128,6 +128,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Db(command) => database::run(&command, app).await,
         Command::Annotate(args) => commands::annotate::run(&args, app).await,
         Command::Openstack(command) => commands::openstack::run(&command, app).await,
+        Command::Approval(command) => commands::approval::run(&command, app).await,
         Command::Trash(command) => trash::run(&command, app).await,
         Command::Network(command) => network::run(&command, app).await,
         Command::SecurityGroup(command) => security_group::run(&command, app).await,

@@ -18,13 +18,14 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use crate::v1::{AuditList, AuditStatement, CatalogEntry, ExportStatement, Time, Where};
+use crate::v1::{AuditList, AuditStatement, CatalogEntry, ExportStatement, ProjectErasure, Time, Where};
 
 const WHERE: &str = "Storm Cloud Platform: where data is, signed, form 1";
 const AUDIT: &str = "Storm Cloud Platform: who did what, signed, form 1";
 const AUDIT_HASH: &str = "Storm Cloud Platform: hashes of two audit logs, signed, form 1";
 const ORIGIN: &str = "Storm Cloud Platform: a published application, signed, form 1";
 const EXPORT: &str = "Storm Cloud Platform: an export of a project, signed, form 1";
+const ERASURE: &str = "Storm Cloud Platform: the erasure of a project, signed, form 1";
 const SIGNATURE: &str = "signature: ";
 /// At the beginning of a line, as no text within the JSON is.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
@@ -50,6 +51,7 @@ pub enum Said {
     AuditHash(Box<AuditStatement>),
     Origin(Box<CatalogEntry>),
     Export(Box<ExportStatement>),
+    Erasure(Box<ProjectErasure>),
 }
 
 impl Said {
@@ -60,6 +62,7 @@ impl Said {
             Self::AuditHash(said) => said.answered_at,
             Self::Origin(said) => said.answered_at,
             Self::Export(said) => said.answered_at,
+            Self::Erasure(said) => said.answered_at,
         }
     }
 
@@ -70,6 +73,7 @@ impl Said {
             Self::Audit(said) => (AUDIT, serde_json::to_string_pretty(said)),
             Self::AuditHash(said) => (AUDIT_HASH, serde_json::to_string_pretty(said)),
             Self::Origin(said) => (ORIGIN, serde_json::to_string_pretty(said)),
+            Self::Erasure(said) => (ERASURE, serde_json::to_string_pretty(said)),
             Self::Export(said) => (EXPORT, serde_json::to_string_pretty(said)),
         };
         (first_line, json.expect("what is said is plain data"))
@@ -84,6 +88,9 @@ impl Said {
         }
         if let Some(json) = text.strip_prefix(EXPORT) {
             return serde_json::from_str(json).ok().map(Self::Export);
+        }
+        if let Some(json) = text.strip_prefix(ERASURE) {
+            return serde_json::from_str(json).ok().map(Self::Erasure);
         }
         match text.strip_prefix(WHERE) {
             Some(json) => serde_json::from_str(json).ok().map(Self::Where),

@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use scp_model::{
-    Actor, Command, Proposal, RequestId, Subject, annotation::AnnotationChange, command::Amend,
+    Actor, Command, Proposal, Rejection, RequestId, Subject, annotation::AnnotationChange, command::Amend,
     label::LabelChanges,
 };
 use scp_state::{State, audit::subject_of};
@@ -354,10 +354,11 @@ impl Call {
             Some(proposals) => proposals.propose(proposal).await?,
             None => cluster.propose(proposal).await?,
         };
-        answer
-            .result
-            .inspect_err(|_| attempts::note_rejection())
-            .map_err(|rejection| self.refused(name.as_ref(), project, rejection))?;
+        match answer.result.inspect_err(|_| attempts::note_rejection()) {
+            Ok(()) => {}
+            Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
+            Err(rejection) => return Err(self.refused(name.as_ref(), project, rejection)),
+        }
         let mut applied = cluster.applied();
         let here =
             matches!(timeout(CATCH_UP_MAX, applied.wait_for(|at| *at >= answer.index)).await, Ok(Ok(_)));

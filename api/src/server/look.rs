@@ -3,12 +3,12 @@
 //! No entry can be written when there is no quorum, when this node is read-only, or when the city's format level is too low for
 //! the command; and one that is not committed within 5 s may be missing. Access is then still allowed, because people need to
 //! diagnose the failure, and `scpd` logs it instead. Queries between cities have no such exception: a query that is not
-//! recorded is neither sent nor answered.
+//! recorded is neither sent nor answered. Nor has the two-person rule: this node's own state then decides.
 
 use std::time::Duration;
 
 use scp_model::{
-    Command, Proposal, RequestId, Subject,
+    Command, Proposal, Rejection, RequestId, Subject,
     command::{Abroad, Access, RecordAccess},
 };
 use tokio::time::timeout;
@@ -50,7 +50,7 @@ impl Call {
         let Some(forbidden) = self.state.forbids_transit(subject, here, now) else { return Ok(()) };
         let (node, country) = (here.profile.name.clone(), here.profile.country);
         let what = format!("the data of {}", self.state.title(subject));
-        let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
+        let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
         let other = self.state.nodes_up().find(|it| self.state.forbids_transit(subject, it, now).is_none());
         Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
             Some(other) => {
@@ -72,9 +72,13 @@ impl Call {
             time: self.cluster().now(),
             command: Command::RecordAccess(Box::new(access.clone())),
         };
+        self.permit.record_access(proposal.actor, proposal.command.clone());
         let why = match timeout(WRITTEN_WITHIN, self.cluster().propose(proposal)).await {
             Ok(Ok(answer)) => {
-                answer.result.inspect_err(|_| attempts::note_rejection())?;
+                match answer.result.inspect_err(|_| attempts::note_rejection()) {
+                    Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
+                    other => other?,
+                }
                 attempts::note_access(answer.index, access.subject);
                 return Ok(());
             }
@@ -90,6 +94,7 @@ impl Call {
             let why = format!("a query between cities must be recorded in the audit log first: {why}");
             return Err(ClusterError::NoQuorum { why }.into());
         }
+        self.may_read(access.access, access.subject).await?;
         tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Ends long-lived connections when their token is revoked or their user loses a role.
+//! Ends long-lived connections when their token is revoked, their user loses a role, or their approval ends.
 //!
 //! [`Call::may`] records each permission that a request uses in its [`Permit`]. Whatever outlasts the request (a console, a
 //! tunnel, a watch, a transfer) runs beside [`Permit::withdrawn`], which checks the credential and those permissions again.
@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream};
-use scp_model::Timestamp;
+use scp_model::{Actor, Command, Rejection, Timestamp};
 
 use super::{
     Server,
@@ -44,6 +44,8 @@ pub(crate) struct Permit {
     proof: Proof,
     started_at: Timestamp,
     used: Arc<Mutex<Vec<(Action, Scope)>>>,
+    /// Its audited accesses, which a two-person rule may guard.
+    accesses: Arc<Mutex<Vec<(Actor, Command)>>>,
 }
 
 /// Where a request leaves its [`Permit`] for the frame around it, which ends an upload.
@@ -53,11 +55,15 @@ pub(crate) struct PermitSlot(pub(crate) Arc<OnceLock<Permit>>);
 impl Permit {
     pub(crate) fn new(server: Server, proof: Proof) -> Self {
         let started_at = server.shared.cluster.now();
-        Self { server, proof, started_at, used: Arc::default() }
+        Self { server, proof, started_at, used: Arc::default(), accesses: Arc::default() }
     }
 
     pub(crate) fn record(&self, action: Action, scope: Scope) {
         self.used.lock().unwrap_or_else(PoisonError::into_inner).push((action, scope));
+    }
+
+    pub(crate) fn record_access(&self, actor: Actor, access: Command) {
+        self.accesses.lock().unwrap_or_else(PoisonError::into_inner).push((actor, access));
     }
 
     /// Resolves with the reason when the request would no longer be permitted.
@@ -79,6 +85,10 @@ impl Permit {
             }
             (Expiry::Ends, _) | (_, None) => identify(&self.proof, &state, &self.server, Check::Again)?,
         };
+        let now = self.server.shared.cluster.now().max(state.time);
+        for (actor, access) in self.accesses.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            state.approvals_of(*actor, access, now).map_err(|need| Rejection::ApprovalNeeded { need })?;
+        }
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         used.iter()
             .try_for_each(|(action, scope)| authorize(&identity, *action, *scope))

@@ -50,4 +50,5 @@ mod tenancy;
 mod tokens;
 mod totp;
 mod trash;
+mod two_people;
 mod wire;

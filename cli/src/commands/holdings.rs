@@ -138,10 +138,12 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         Said::AuditHash(said) => (&said.city.name, said.answered_at),
         Said::Origin(entry) => (&entry.city, entry.answered_at),
         Said::Export(said) => (&said.city.name, said.answered_at),
+        Said::Erasure(said) => (&said.city.name, said.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
     match &said {
         Said::Where(said) => told(app, said),
+        Said::Erasure(said) => super::erasure::print(app, said),
         Said::Audit(said) => audit::print_export(app, said),
         Said::AuditHash(said) => audit::print_statement(app, said),
         Said::Export(said) => {

@@ -1,6 +1,7 @@
 //! The subcommands, one file per noun, with their arguments and implementation.
 
 pub mod annotate;
+pub mod approval;
 pub mod audit;
 pub mod backup;
 pub mod completions;
@@ -12,6 +13,7 @@ pub mod data_rules;
 pub mod deletion;
 pub mod department;
 pub mod encryption;
+pub mod erasure;
 pub mod events;
 mod exit;
 pub mod explain;

@@ -91,6 +91,15 @@ pub enum Command {
     /// It verifies the export before it creates anything. The same command continues after an interruption.
     #[command(verbatim_doc_comment)]
     Import(exit::import::Args),
+    /// Erase a project with its data, trash, backups and key, and write a signed certificate
+    ///
+    /// It cannot be undone. The city continues if this command is interrupted; repeat it to get the certificate.
+    ///
+    /// Example: scpctl project erase health --signed erasure.txt
+    #[command(verbatim_doc_comment)]
+    Erase(super::erasure::Erase),
+    /// Show what is erased of a project and what is left, or write a new certificate
+    Erasure(super::erasure::Show),
     /// Delete an empty project, and purge its trash
     #[command(visible_aliases = ["rm", "remove"])]
     Delete {
@@ -183,6 +192,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Classify(args) => data_rules::classify(app, args).await,
         Command::Export(args) => exit::export::run(args, app).await,
         Command::Import(_) => unreachable!("it was run above"),
+        Command::Erase(args) => super::erasure::erase(app, args).await,
+        Command::Erasure(args) => super::erasure::show(app, args).await,
         Command::Delete { name, yes } => super::trash::delete_project(app, name, *yes).await,
     }
 }

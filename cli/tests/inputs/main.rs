@@ -101,6 +101,11 @@ fn an_exported_project_is_rebuilt_in_another_city_with_the_same_data() {
 }
 
 #[test]
+fn a_project_that_two_people_erase_is_on_no_disk_that_its_certificate_omits() {
+    play(&Options { count: 3, libvirt: true }, &["erasure"]);
+}
+
+#[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);
 }

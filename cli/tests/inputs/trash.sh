@@ -30,3 +30,5 @@ is_dormant() {
     done
     ! grep -q ' /run/scp/databases/.*/data ' /proc/mounts
 }
+
+. "$HERE/erasure.sh"

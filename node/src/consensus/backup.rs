@@ -47,8 +47,8 @@ const SALT_BYTES: usize = 16;
 /// What is sealed as something else does not open as a backup.
 const SEALED_AS: &str = "city";
 
-/// Backups that a node keeps: a mistake that is noticed after a weekend can still be looked up.
-pub const KEPT: usize = 7;
+/// Backups that a node keeps.
+pub const KEPT: usize = scp_model::erasure::STATE_BACKUPS_KEPT;
 /// How often a node looks whether one is due.
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// So much stays free on the disk.

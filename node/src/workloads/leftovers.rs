@@ -1,5 +1,5 @@
 //! Erases and confirms what is listed as left behind on this server: backups of databases that it no longer holds, and audit
-//! files with user data.
+//! files with user data. The backups of an erased project are removed without the usual delay.
 
 use std::{
     fs, io,
@@ -9,11 +9,12 @@ use std::{
 
 use anyhow::{Context, Result};
 use scp_model::{
-    Actor, Command, ResourceId,
+    Actor, Command, ResourceId, Unit,
     command::ConfirmErasure,
     holding::Holding,
     outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
 };
+use scp_state::State;
 
 use crate::{proposer::Proposer, services::Service};
 
@@ -44,6 +45,10 @@ impl Service for Leftovers {
             let age_ms = self.proposer.clock.now().since_ms(copy.since);
             let check = match copy.content {
                 CopyContent::Holding(Holding::Backup(database)) => {
+                    // A member that still runs may write another file.
+                    if is_erased(&state, database) && state.holdout(Unit::Member(database)).is_some() {
+                        return None;
+                    }
                     let is_deleted = !state.storage.databases.contains_key(&database);
                     Check::Backups { database, has_expired: is_deleted && age_ms >= DELETED_BACKUPS_KEPT_MS }
                 }
@@ -57,10 +62,11 @@ impl Service for Leftovers {
             Some((number, check))
         });
         let (checks, data_dir): (Vec<_>, _) = (checks.collect(), self.data_dir.clone());
-        if checks.is_empty() {
+        if checks.is_empty() && state.residency.erasures.is_empty() {
             return Ok(());
         }
         let look = move || {
+            remove_erased(&state, &data_dir)?;
             let gone = checks.iter().map(|(number, check)| Ok(check.settle(&data_dir)?.then_some(*number)));
             gone.filter_map(io::Result::transpose).collect::<io::Result<Vec<u64>>>()
         };
@@ -76,6 +82,21 @@ impl Service for Leftovers {
     async fn wait(&mut self) {
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+fn is_erased(state: &State, database: ResourceId) -> bool {
+    // Clients choose ids, so a later database may have the same.
+    !state.storage.databases.contains_key(&database)
+        && state.residency.erasures.values().any(|erasure| erasure.databases.contains(&database))
+}
+
+/// It goes by the files, so it also finds backups that were never reported to the city.
+fn remove_erased(state: &State, data_dir: &Path) -> io::Result<()> {
+    let stored = names(&scp_database::paths::vault(&data_dir.join("databases")))?;
+    let erased = stored.iter().filter_map(|name| name.parse().ok()).filter(|id| is_erased(state, *id));
+    erased
+        .map(|database| Check::Backups { database, has_expired: true })
+        .try_for_each(|it| it.settle(data_dir).map(drop))
 }
 
 impl Check {

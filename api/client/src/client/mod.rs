@@ -12,6 +12,7 @@
 //! received the request. [`ClientError::Lost`] means that the request was sent and its outcome is unknown.
 
 mod annotations;
+mod approvals;
 mod apps;
 mod batcher;
 mod calls;

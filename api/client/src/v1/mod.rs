@@ -9,6 +9,7 @@
 pub mod alert;
 pub mod annotation;
 pub mod app;
+pub mod approval;
 pub mod audit;
 pub mod backup;
 pub mod batch;
@@ -18,6 +19,7 @@ pub mod directory;
 pub mod disk;
 pub mod egress;
 pub mod encryption;
+pub mod erasure;
 pub mod event;
 pub mod flavor;
 pub mod hardware;
@@ -56,11 +58,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, audit::*, backup::*, batch::*, catalog::*, database::*, directory::*,
-    disk::*, egress::*, encryption::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
-    join_approval::*, keypair::*, network::*, node::*, overcommit::*, package::*, problem::*, processing::*,
-    project_export::*, residency::*, resource::*, router::*, session::*, status::*, tenancy::*, time::Time,
-    token::*, trace::*, trash::*, treaty::*, tunnels::*, user::*, vm::*, vm_control::*, vm_snapshot::*,
+    alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, batch::*, catalog::*, database::*,
+    directory::*, disk::*, egress::*, encryption::*, erasure::*, event::*, flavor::*, hardware::*,
+    history::*, image::*, iscsi::*, join_approval::*, keypair::*, network::*, node::*, overcommit::*,
+    package::*, problem::*, processing::*, project_export::*, residency::*, resource::*, router::*,
+    session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*,
+    user::*, vm::*, vm_control::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -3,12 +3,14 @@
 pub(crate) mod access;
 mod annotation;
 mod api_token;
+mod approval;
 mod audit;
 mod batch;
 mod console;
 mod directory;
 mod disk;
 mod encryption;
+mod erasure;
 mod event;
 mod flavor;
 mod hardware;
@@ -105,6 +107,10 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(directory::show_directory))
         .routes(routes!(totp::offer_totp, totp::enable_totp, totp::disable_totp))
         .routes(routes!(user::set_grant, user::remove_grant))
+        .routes(routes!(approval::show_two_person_rule, approval::set_two_person_rule))
+        .routes(routes!(approval::list_approvals, approval::request_access))
+        .routes(routes!(approval::approve_request))
+        .routes(routes!(approval::close_request))
 }
 
 fn residency() -> OpenApiRouter<Server> {
@@ -116,6 +122,9 @@ fn residency() -> OpenApiRouter<Server> {
         .routes(routes!(residency::show_where))
         .routes(routes!(residency::show_where_signed))
         .routes(routes!(residency::confirm_erasure))
+        .routes(routes!(erasure::erase_project))
+        .routes(routes!(erasure::show_erasure))
+        .routes(routes!(erasure::show_erasure_signed))
         .routes(routes!(processing::show_processing))
         .routes(routes!(project_export::show_project_export))
         .routes(routes!(project_export::sign_project_export))

@@ -67,6 +67,7 @@ pub(crate) async fn piece(
         call.export(Subject::Image(image.id)).await?;
         return Ok(call.stamp(list.into_response()));
     }
+    call.may_read(scp_model::command::Access::Export, Subject::Image(image.id)).await?;
     // Nothing else that the store keeps is given away.
     if !chunks(&list).any(|chunk| chunk == wanted) {
         return Err(not_of_it());

@@ -10,6 +10,7 @@ use crate::{
         authorize::{Action, Scope},
         call::{Answer, Call, consistency},
         city_status::{Reading, status},
+        view,
     },
     v1::{self, AGE_MS, CONSISTENCY, Problem},
 };
@@ -41,7 +42,10 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     let mut status = status(call.cluster(), &call.state, reading, nodes_shown, call.names()).await;
     if !nodes_shown {
         status.nodes.clear();
-        status.warnings.clear();
+        let is_own = |project: Option<_>| {
+            project.is_some_and(|it| call.allowed(Action::EventRead, Scope::Project(it)))
+        };
+        status.warnings = view::approvals::project_warnings(&call.state, call.cluster().now(), is_own);
         status.vms = v1::VmCounts::default();
         status.offered = v1::Resources::default();
         status.allocated = v1::Resources::default();

@@ -52,6 +52,15 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
         (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
+        (Command::SetTwoPersonRule(it), _) if !it.approvers.is_empty() => {
+            let users = it.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
+            vec![format!("approvers = {}", listed(users, ", "))]
+        }
+        (Command::RequestApproval(it), _) => {
+            [&it.need.what, &it.reason].into_iter().filter(|it| !it.is_empty()).cloned().collect()
+        }
+        (Command::DecideApproval(it), _) => vec![format!("request {}", it.number)],
+        (Command::OpenEmergencyAccess(it), _) => vec![format!("{} s", it.duration_s), it.reason.clone()],
         (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
         (Command::AllowDatabaseExtension(it), _) => {
             vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]

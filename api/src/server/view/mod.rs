@@ -3,6 +3,7 @@
 mod access;
 mod app;
 mod app_notices;
+pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
 mod backups;
@@ -12,6 +13,7 @@ mod databases;
 mod disks;
 mod drain;
 pub(crate) mod encryption;
+pub(crate) mod erasure;
 mod event;
 mod federation;
 mod hardware;

@@ -119,6 +119,8 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
         out.add(code, message, "See what is where: scpctl where").about(place);
     }
     super::outside::warn(state, seen.at, &mut out);
+    super::approvals::warn(state, seen.at, seen.names, &mut out);
+    super::erasure::warn(state, seen.at, &mut out);
     super::federation::warn_of_links(state, seen, &mut out);
     super::federation::warn_of_countries(state, &mut out);
     image_warnings(state, &mut out);

@@ -10,6 +10,7 @@
 //!
 //! The volumes of one VM are captured at one instant. If that fails, they are saved one after another, and not as a set.
 
+mod erasure;
 pub mod folders;
 mod keys;
 pub mod repository;
@@ -144,7 +145,10 @@ impl VolumeBackups {
         if !self.note(id, |schedule| schedule.run = Some(run)).await {
             return;
         }
-        if let Err(error) = self.save_all(id).await {
+        let is_erased =
+            resource.project.is_some_and(|it| self.proposer.published.state().is_being_erased(it));
+        let ended = if is_erased { self.erase(id).await } else { self.save_all(id).await };
+        if let Err(error) = ended {
             tracing::warn!(%error, schedule = %id, "a run of backups ended early");
         }
         self.note(id, |schedule| schedule.run = None).await;

@@ -18,7 +18,9 @@ use std::{
 
 use futures::{Stream, StreamExt, TryStreamExt};
 use scp_api::cluster::{BackupSet, ByteStream, SavedVolume};
-use scp_model::{Digest, Name, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency};
+use scp_model::{
+    Digest, Name, ProjectId, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency,
+};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -319,6 +321,22 @@ impl Repository {
     /// Gives free what no backup needs.
     pub async fn prune(&self) -> Result<()> {
         said(self.command(Priority::Idle, &["prune"]).output().await.map_err(unstartable)?).map(drop)
+    }
+
+    /// Removes all backups of a project, and every block that only they had.
+    pub async fn erase(&self, project: ProjectId) -> Result<()> {
+        // Each id is an argument of restic.
+        const IDS_MAX: usize = 1000;
+        let tag = format!("project:{project}");
+        for snapshots in self.snapshots(Some(&tag)).await?.chunks(IDS_MAX) {
+            self.forget_these(snapshots).await?;
+        }
+        // By default restic leaves some unused blocks in packs that are still needed.
+        self.run(&["prune", "--max-unused", "0"]).await?;
+        match self.snapshots(Some(&tag)).await?.len() {
+            0 => Ok(()),
+            left => Err(failed(format!("{left} backups are still in the folder"))),
+        }
     }
 
     /// The newest backup of a volume.

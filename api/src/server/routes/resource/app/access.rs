@@ -90,8 +90,9 @@ async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
     call.may_pass_here(Subject::Resource(key))?;
     let is_following =
         query.since_us.is_some_and(|us| call.cluster().now().since_ms(Timestamp(us / 1000)) < FOLLOWING_MS);
-    if !is_following {
-        call.look(Access::AppLog, Subject::Resource(key)).await?;
+    match is_following {
+        true => call.may_read(Access::AppLog, Subject::Resource(key)).await?,
+        false => call.look(Access::AppLog, Subject::Resource(key)).await?,
     }
     let v1::AppLogQuery { since_us, source, release, epoch, .. } = query;
     let filter = LogFilter { since_us: since_us.unwrap_or(0), lines_max, source, release, epoch };

@@ -1,0 +1,112 @@
+//! API views of the two-person rule: rules, requests and warnings.
+
+use scp_model::{
+    ProjectId, Subject, Timestamp, UserId,
+    approval::{AGREEMENTS, Approval},
+};
+use scp_state::State;
+
+use super::{
+    Names, project_reference,
+    warnings::{WARNINGS_EACH, Warnings},
+};
+use crate::v1::{self, ApprovalStatus};
+
+fn user(state: &State, id: UserId) -> v1::Reference {
+    let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
+    v1::Reference { id: id.to_string(), name }
+}
+
+fn requester(state: &State, approval: &Approval) -> String {
+    approval.requester.map_or_else(|| "root on a server".into(), |id| user(state, id).name)
+}
+
+pub(crate) fn rule(state: &State, project: Option<ProjectId>) -> v1::TwoPersonRule {
+    let rule = state.two_person_rule(project);
+    let mut approvers: Vec<_> =
+        rule.into_iter().flat_map(|(_, ids)| ids).map(|id| user(state, *id)).collect();
+    approvers.sort_by(|a, b| a.name.cmp(&b.name));
+    let project = rule.and_then(|(owner, _)| owner).map(|id| project_reference(state, id));
+    v1::TwoPersonRule { enabled: rule.is_some(), project, approvers }
+}
+
+pub(crate) fn approval(state: &State, number: u64, approval: &Approval, now: Timestamp) -> v1::Approval {
+    v1::Approval {
+        number,
+        status: match (approval.is_emergency, approval.is_valid(now)) {
+            (false, false) => ApprovalStatus::Waiting,
+            (false, true) => ApprovalStatus::Approved,
+            (true, true) => ApprovalStatus::Emergency,
+            (true, false) => ApprovalStatus::EmergencyEnded,
+        },
+        action: approval.need.action.word().into(),
+        what: approval.need.what.clone(),
+        project: approval.need.project.map(|id| project_reference(state, id)),
+        requester: requester(state, approval),
+        reason: approval.reason.clone(),
+        requested_at: approval.requested_at.into(),
+        agreed: approval.agreed.iter().map(|id| user(state, *id).name).collect(),
+        valid_from: approval.valid_from.map(Into::into),
+        expires_at: approval.expires_at.into(),
+    }
+}
+
+/// What takes effect without approvers, for the projects that `shows` lets through.
+fn warn_of_exceptions(
+    state: &State,
+    now: Timestamp,
+    names: Names,
+    shows: impl Fn(Option<ProjectId>) -> bool,
+    out: &mut Warnings,
+) {
+    let listed =
+        state.tenancy.approvals.iter().rev().filter(|(_, it)| it.is_listed(now) && shows(it.need.project));
+    let exceptions = listed
+        .filter(|(_, it)| it.agreed.len() < AGREEMENTS)
+        .filter_map(|(number, it)| Some((number, it, it.valid_from?)));
+    for (number, it, from) in exceptions.take(WARNINGS_EACH) {
+        let (who, what, from) = (requester(state, it), &it.need.what, v1::Time(from));
+        let (code, message, remedy) = match it.is_emergency {
+            true => {
+                let (until, reason) = (v1::Time(it.expires_at), names.words(&it.reason));
+                let message =
+                    format!("emergency access: {who} may {what} from {from} until {until}: {reason}");
+                ("emergency_access", message, "An approver reviews the audit log, and then closes it")
+            }
+            false => {
+                let message = format!("{who} can {} without approval from {from} on", names.words(what));
+                ("rule_change_announced", message, "An approver can prevent it")
+            }
+        };
+        out.add(code, message, format!("{remedy}: scpctl approval close {number}"))
+            .about(number)
+            .since(Some(it.requested_at));
+    }
+}
+
+/// For somebody who sees no other warning.
+pub(crate) fn project_warnings(
+    state: &State,
+    now: Timestamp,
+    shows: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<v1::Warning> {
+    let mut out = Warnings::default();
+    warn_of_exceptions(state, now, Names::Told, shows, &mut out);
+    out.list
+}
+
+pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
+    warn_of_exceptions(state, now, names, |_| true, out);
+    let is_enabled = |id: &&UserId| state.tenancy.users.get(*id).is_some_and(|user| user.enabled);
+    let short =
+        state.tenancy.approvers.iter().filter(|(_, ids)| ids.iter().filter(is_enabled).count() < AGREEMENTS);
+    for (project, _) in short.take(WARNINGS_EACH) {
+        let id = project.map(|id| id.to_string()).unwrap_or_default();
+        let owner = project.map_or("the city".into(), |id| state.title(Subject::Project(id)));
+        let message = format!(
+            "the two-person rule of {owner} has fewer than two enabled approvers, so nothing can be approved"
+        );
+        let remedy = format!("Enable them, or let root on a server name others: scpctl approval rule {id}");
+        out.add("approvers_missing", message, remedy.trim_end()).about(id);
+    }
+}

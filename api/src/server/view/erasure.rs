@@ -1,0 +1,250 @@
+//! The statement about a project's erasure, from the holdings and the register of outside copies.
+//!
+//! # Guarantees
+//! Data is listed as erased only if a server has confirmed its removal, or an administrator has vouched for it. All other data that
+//! the city knows of is listed as left.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    NodeId, ProjectId, Timestamp, Unit,
+    backup::BackupSchedule,
+    erasure::{ProjectErasure, STATE_BACKUPS_KEPT},
+    holding::Holding,
+    outside::{CopyContent, CopyPlace, OutsideCopy},
+    tenancy::City,
+};
+use scp_state::{State, audit::RETENTION_MS};
+
+use super::{
+    node_reference,
+    warnings::{WARNINGS_EACH, Warnings},
+};
+use crate::v1::{self, ErasedData, RemainingData};
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// Pruning a large backup folder takes a while.
+const EXPECTED_WITHIN_MS: u64 = 3600 * 1000;
+
+const LIMITS: [&str; 4] = [
+    "Files are removed, and their blocks are not overwritten. Unencrypted data can be recoverable from a disk until they are reused.",
+    "The city does not know what users, guests and applications copied elsewhere, or what other projects copied from shared images.",
+    "The city does not know disks that were taken out of a server, or copies of servers and backup folders made with other tools.",
+    "Backups of the city's state that an administrator saved hold the project's settings and its wrapped key until they are deleted.",
+];
+
+pub(crate) fn erasure(
+    state: &State,
+    city: &City,
+    id: ProjectId,
+    record: &ProjectErasure,
+    now: Timestamp,
+) -> v1::ProjectErasure {
+    let mut left = in_state(state, id, record);
+    left.extend(on_servers(state, id, record));
+    left.extend(state.outside_copies().filter_map(|(number, copy)| outside(state, id, record, number, copy)));
+    left.extend(retained(state, record));
+    v1::ProjectErasure {
+        city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
+        country: city.country.to_string(),
+        controller: state.residency.controller.clone(),
+        project: v1::Reference { id: id.to_string(), name: record.name.to_string() },
+        department: record.department.to_string(),
+        requested_by: record.requested_by.clone(),
+        approved_by: record.approved_by.iter().map(ToString::to_string).collect(),
+        started_at: record.started_at.into(),
+        removed_at: record.removed_at.map(Into::into),
+        key_destroyed_at: record.removed_at.filter(|_| record.had_key).map(Into::into),
+        answered_at: now.into(),
+        known_from: state.residency.holdings_known_from.into(),
+        erased: erased(state, id, record),
+        left,
+        limits: LIMITS.map(str::to_owned).into(),
+    }
+}
+
+fn is_of(copy: &OutsideCopy, project: ProjectId) -> bool {
+    copy.project.as_ref().is_some_and(|(id, _)| *id == project)
+}
+
+fn erased(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<ErasedData> {
+    let copies = || state.residency.outside.values().filter(|copy| is_of(copy, id));
+    let past = state.residency.past_holdings.iter();
+    let past = past.filter(|it| it.held.project == Some(id) && it.until >= record.started_at);
+    // A head stores nothing, and the holding of a backup ends without a confirmation.
+    let past = past.filter(|it| {
+        !matches!(it.holding, Holding::Unit(Unit::Head(_)) | Holding::Backup(_) | Holding::VolumeBackup(_))
+    });
+    let mut confirmed: BTreeMap<_, _> = past.map(|it| ((it.node, it.holding), it)).collect();
+    // A holding also ends when its server leaves the city, or moves to another country.
+    confirmed.retain(|key, _| !state.residency.holdings.contains_key(key));
+    for copy in copies() {
+        if let (CopyContent::Holding(holding), Some((node, _))) = (copy.content, copy.place.server()) {
+            confirmed.remove(&(node, holding));
+        }
+    }
+    let holdings = confirmed.into_values().map(|it| ErasedData {
+        kind: it.holding.word().into(),
+        name: it.held.name.to_string(),
+        place: format!("on {}", it.node_name),
+        at: it.until.into(),
+        confirmed_by: format!("node {}", it.node_name),
+    });
+    let folders = record.folders.iter().map(|((path, node), at)| ErasedData {
+        kind: "volume_backups".into(),
+        name: record.name.to_string(),
+        place: format!("in {path} on {node}"),
+        at: (*at).into(),
+        confirmed_by: format!("node {node}"),
+    });
+    let ended = copies().filter_map(|copy| {
+        let end = copy.end.as_ref().filter(|end| end.at >= record.started_at)?;
+        Some(ErasedData {
+            kind: copy.content.word().into(),
+            name: copy.name.to_string(),
+            place: place(copy),
+            at: end.at.into(),
+            confirmed_by: end.confirmed_by.clone()?,
+        })
+    });
+    holdings.chain(folders).chain(ended).collect()
+}
+
+fn place(copy: &OutsideCopy) -> String {
+    match &copy.place {
+        CopyPlace::Server { name, .. } => format!("on {name}"),
+        other => other.to_string(),
+    }
+}
+
+fn remaining(kind: &str, name: impl ToString, place: String, until: impl Into<String>) -> RemainingData {
+    RemainingData {
+        kind: kind.into(),
+        name: name.to_string(),
+        place,
+        until: until.into(),
+        expected_end: None,
+        in_progress: false,
+    }
+}
+
+/// The project itself, and the backup folders that it waits for.
+fn in_state(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
+    if record.removed_at.is_some() {
+        return Vec::new();
+    }
+    let schedules = state.each::<BackupSchedule>().filter(|(it, _)| it.project == Some(id));
+    let folders = schedules.map(|(resource, schedule)| {
+        let failures = schedule.volumes.values().filter_map(|it| it.failure.as_ref());
+        let until = match failures.filter(|it| it.at >= record.started_at).max_by_key(|it| it.at) {
+            Some(failure) => format!("until this is fixed: {}", failure.why),
+            None => "until a server that sees the folder has removed them".into(),
+        };
+        remaining("volume_backups", &resource.name, format!("in {}", schedule.folder), until)
+    });
+    let until = "until its VMs have stopped and its backup folders are purged";
+    let project = remaining("project", &record.name, "in the city's state, with its key".into(), until);
+    folders.chain([project]).map(|it| RemainingData { in_progress: true, ..it }).collect()
+}
+
+fn awaited(state: &State, node: NodeId, kind: &str, name: impl ToString) -> RemainingData {
+    let (server, is_up) =
+        (node_reference(state, node).name, state.nodes.get(&node).is_some_and(|it| it.is_up()));
+    let until = match is_up {
+        true => format!("until {server} confirms the removal"),
+        false => format!("until {server}, which is down, returns and confirms the removal"),
+    };
+    RemainingData { in_progress: is_up, ..remaining(kind, name, format!("on {server}"), until) }
+}
+
+fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
+    let held = state.residency.holdings.iter().filter(|(_, held)| held.project == Some(id));
+    let left = held.filter_map(|((node, holding), held)| {
+        let it = awaited(state, *node, holding.word(), &held.name);
+        match holding {
+            // Listed by its folder.
+            Holding::VolumeBackup(_) if record.removed_at.is_none() => None,
+            Holding::Image(image)
+                if record.removed_at.is_some() && state.compute.images.contains_key(image) =>
+            {
+                Some(RemainingData {
+                    until: "until no other project uses it".into(),
+                    in_progress: false,
+                    ..it
+                })
+            }
+            Holding::Unit(_)
+            | Holding::Image(_)
+            | Holding::Backup(_)
+            | Holding::VolumeBackup(_)
+            | Holding::Log => Some(it),
+        }
+    });
+    left.collect()
+}
+
+/// A copy of the project's data, or of the city's records from the project's lifetime.
+fn outside(
+    state: &State,
+    id: ProjectId,
+    record: &ProjectErasure,
+    number: u64,
+    copy: &OutsideCopy,
+) -> Option<RemainingData> {
+    let is_of_city = copy.project.is_none() && copy.since >= record.project_created_at;
+    let kind = copy.content.word();
+    match &copy.place {
+        _ if !is_of(copy, id) && !is_of_city => None,
+        CopyPlace::Server { .. } if is_of_city => {
+            let until = "until these audit files, which hold user data and secrets, expire";
+            Some(remaining(kind, &copy.name, place(copy), until))
+        }
+        CopyPlace::Server { node, .. } => Some(awaited(state, *node, kind, &copy.name)),
+        CopyPlace::FormerServer { .. }
+        | CopyPlace::Folder { .. }
+        | CopyPlace::City { .. }
+        | CopyPlace::Export { .. } => {
+            let until = format!("until it is erased there, and an administrator confirms copy {number}");
+            Some(remaining(kind, &copy.name, place(copy), until))
+        }
+    }
+}
+
+/// The city's own records. No server confirms their end, so they are always listed.
+fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
+    let servers: Vec<String> = state.nodes.values().map(|node| node.profile.name.to_string()).collect();
+    let entry = |kind, name: &str, until: String, after_ms: Option<u64>| RemainingData {
+        expected_end: record.removed_at.zip(after_ms).map(|(at, ms)| at.plus_ms(ms).into()),
+        ..remaining(kind, name, format!("on {}", servers.join(", ")), until)
+    };
+    let has_key = record.had_key || record.removed_at.is_none();
+    let contents = if has_key {
+        "settings, user data, variables, wrapped key"
+    } else {
+        "settings, user data, variables"
+    };
+    let replaced = format!("until {STATE_BACKUPS_KEPT} newer daily backups replace them");
+    [
+        entry("state_backups", contents, replaced, Some((STATE_BACKUPS_KEPT as u64 + 1) * DAY_MS)),
+        entry(
+            "raft_log",
+            contents,
+            "until the log and its snapshot are compacted, which depends on the city's activity".into(),
+            None,
+        ),
+        entry("audit_log", "names, settings, actions", "until its entries expire".into(), Some(RETENTION_MS)),
+    ]
+}
+
+pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
+    let slow = state
+        .residency
+        .erasures
+        .iter()
+        .filter(|(_, it)| it.removed_at.is_none() && now.since_ms(it.started_at) > EXPECTED_WITHIN_MS);
+    for (id, record) in slow.take(WARNINGS_EACH) {
+        let message = format!("the erasure of project {} has not finished", record.name);
+        let remedy = format!("See what it waits for: scpctl project erasure {id}");
+        out.add("erasure_waits", message, remedy).about(id).since(Some(record.started_at));
+    }
+}

@@ -1,0 +1,142 @@
+//! `scpctl project erase` and `scpctl project erasure`.
+
+use std::path::{Path, PathBuf};
+
+use scp_client::{
+    client::Client,
+    signed::{self, Said},
+    v1,
+};
+
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    files,
+    output::{count, fields, table},
+    terminal, wait,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Erase {
+    /// Name or id of the project
+    #[arg(id = "project_name", value_name = "PROJECT")]
+    name: String,
+    /// The project's name, instead of typing it when asked
+    #[arg(long, value_name = "NAME")]
+    confirm: Option<String>,
+    /// Where to write the signed certificate [default: erasure-NAME.txt]
+    #[arg(long, value_name = "FILE")]
+    signed: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Show {
+    /// Name or id of the erased project
+    #[arg(id = "project_name", value_name = "PROJECT")]
+    name: String,
+    /// Write it to this file as a signed certificate
+    #[arg(long, value_name = "FILE")]
+    signed: Option<PathBuf>,
+}
+
+pub async fn erase(app: &App, args: &Erase) -> Result<()> {
+    let client = app.client().await?;
+    let v1::Reference { id, name } = start(client, args).await?.project;
+    let remedy = format!(
+        "See what is left: scpctl project erasure {id}. Wait again: scpctl project erase {id} --confirm {name}"
+    );
+    wait::until(app, &name, &remedy, async || {
+        let left = client.get_erasure(&id).await?.left;
+        let mut awaited = left.iter().filter(|it| it.in_progress);
+        Ok(awaited
+            .next()
+            .map_or(Ok(()), |it| Err(format!("{} {} {}, {}", kind(&it.kind), it.name, it.place, it.until))))
+    })
+    .await?;
+    let path = args.signed.clone().unwrap_or_else(|| format!("erasure-{name}.txt").into());
+    certify(app, &id, &path).await
+}
+
+/// Starts the erasure, or finds the one that has removed the project.
+async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
+    let project = match client.get_project(&args.name).await.map_err(CliError::from) {
+        Err(error) if error.exit == Exit::NotFound => {
+            return client.get_erasure(&args.name).await.map_err(|_| error);
+        }
+        other => other?,
+    };
+    let question = format!(
+        "This erases the project {} with all its VMs, data, trash and backups, and cannot be undone. Type its name",
+        project.name
+    );
+    terminal::confirm_by_name(&question, &project.name, args.confirm.as_deref())?;
+    Ok(client.erase_project(&project.id).await?)
+}
+
+pub async fn show(app: &App, args: &Show) -> Result<()> {
+    match &args.signed {
+        Some(path) => certify(app, &args.name, path).await,
+        None => print(app, &app.client().await?.get_erasure(&args.name).await?),
+    }
+}
+
+async fn certify(app: &App, project: &str, path: &Path) -> Result<()> {
+    let text = app.client().await?.get_erasure_signed(project).await?.text;
+    let Some(Said::Erasure(erasure)) = signed::unverified(&text) else {
+        return Err(CliError::failed("the city's answer is not a certificate of erasure"));
+    };
+    print(app, &erasure)?;
+    tokio::fs::write(path, &text).await.map_err(|error| {
+        CliError::file(path, &error)
+            .remedy(format!("Write it elsewhere: scpctl project erasure {project} --signed FILE"))
+    })?;
+    let file = files::shown(path);
+    app.out.talk(format!("{file} is written. Anybody can check it: scpctl verify {file} --ca city.pem"));
+    Ok(())
+}
+
+fn kind(word: &str) -> String {
+    word.replace('_', " ")
+}
+
+pub fn print(app: &App, erasure: &v1::ProjectErasure) -> Result<()> {
+    app.out.data(erasure, render)?;
+    app.out.talk(format!(
+        "{} confirmed; {} left.",
+        count(erasure.erased.len(), "removal"),
+        erasure.left.len()
+    ));
+    erasure.limits.iter().for_each(|limit| app.out.talk(limit));
+    Ok(())
+}
+
+fn render(it: &v1::ProjectErasure) -> String {
+    let time = |time: Option<v1::Time>| time.map(|time| time.to_string());
+    let head = [
+        ("project", Some(format!("{}/{} ({})", it.department, it.project.name, it.project.id))),
+        ("controller", it.controller.clone()),
+        ("requested by", Some(it.requested_by.clone())),
+        ("approved by", Some(it.approved_by.join(", ")).filter(|names| !names.is_empty())),
+        ("started", time(Some(it.started_at))),
+        ("removed", time(it.removed_at).or_else(|| Some("not yet".into()))),
+        ("key destroyed", time(it.key_destroyed_at)),
+    ];
+    let erased = it.erased.iter().map(|it| {
+        [kind(&it.kind), it.name.clone(), it.place.clone(), it.at.to_string(), it.confirmed_by.clone()]
+    });
+    let left = it.left.iter().map(|it| {
+        [
+            kind(&it.kind),
+            it.name.clone(),
+            it.place.clone(),
+            time(it.expected_end).unwrap_or_default(),
+            it.until.clone(),
+        ]
+    });
+    let mut parts = vec![fields(head.into_iter().filter_map(|(name, value)| Some((name, value?))))];
+    parts.extend(
+        (!it.erased.is_empty()).then(|| table(["ERASED", "NAME", "PLACE", "AT", "CONFIRMED BY"], erased)),
+    );
+    parts.push(table(["LEFT", "NAME", "PLACE", "EXPECTED END", "KEPT"], left));
+    parts.join("\n")
+}

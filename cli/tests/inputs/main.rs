@@ -190,3 +190,14 @@ fn the_recovery_code_unlocks_a_server_without_its_share_and_a_restored_city() {
 fn two_servers_of_three_unlock_each_other_and_one_does_not() {
     play(&Options { count: 3, libvirt: true }, &["encryption-city"]);
 }
+
+#[test]
+fn a_city_without_wireguard_stays_unencrypted_and_says_so() {
+    play(&Options { count: 2, libvirt: false }, &["tunnels"]);
+}
+
+#[test]
+#[ignore = "needs WireGuard and Open vSwitch in the kernel: cargo xtask test tunnels"]
+fn a_new_city_with_wireguard_encrypts_its_tunnels() {
+    play(&Options { count: 2, libvirt: false }, &["wireguard"]);
+}

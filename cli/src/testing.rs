@@ -44,6 +44,7 @@ pub fn vm(name: &str, phase: v1::VmPhase) -> v1::Vm {
         paused: false,
         locked: false,
         resized_from: None,
+        migration: None,
         has_boot_volume: false,
         hardware: Default::default(),
         protected: false,

@@ -12,7 +12,7 @@ use scp_client::{
 };
 use tokio::time::{Instant, timeout_at};
 
-pub use self::drain::{drained, emptied, warn_of_forced_stops};
+pub use self::drain::{drained, emptied, migrated, warn_of_forced_stops};
 use crate::{
     app::App,
     commands::{explain, restart, vm::known_phase},

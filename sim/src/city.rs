@@ -180,7 +180,8 @@ impl City {
 
     /// The whole run.
     pub fn run(&mut self) -> Verdict {
-        let violation = heads::play(self.seed).err().or_else(|| self.phases().err());
+        let violation = heads::play(self.seed).err().or_else(|| crate::migration::run(self.seed).err());
+        let violation = violation.or_else(|| self.phases().err());
         let net = self.net.lock();
         Verdict {
             violation,

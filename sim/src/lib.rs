@@ -18,6 +18,7 @@
 //! - [`host`]: a server with its own runtime and clock; [`net`]: the links; [`world`]: hypervisors.
 //! - [`apps`]: clients and invariants of applications; [`instances`]: their sandboxes.
 //! - [`heads`]: request handling in a volume's head, run in addition to each city.
+//! - [`migration`]: live migrations with faults at every step, also in addition to each city.
 //! - [`quic`]: the second tier: the production mesh on those links, datagram by datagram.
 //! - [`federation`]: two such cities with a treaty, driven through their API.
 //! - [`curve`]: only gossip and failure detection, for up to 10,000 members.
@@ -56,6 +57,7 @@ mod late;
 pub mod laws;
 pub mod linear;
 pub mod logs;
+pub mod migration;
 pub mod net;
 pub mod options;
 pub mod quic;

@@ -52,4 +52,5 @@ pub mod vm;
 pub mod vm_change;
 pub mod vm_control;
 pub mod vm_import;
+pub mod vm_migrate;
 pub mod vm_snapshot;

@@ -187,7 +187,18 @@ pub fn is_blocked(preview: &v1::DrainPreview) -> bool {
 /// What a drain does, before it is begun.
 pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
     let mut lines = Vec::new();
-    if preview.vms > 0 {
+    if preview.live > 0 {
+        let live = count(usize::try_from(preview.live).unwrap_or(usize::MAX), "VM");
+        lines.push(format!(
+            "Live migration, without a restart: {live}. A VM is restarted only if that fails twice."
+        ));
+    }
+    lines.extend(
+        preview.restarted.iter().map(|it| format!("VM {} cannot move live: {}.", it.vm.name, it.why)),
+    );
+    if preview.live > 0 && !preview.restarted.is_empty() {
+        lines.push("These are shut down and started elsewhere. A guest that does not react is ended after 30 seconds.".into());
+    } else if preview.vms > 0 && preview.live == 0 {
         lines.push(
             "Each VM is shut down and started elsewhere with its disk. It is off for as long as that takes: a guest that \
              does not react is ended after 30 seconds."

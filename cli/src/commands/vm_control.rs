@@ -30,10 +30,13 @@ pub enum Command {
     ConfirmResize(Name),
     /// Restart a VM with the size that it had before `vm resize --trial`
     RevertResize(Name),
+    /// Move a running VM to another node without stopping it
+    Migrate(super::vm_migrate::Args),
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let (Name { name }, action, outcome) = match command {
+        Command::Migrate(args) => return super::vm_migrate::run(args, app).await,
         Command::Pause(name) => (name, VmActionKind::Pause.into(), "is being paused."),
         Command::Unpause(name) => (name, VmActionKind::Unpause.into(), "is being resumed."),
         Command::Lock(name) => (name, VmActionKind::Lock.into(), "is locked."),
@@ -78,5 +81,6 @@ async fn act(name: &str, action: &v1::VmAction, outcome: &str, app: &App) -> Res
 pub fn rows(vm: &v1::Vm) -> impl Iterator<Item = (&'static str, String)> + use<> {
     let resize = vm.resized_from.as_ref().map(|flavor| ("resized from", format!("{flavor}, not confirmed")));
     let affinity = vm.affinity.clone().map(|group| ("affinity", group));
-    affinity.into_iter().chain(vm.locked.then(|| ("locked", "yes".to_owned()))).chain(resize)
+    let migration = vm.migration.as_deref().map(|it| ("live migration", super::vm_migrate::describe(it)));
+    affinity.into_iter().chain(vm.locked.then(|| ("locked", "yes".to_owned()))).chain(resize).chain(migration)
 }

@@ -1,4 +1,4 @@
-//! Waits for a node to be emptied.
+//! Waits for a node to be emptied, or for a VM to leave it.
 
 use scp_client::{client::Client, v1};
 
@@ -66,6 +66,20 @@ pub async fn emptied(app: &App, client: &Client, name: &str, preview: &v1::Drain
         let left =
             (vms + primaries > 0).then_some(what).or_else(|| serving(&node, preview.staying_apps.len()));
         Ok(left.map_or(Ok(()), Err))
+    })
+    .await
+}
+
+/// Waits until the live migration with this epoch has ended, in whichever way.
+pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Result<v1::Vm> {
+    use v1::MigrationPhase::{Done, Failed};
+    let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
+    until(app, "the migration", &format!("scpctl vm migrate {id} --cancel ends it"), async || {
+        let vm = client.get_vm(id, None).await?;
+        let pending =
+            vm.migration.as_ref().filter(|it| it.epoch == epoch && !matches!(it.phase, Done | Failed));
+        let pending = pending.map(|it| crate::commands::vm_migrate::describe(it));
+        Ok(pending.map_or(Ok(vm), Err))
     })
     .await
 }

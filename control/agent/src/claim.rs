@@ -6,7 +6,7 @@ use scp_state::State;
 /// What the state says of an instance that was found here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Placed here, by this very grant.
+    /// Placed here by this very grant, or being migrated here under this epoch.
     Ours,
     /// It was granted once and is not any more: to be removed.
     Ended,
@@ -21,6 +21,9 @@ pub(crate) enum Claim {
 pub(crate) fn claim(state: &State, me: NodeId, unit: Unit, epoch: Epoch) -> Claim {
     if epoch.0 > state.index {
         return Claim::Ahead;
+    }
+    if state.arrival(unit, me) == Some(epoch) {
+        return Claim::Ours;
     }
     if !state.has_unit(unit) {
         let evicted = state.evictions.get(&(me, unit)).is_some_and(|order| order.epoch >= epoch);

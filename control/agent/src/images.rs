@@ -98,7 +98,9 @@ impl Round<'_> {
     }
 
     fn is_used(&self, image: ImageId) -> bool {
+        // The CD of a guest that is being migrated here counts, too.
         self.state.derived.image_users_on.contains_key(&(image, self.me))
+            || self.state.arrivals_on(self.me).any(|(vm, _)| vm.spec.hardware.cd_drive.image() == Some(image))
     }
 
     fn image_missing(&mut self, image: &Image, replica: Option<&ReplicaStatus>) {

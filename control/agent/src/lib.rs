@@ -52,6 +52,7 @@ mod disks;
 mod images;
 mod instances;
 mod memory;
+mod migrations;
 pub mod network;
 mod report;
 mod round;
@@ -174,6 +175,7 @@ impl Agent {
                 | Op::RemoveDisk { .. }
                 | Op::EnsureMember(_)
                 | Op::EnsureInstance(_)
+                | Op::Migrate(_)
                 | Op::StoreBuild(_)
                 | Op::EnsureImage(_)
                 | Op::RemoveImage { .. } => Some(Failure { class: FailureClass::Fenced, message }),
@@ -198,6 +200,7 @@ impl Agent {
         let place = round::NodeView { me: self.me, state, standing, now };
         let plan = round::Round::plan(&place, &self.world, &mut self.memory);
         self.world.forget_removals(|unit| state.evictions.contains_key(&(self.me, unit)));
+        self.world.forget_migrations(|vm| state.migration_of(vm).map(|migration| migration.epoch));
         plan
     }
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     DiskId, Epoch, Fact, ImageId, NodeId, Op, Report, ResourceId, Timestamp, Unit, VmId,
     fact::{RunState, VmFact},
+    migration::MigrationOp,
     op::{EnsureMember, Failing, OpSubject},
     vm::{Vm, VmPhase},
 };
@@ -92,6 +93,10 @@ enum OpKey {
     RemoveDisk,
     EnsureInstance,
     StoreBuild,
+    Migrate {
+        epoch: Epoch,
+        is_abort: bool,
+    },
 }
 
 impl OpKey {
@@ -110,6 +115,9 @@ impl OpKey {
             Op::RemoveDisk { .. } => Self::RemoveDisk,
             Op::EnsureInstance(_) => Self::EnsureInstance,
             Op::StoreBuild(_) => Self::StoreBuild,
+            Op::Migrate(op) => {
+                Self::Migrate { epoch: op.key().1, is_abort: matches!(**op, MigrationOp::Abort { .. }) }
+            }
             Op::EnsureReplica(order) => {
                 let serves = order.serves.map(|head| head.epoch);
                 Self::EnsureReplica {
@@ -239,7 +247,7 @@ impl Memory {
             && let Some(memory) = self.vms.get_mut(&order.vm).filter(|memory| memory.epoch == order.epoch)
         {
             match &failure {
-                None => memory.end_counted = false,
+                None => (memory.end_counted, memory.is_ensured) = (false, true),
                 Some(Failure { class: FailureClass::Retryable | FailureClass::Terminal, .. }) => {
                     memory.failures = memory.failures.saturating_add(1);
                 }
@@ -261,6 +269,11 @@ impl Memory {
 
     pub(crate) fn pace(&self, subject: OpSubject) -> Option<&Pace> {
         self.paces.get(&subject)
+    }
+
+    /// The pace of this very op.
+    pub(crate) fn pace_of(&self, op: &Op) -> Option<&Pace> {
+        self.pace(op.subject()).filter(|pace| pace.key == OpKey::of(op))
     }
 
     /// Why the last try on a subject failed.
@@ -343,6 +356,9 @@ enum ReportKey {
     Image(ImageId),
     Orphans,
     Network,
+    Migration(VmId),
+    Cpu(VmId),
+    Processor,
 }
 
 impl ReportKey {
@@ -369,6 +385,9 @@ impl ReportKey {
             Report::ImageHeld { image } | Report::ImageGone { image } | Report::ImageFailed { image, .. } => {
                 Self::Image(*image)
             }
+            Report::Migration { vm, .. } | Report::Arrived { vm, .. } => Self::Migration(*vm),
+            Report::GuestCpu { vm, .. } => Self::Cpu(*vm),
+            Report::Processor(_) => Self::Processor,
             Report::Orphans { .. } => Self::Orphans,
             Report::NetworkRepaired { .. } | Report::Interfaces(_) | Report::Tunnels(_) => Self::Network,
         }
@@ -388,6 +407,8 @@ pub(crate) struct VmMemory {
     /// A start failed, and may have taken effect: its error may be its answer's alone. How many whole
     /// observations there had been by then.
     in_doubt_since: Option<u64>,
+    /// An `EnsureVm` has succeeded for this placement.
+    pub(crate) is_ensured: bool,
 }
 
 impl VmMemory {
@@ -405,7 +426,14 @@ impl VmMemory {
             | VmPhase::Deleting => (status.failures, false),
         };
         let pause = if end_counted { pause_ms(me, OpSubject::Unit(Unit::Vm(vm.id)), failures) } else { 0 };
-        Self { epoch, failures, end_counted, restart_at: status.since.plus_ms(pause), in_doubt_since: None }
+        Self {
+            epoch,
+            failures,
+            end_counted,
+            restart_at: status.since.plus_ms(pause),
+            in_doubt_since: None,
+            is_ensured: false,
+        }
     }
 
     /// Whether it may run although it was not seen to. The first whole observation since may have begun

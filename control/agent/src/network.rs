@@ -87,7 +87,8 @@ pub(crate) fn networks_here(state: &State, me: NodeId) -> Vec<(ResourceId, NetNu
 }
 
 fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
-    let guests = state.vms_on(me).flat_map(|vm| state.ports_of(vm.id)).map(|(_, port)| port.network);
+    let vms = state.vms_on(me).chain(state.arrivals_on(me).map(|(vm, _)| vm));
+    let guests = vms.flat_map(|vm| state.ports_of(vm.id)).map(|(_, port)| port.network);
     let instances = state.units_on(me).filter_map(|unit| match unit {
         Unit::Instance(key) => Some(state.port_of_instance(state.instance(key)?)?.1.network),
         Unit::Vm(_) | Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) => None,
@@ -369,6 +370,8 @@ impl Builder<'_> {
                 filter,
             });
         } else if let Some(node) = state.nodes.get(&node) {
+            let arriving = vm.filter(|vm| vm.migration().is_some_and(|migration| migration.to == self.me));
+            self.router.arriving.extend(arriving.map(|vm| (resource.id, vm.id)));
             let node = node.profile.mesh_address.ip();
             segment.elsewhere.push(RemotePort { mac, addresses, node });
             for (range, mac) in pairs {

@@ -109,6 +109,7 @@ impl<'a> Round<'a> {
         round.databases();
         round.instances();
         round.vms();
+        round.migrations();
         round.images();
         round.orphans();
         round.into_plan()
@@ -130,10 +131,13 @@ impl<'a> Round<'a> {
     /// Everything here that its owner no longer has here. Answers whether starts have to wait for it.
     fn removals(&mut self) -> bool {
         let mut lost: BTreeMap<Unit, Epoch> = BTreeMap::new();
-        let ended = self
-            .world
-            .units()
-            .filter(|&(unit, epoch)| claim(self.state, self.me, unit, epoch) == Claim::Ended);
+        let ended =
+            self.world.units().filter(|&(unit, epoch)| match claim(self.state, self.me, unit, epoch) {
+                Claim::Ended => true,
+                // It has no data, and its volume was deleted.
+                Claim::Orphan => self.world.is_waiting(unit, epoch),
+                Claim::Ours | Claim::Ahead => false,
+            });
         let evicted = self.state.evictions_on(self.me).map(|eviction| (eviction.unit, eviction.epoch));
         for (unit, epoch) in evicted.chain(ended) {
             let up_to = lost.entry(unit).or_insert(epoch);
@@ -208,7 +212,7 @@ impl<'a> Round<'a> {
         self.guest_of(head).is_none() && self.world.vms.values().any(is_behind)
     }
 
-    fn guest_of(&self, unit: Unit) -> Option<VmId> {
+    pub(crate) fn guest_of(&self, unit: Unit) -> Option<VmId> {
         match unit {
             Unit::Head(volume) => self.state.spec_of::<Volume>(volume)?.vm,
             Unit::Vm(_) | Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => None,
@@ -222,7 +226,8 @@ impl<'a> Round<'a> {
         let deleting = self.state.compute.vms.get(&vm).is_some_and(Vm::is_deleting);
         let tries = self.memory.pace(OpSubject::Unit(unit)).map_or(0, |pace| pace.attempts);
         let long = self.now.since_ms(since) >= REMOVAL_STRICT_MS && tries >= REMOVAL_TRIES_STRICT;
-        !deleting && !long
+        let is_inert = self.state.evictions.get(&(self.me, unit)).is_some_and(|eviction| eviction.is_inert);
+        !deleting && !long && !is_inert
     }
 
     /// Says why a VM that is being deleted is still here.
@@ -358,7 +363,9 @@ fn class_of(op: &Op) -> (OpClass, usize) {
     match op {
         Op::EnsureVm(_) | Op::RebootVm { .. } => (OpClass::Start, STARTS_MAX),
         Op::EnsureImage(_) => (OpClass::Fetch, FETCHES_MAX),
-        Op::EnsureReplica(_) | Op::EnsureHead(_) | Op::EnsureMember(_) => (OpClass::Volume, VOLUMES_MAX),
+        Op::EnsureReplica(_) | Op::EnsureHead(_) | Op::EnsureMember(_) | Op::Migrate(_) => {
+            (OpClass::Volume, VOLUMES_MAX)
+        }
         // Apart from the others: an instance that drains must not hold up the failover of a volume.
         Op::EnsureInstance(_) | Op::StoreBuild(_) | Op::RemoveUnit { unit: Unit::Instance(_), .. } => {
             (OpClass::Instance, INSTANCES_MAX)

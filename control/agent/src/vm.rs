@@ -114,7 +114,7 @@ pub(crate) struct Parts {
 }
 
 /// The order to have the VM running.
-pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
+pub(crate) fn order(vm: &Vm, epoch: Epoch, parts: Parts) -> EnsureVm {
     let Parts {
         resources,
         root,
@@ -130,7 +130,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
     // The guest runs its first-boot steps for each VM that boots from the volume.
     let instance_id =
         if has_boot_volume { vm.id.to_string() } else { instance_id(vm.id, epoch, &root, began_as) };
-    Op::EnsureVm(Box::new(EnsureVm {
+    EnsureVm {
         vm: vm.id,
         epoch,
         generation: vm.generation,
@@ -153,7 +153,7 @@ pub(crate) fn ensure(vm: &Vm, epoch: Epoch, parts: Parts) -> Op {
         is_paused: vm.control.is_paused,
         has_only_cards: vm.control.has_lost_port,
         devices,
-    }))
+    }
 }
 
 /// It belongs to the disk: with a new one, the guest runs its first-boot steps again. A local disk is new on every node.

@@ -6,6 +6,7 @@ use scp_model::{
     image::Image,
     keys::KeyName,
     op::{OpSubject, Root, RootDisk, VmDevices, VolumeDisk},
+    processor::GuestCpu,
     sandbox::Power,
     vm::{Vm, VmPhase},
 };
@@ -37,6 +38,9 @@ impl<'a> Round<'a> {
             vm.and_then(|vm| vm.placement).is_some_and(|placement| placement.epoch == memory.epoch)
         });
         for (vm, epoch) in placed {
+            if self.is_departing(vm) {
+                continue;
+            }
             let Ok(fact) = self.instance(vm, epoch).map_err(|NewerIsHere| ()) else { continue };
             let me = self.me;
             self.memory.vms.entry(vm.id).or_insert_with(|| VmMemory::from_state(me, vm, epoch));
@@ -45,6 +49,10 @@ impl<'a> Round<'a> {
             self.remember(&here);
             here.waits_for = self.carry_out(&here);
             self.tell_vm(&here);
+            self.report_cpu(vm, epoch, fact);
+            if !self.is_arriving(vm) || matches!(intent, Intent::Rest | Intent::Leave) {
+                self.report_arrival(vm, epoch, fact);
+            }
         }
     }
 
@@ -57,8 +65,15 @@ impl<'a> Round<'a> {
             self.memory.is_in_flight(vm.id, begins) || self.memory.vms.get(&vm.id).is_some_and(in_doubt);
         match vm::intent(vm, fact) {
             Intent::Rest if vm.spec.power == Power::Stopped && may_run => Intent::Stop,
+            // What was seen of an arrival may be from its start.
+            Intent::Rest if vm.spec.power == Power::Running && self.is_arriving(vm) => Intent::Resume,
             intent => intent,
         }
+    }
+
+    /// Whether the VM was handed over to this node, and has not been resumed yet.
+    fn is_arriving(&self, vm: &Vm) -> bool {
+        vm.is_resuming() && self.memory.vms.get(&vm.id).is_none_or(|memory| !memory.is_ensured)
     }
 
     /// Counts ends and time that it runs.
@@ -126,60 +141,61 @@ impl<'a> Round<'a> {
         if self.is_removing(Unit::Vm(here.vm.id)) {
             return Some("waits until its earlier instance here is removed".into());
         }
-        if let Some(hold) = self.hold {
+        // An arrival is paused, and its clients wait. Its heads hold its requests until they are ready.
+        let is_urgent = here.intent == Intent::Resume && self.is_arriving(here.vm) && self.may_serve;
+        if let Some(hold) = self.hold.filter(|_| !is_urgent) {
             return Some(hold.into());
         }
+        // The next start inside a running instance must find the CPU model that its record names.
+        let running = here.fact.filter(|fact| matches!(fact.run, RunState::Running | RunState::Paused));
+        let cpu = running.and_then(|fact| self.cpu_of(here.vm, fact)).or_else(|| self.cpu_to_start());
+        let parts = match self.parts(here.vm, cpu) {
+            Ok(parts) => parts,
+            Err(waits_for) => return Some(waits_for),
+        };
+        if let Some(waits_for) = self.unready_volume(here.vm.id).filter(|_| !is_urgent) {
+            return Some(waits_for);
+        }
+        self.ask(Op::EnsureVm(Box::new(vm::order(here.vm, here.epoch, parts))));
+        None
+    }
+
+    /// What a VM is put together from, or what that waits for.
+    pub(crate) fn parts(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<vm::Parts, String> {
         let volumes = self
             .state
-            .volumes_of(here.vm.id)
+            .volumes_of(vm.id)
             .map(|(volume, spec)| (spec.is_root, VolumeDisk { volume: volume.id, size_mib: spec.size_mib }));
         let (roots, mut volumes): (Vec<_>, Vec<_>) = volumes.partition(|(is_root, _)| *is_root);
-        let slots = self.state.disk_slots(here.vm.id);
+        let slots = self.state.disk_slots(vm.id);
         volumes.sort_by_key(|(_, disk)| slots.iter().position(|slot| *slot == Some(disk.volume)));
         let status = roots.first().and_then(|(_, disk)| self.state.storage.volumes.get(&disk.volume));
         let began_as = status.and_then(|status| status.began_as);
         let root = match roots.first() {
             Some((_, disk)) => Root::Volume(*disk),
-            None => match self.local_disk(here.vm) {
-                Ok(disk) => Root::Local(disk),
-                Err(waits_for) => return Some(waits_for),
-            },
+            None => Root::Local(self.local_disk(vm)?),
         };
-        let devices = match self.devices(here.vm) {
-            Ok(devices) => devices,
-            Err(waits_for) => return Some(waits_for),
-        };
-        if let Some(waits_for) = self.unready_volume(here.vm.id) {
-            return Some(waits_for);
-        }
-        let volumes = volumes.into_iter().map(|(_, disk)| disk).collect();
-        let cards = crate::network::cards(self.state, here.vm);
-        let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(here.vm.id));
-        let firmware = self.state.firmware_of(&here.vm.spec);
-        let resources = self.state.size(here.vm);
-        let has_boot_volume = self.state.boot_volume_of(here.vm.id).is_some();
-        let parts = vm::Parts {
-            resources,
+        let nested_virtualisation = self.state.compute.nesting.contains(&Subject::Vm(vm.id));
+        Ok(vm::Parts {
+            resources: self.state.size(vm),
             root,
             began_as,
-            has_boot_volume,
-            volumes,
-            cards,
+            has_boot_volume: self.state.boot_volume_of(vm.id).is_some(),
+            volumes: volumes.into_iter().map(|(_, disk)| disk).collect(),
+            cards: crate::network::cards(self.state, vm),
             nested_virtualisation,
-            firmware,
-            devices,
-        };
-        self.ask(vm::ensure(here.vm, here.epoch, parts));
-        None
+            firmware: self.state.firmware_of(&vm.spec),
+            devices: self.devices(vm, cpu.filter(|_| !nested_virtualisation))?,
+        })
     }
 
-    fn devices(&mut self, vm: &Vm) -> Result<VmDevices, String> {
+    fn devices(&mut self, vm: &Vm, cpu: Option<GuestCpu>) -> Result<VmDevices, String> {
         let (hardware, stores) = (vm.spec.hardware, vm.control.stores.clone());
         let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
         let key = KeyName { project: vm.spec.project, resource: ResourceId(vm.id.0) };
         let tpm_key = stores.tpm.is_encrypted.then_some(key);
-        Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key })
+        Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key, cpu })
     }
 
     /// An image that a VM reads from this node's store. One that is missing is fetched.

@@ -25,6 +25,7 @@ impl Round<'_> {
             }
             match unit {
                 Unit::Replica(_) => self.replica(id, epoch, volume),
+                Unit::Head(_) if self.has_sent_guest_of(id) => {}
                 Unit::Head(_) | Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_) => {
                     self.head(id, epoch, volume, status)
                 }
@@ -134,7 +135,7 @@ impl Round<'_> {
                     self.queue_report(Report::VolumeSync { volume: id, epoch, revision, lost, level });
                 }
             }
-            Some(HeadRun::Running(_)) | None => self.order_head(id, epoch, volume, status),
+            Some(HeadRun::Running(_) | HeadRun::Waiting) | None => self.order_head(id, epoch, volume, status),
         }
     }
 

@@ -9,7 +9,9 @@ use scp_model::{
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, MemberFact, ReplicaFact, VmFact},
     image::ImageContent,
+    migration::{MigrationFact, MigrationRun},
     node::Orphan,
+    processor::Processor,
 };
 
 /// The node as it was last seen: a whole observation, and what was learnt piece by piece since.
@@ -35,6 +37,9 @@ pub(crate) struct World {
     pub(crate) closed: BTreeMap<ResourceId, Epoch>,
     pub(crate) images: BTreeSet<ImageId>,
     pub(crate) orphans: BTreeSet<Orphan>,
+    /// An observation can be older than an event, so it does not clear them.
+    pub(crate) migrations: BTreeMap<(VmId, Epoch), MigrationRun>,
+    pub(crate) processor: Option<Processor>,
     removed: BTreeMap<Unit, Removed>,
 }
 
@@ -93,6 +98,7 @@ impl World {
                     self.instances.insert(fact.key, fact.run);
                 }
                 Fact::AppSupport(support) => self.app_support = support,
+                Fact::Migration(_) | Fact::Processor(_) => self.learn(fact),
                 Fact::VmGone { .. }
                 | Fact::BuildStored { .. }
                 | Fact::ImageGone { .. }
@@ -154,6 +160,11 @@ impl World {
             Fact::Instance(fact) => drop(self.instances.insert(fact.key, fact.run)),
             Fact::BuildStored { key, content } => drop(self.builds.insert(key, content)),
             Fact::AppSupport(support) => self.app_support = support,
+            Fact::Processor(processor) => self.processor = Some(processor),
+            Fact::Migration(MigrationFact { vm, epoch, run }) => {
+                let known = self.migrations.entry((vm, epoch)).or_insert(MigrationRun::Receiving);
+                *known = run.max(known.clone());
+            }
             Fact::DiskGone { disk } => {
                 self.disks.remove(&disk);
             }
@@ -187,6 +198,7 @@ impl World {
         match (&fact.run, known) {
             (HeadRun::Running(fact), Some(HeadRun::Running(known))) => fact.revision < known.revision,
             (HeadRun::Running(_), Some(HeadRun::Lost | HeadRun::Closed)) => true,
+            (HeadRun::Waiting, Some(known)) => *known != HeadRun::Waiting,
             _ => false,
         }
     }
@@ -212,6 +224,7 @@ impl World {
                 self.images.remove(image);
             }
             Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::EnsureImage(_)
             | Op::StopVm { .. }
@@ -244,6 +257,17 @@ impl World {
     /// Whether a driver confirmed that nothing of the unit at or below the epoch is left.
     pub(crate) fn is_removed(&self, unit: Unit, epoch: Epoch) -> bool {
         self.removed.get(&unit).is_some_and(|removed| removed.up_to >= epoch)
+    }
+
+    pub(crate) fn is_waiting(&self, unit: Unit, epoch: Epoch) -> bool {
+        let Unit::Head(volume) = unit else { return false };
+        self.heads.get(&(volume, epoch)).is_some_and(|head| head.run == HeadRun::Waiting)
+    }
+
+    /// Forgets migrations that are over. `current` gives the epoch of a VM's migration.
+    pub(crate) fn forget_migrations(&mut self, current: impl Fn(VmId) -> Option<Epoch>) {
+        self.migrations
+            .retain(|(vm, epoch), run| *run == MigrationRun::Sending || current(*vm) == Some(*epoch));
     }
 
     /// Forgets removals that nobody asks for any more.

@@ -126,6 +126,8 @@ fn stranger() -> Instance {
         started_at: None,
         was_forced: false,
         is_held: false,
+        cpu: None,
+        is_migrated: false,
     };
     Instance { fact, image: None, starts: 1 }
 }
@@ -294,6 +296,7 @@ impl Life {
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 panic!("this city has no volumes: {op:?}")

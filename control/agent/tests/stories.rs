@@ -316,6 +316,7 @@ impl Story {
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 format!("{op:?}")
@@ -363,6 +364,10 @@ impl Story {
             | Report::ReplicaStorage { .. }
             | Report::Firmware { .. }
             | Report::Tunnels(_)
+            | Report::Migration { .. }
+            | Report::Arrived { .. }
+            | Report::Processor(_)
+            | Report::GuestCpu { .. }
             | Report::HeadClosed { .. } => format!("{report:?}"),
             Report::Orphans { orphans } => {
                 let names: Vec<&str> = orphans.iter().map(|orphan| orphan.name.as_str()).collect();

@@ -74,6 +74,8 @@ fn guest(town: &Town, vm: VmId, epoch: Epoch, generation: u64) -> VmFact {
         started_at: Some(town.now),
         was_forced: false,
         is_held: false,
+        cpu: None,
+        is_migrated: false,
     }
 }
 

@@ -11,8 +11,10 @@ use crate::{
     disk::DiskSeen,
     hardware::{FirmwareStore, StoreKind},
     image::ImageContent,
+    migration::{MigrationFact, MigrationReport},
     network::egress::InterfaceAddress,
     node::Orphan,
+    processor::{GuestCpu, Processor},
     vm::VmPhase,
     volume::{Defect, Mark, ReplicaStorage},
 };
@@ -62,6 +64,8 @@ pub enum Fact {
         content: ImageContent,
     },
     AppSupport(AppSupport),
+    Migration(MigrationFact),
+    Processor(Processor),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +107,8 @@ pub enum HeadRun {
     Lost,
     /// It ended in order: all replicas in sync are equal.
     Closed,
+    /// It has no order yet, and holds the requests of a guest that is being migrated here.
+    Waiting,
 }
 
 /// What a head knows of its replicas.
@@ -179,6 +185,10 @@ pub struct VmFact {
     pub was_forced: bool,
     /// It is paused on purpose, as during its start, and not because of an error.
     pub is_held: bool,
+    /// The fingerprint of its CPU model. None: it was started by a release without live migration.
+    pub cpu: Option<u64>,
+    /// Its guest was started on another node.
+    pub is_migrated: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -306,6 +316,25 @@ pub enum Report {
     },
     /// Replaces what the node reported before.
     Tunnels(crate::network::tunnel::NodeTunnels),
+    /// Of no effect when the epoch is not that of the VM's migration.
+    Migration {
+        vm: VmId,
+        epoch: Epoch,
+        report: MigrationReport,
+    },
+    /// Ends a migration that was handed over to this node.
+    Arrived {
+        vm: VmId,
+        epoch: Epoch,
+        is_same_guest: bool,
+    },
+    Processor(Processor),
+    /// The CPU model of the running guest with this epoch.
+    GuestCpu {
+        vm: VmId,
+        epoch: Epoch,
+        cpu: Option<GuestCpu>,
+    },
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

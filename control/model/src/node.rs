@@ -117,6 +117,9 @@ pub struct Node {
     /// `None` until it has reported them, and where VMs are switched off.
     #[serde(default, with = "Since::<3>")]
     pub tunnels: Option<NodeTunnels>,
+    /// `None` until it has reported it, and where no VMs run.
+    #[serde(default, with = "Since::<3>")]
+    pub processor: Option<Box<crate::processor::Processor>>,
 }
 
 impl Node {

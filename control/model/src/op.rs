@@ -15,6 +15,8 @@ use crate::{
     hardware::{FirmwareStores, Hardware},
     image::{Firmware, ImageContent, ImageFormat},
     keys::KeyName,
+    migration::MigrationOp,
+    processor::GuestCpu,
     vm::GuestSetup,
     volume::{Contents, FileDisk, Mark},
 };
@@ -48,6 +50,8 @@ pub enum Op {
     EnsureInstance(Box<EnsureInstance>),
     /// Put the result of a build that has succeeded into the image store, as [`InstanceKey::archive`].
     StoreBuild(InstanceKey),
+    /// One step of a live migration.
+    Migrate(Box<MigrationOp>),
 }
 
 impl Op {
@@ -56,6 +60,10 @@ impl Op {
         match self {
             Self::EnsureReplica(order) => order.key.map(|key| key.project),
             Self::EnsureVm(order) => order.devices.tpm_key.map(|key| key.project),
+            Self::Migrate(op) => match &**op {
+                MigrationOp::Receive { order, .. } => order.devices.tpm_key.map(|key| key.project),
+                MigrationOp::Send(_) | MigrationOp::Abort { .. } => None,
+            },
             Self::EnsureMember(order) if order.role != Role::Dormant => {
                 order.encryption.is_on().then_some(order.project)
             }
@@ -77,6 +85,7 @@ impl Op {
             Self::EnsureMember(order) => OpSubject::Unit(Unit::Member(order.database)),
             Self::EnsureInstance(order) => OpSubject::Unit(Unit::Instance(order.key)),
             Self::StoreBuild(key) => OpSubject::Unit(Unit::Instance(*key)),
+            Self::Migrate(op) => OpSubject::Unit(Unit::Vm(op.key().0)),
             Self::RemoveUnit { unit, .. } => OpSubject::Unit(*unit),
             Self::RemoveDisk { disk } => OpSubject::Disk(*disk),
         }
@@ -146,6 +155,9 @@ pub struct VmDevices {
     pub stores: FirmwareStores,
     /// None: the TPM's state is not encrypted.
     pub tpm_key: Option<KeyName>,
+    /// None: the host's processor, and the guest cannot move live.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub cpu: Option<GuestCpu>,
 }
 
 /// A network card.
@@ -268,6 +280,27 @@ pub struct EnsureHead {
     pub damaged: BTreeSet<NodeId>,
     #[serde(default)]
     pub limits: crate::volume::IoLimits,
+}
+
+impl EnsureHead {
+    /// For the destination of a live migration, before the epoch is granted: a head without replicas.
+    pub fn waiting(volume: ResourceId, epoch: Epoch, size_mib: u64) -> Self {
+        Self {
+            volume,
+            epoch,
+            revision: 0,
+            size_mib,
+            replicas: BTreeMap::new(),
+            required: Mark::EMPTY,
+            opened_as: None,
+            damaged: BTreeSet::new(),
+            limits: Default::default(),
+        }
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        self.revision == 0 && self.replicas.is_empty()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -66,6 +66,9 @@ pub struct Eviction {
     /// On which added disk; none: on its system disk.
     pub disk: Option<DiskId>,
     pub since: Timestamp,
+    /// What a live migration has left behind. It cannot run, so nothing waits for its removal.
+    #[serde(default, with = "crate::Since::<3>")]
+    pub is_inert: bool,
 }
 
 impl From<VmId> for Unit {

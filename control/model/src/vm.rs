@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ImageId, Name, NodeId, ProjectId, Resources, Since, Timestamp, VmId,
     hardware::Hardware,
+    migration::{Migration, MigrationPhase},
     sandbox::{Placement, Power, RestartPolicy},
     vm_control::{GroupPolicy, VmControl},
 };
@@ -170,5 +171,15 @@ impl Vm {
 
     pub fn node(&self) -> Option<NodeId> {
         self.placement.map(|placement| placement.node)
+    }
+
+    /// Its live migration, until that is handed over or fails.
+    pub fn migration(&self) -> Option<&Migration> {
+        self.control.migration.as_deref().filter(|migration| migration.is_before_handover())
+    }
+
+    /// It was handed over to its node, which has not reported the outcome yet.
+    pub fn is_resuming(&self) -> bool {
+        self.control.migration.as_ref().is_some_and(|migration| migration.phase == MigrationPhase::Resuming)
     }
 }

@@ -10,8 +10,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Name, ResourceId, Timestamp, command::VmSize, hardware::FirmwareStores, network::spec::NewPort,
-    vm::GuestSetup,
+    ImageId, Name, ResourceId, Timestamp, command::VmSize, hardware::FirmwareStores, migration::Migration,
+    network::spec::NewPort, processor::GuestCpu, vm::GuestSetup,
 };
 
 /// The part of a VM's record that [`VmAction`]s change.
@@ -33,6 +33,10 @@ pub struct VmControl {
     /// The generation of the last change of its hardware.
     pub hardware_generation: u64,
     pub stores: FirmwareStores,
+    /// In progress, or the last one.
+    pub migration: Option<Box<Migration>>,
+    /// What its guest was started with. None: not known, so it cannot move live.
+    pub cpu: Option<Box<GuestCpu>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,10 +84,23 @@ pub enum VmEvent {
     Unpaused,
     Locked,
     Unlocked,
-    Rebuilt { image: Name },
+    Rebuilt {
+        image: Name,
+    },
     ResizeConfirmed,
     ResizeReverted,
     HardwareChanged,
+    MigrationStarted {
+        to: Name,
+    },
+    /// `from` is none if that node has been removed.
+    Migrated {
+        from: Option<Name>,
+        to: Name,
+    },
+    MigrationFailed {
+        why: String,
+    },
 }
 
 /// A named placement rule. Its members are the project's VMs whose `affinity` or `anti_affinity` is the group's name.

@@ -296,6 +296,46 @@ pub const ALL: &[Mutation] = &[
         "node/src/federation/cities.rs",
         "The leader does not dial again when its link has ended.",
     ),
+    m(
+        "migration-epoch-ignored",
+        "control/state/src/apply/migration.rs",
+        "A late report about an earlier migration counts for the present one.",
+    ),
+    m(
+        "later-head-overlooked",
+        "control/state/src/apply/migration.rs",
+        "A migration goes on although the source has got a newer head.",
+    ),
+    m(
+        "killed-head-taken-for-closed",
+        "control/state/src/apply/migration.rs",
+        "At a hand-over, replicas count as equal however their head ended.",
+    ),
+    m(
+        "arrival-holds-failover-up",
+        "control/state/src/units.rs",
+        "A failover waits until a migration's destination has cleaned up.",
+    ),
+    m(
+        "migration-retried-forever",
+        "control/scheduler/src/migrate.rs",
+        "A drain never gives up moving a VM live.",
+    ),
+    m(
+        "migration-never-overdue",
+        "control/scheduler/src/migrate.rs",
+        "Nothing cancels a migration whose destination hangs.",
+    ),
+    m(
+        "departing-guest-restarted",
+        "control/agent/src/migrations.rs",
+        "The source resumes or restarts a guest that it is sending.",
+    ),
+    m(
+        "handed-over-while-copying",
+        "control/agent/src/migrations.rs",
+        "The source hands a guest over before it is sent.",
+    ),
 ];
 
 /// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).

@@ -9,7 +9,8 @@
 //! with its node, an ephemeral disk included.
 //!
 //! # From a node that is draining
-//! [`DRAIN_MOVES_MAX`] VMs move at a time, as from a node that may no longer store their data; the next follow when the node has
+//! A running VM moves live if it can ([`migrate`]). Of the others, [`DRAIN_MOVES_MAX`] move at a time,
+//! as from a node that may no longer store their data; the next follow when the node has
 //! confirmed the removals. Stopped VMs move too, because the node must become empty. A VM that fits nowhere stays, and
 //! `explain` gives the reason. In an anti-affinity group one VM moves at a time, and only while all others
 //! that should be running are: the group exists so that one of its VMs is always available.
@@ -28,6 +29,7 @@ use crate::{
     Round,
     board::{Board, Group, group_of},
     health,
+    migrate::{self, Way},
     view::View,
 };
 
@@ -56,13 +58,25 @@ pub(crate) fn evacuate<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize
         };
         large_first(&mut leaving);
         let mut moves = match node.is_up() {
-            true => DRAIN_MOVES_MAX
-                .saturating_sub(state.evictions_on(node.id).filter(|it| it.vm().is_some()).count()),
+            true => DRAIN_MOVES_MAX.saturating_sub(
+                state.evictions_on(node.id).filter(|it| it.vm().is_some() && !it.is_inert).count(),
+            ),
             false => room,
         };
+        let mut is_sending = state.migrations().any(|(_, migration)| migration.from == node.id);
         for vm in leaving {
             if moves == 0 || commands.len() + 2 > room {
                 break;
+            }
+            match if node.is_up() { migrate::way(round, board, vm, is_sending) } else { Way::Restart } {
+                Way::Restart => {}
+                Way::Wait => continue,
+                Way::Live(to) => {
+                    board.bind(vm, to);
+                    commands.push(migrate::begin(vm, to));
+                    is_sending = true;
+                    continue;
+                }
             }
             let sent = send_away(round, vm, board);
             moves -= usize::from(!sent.is_empty());

@@ -5,6 +5,7 @@
 //!  State ──┐                     ┌─ health    MarkNodeDown / MarkNodeUp, with evidence
 //!          ├─▶ plan ─▶ commands ─┼─ evacuate  EvacuateVm: off nodes that are down (brake) or draining
 //!  View  ──┘                     ├─ place     BindVm: pending VMs, filter then rank
+//!                                ├─ migrate   MigrateVm: off draining nodes without a restart, where that is possible
 //!                                ├─ databases AssignMember, ReplacePrimary: database members and primaries
 //!                                ├─ volumes   AssignReplica: volume replicas
 //!                                ├─ routing   ServeShare, MoveRouterAddress: where shares and the router's address are
@@ -43,6 +44,7 @@ mod evacuate;
 mod explain;
 pub mod health;
 mod images;
+mod migrate;
 mod order;
 mod place;
 mod placeable;
@@ -104,6 +106,8 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     let room = COMMANDS_MAX - commands.len();
     commands.extend(evacuate::evacuate(&round, &mut board, room));
     let room = COMMANDS_MAX - commands.len();
+    commands.extend(migrate::cancel_overdue(&round).into_iter().take(room / 4));
+    let room = COMMANDS_MAX - commands.len();
     commands.extend(databases::databases(&round, &mut board, room / 4));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(volumes::volumes(&round, &mut board, room / 2));
@@ -140,6 +144,6 @@ impl Round<'_> {
     /// Whether a VM may be bound once this round's declarations are applied.
     fn may_bind(&self, vm: &Vm) -> bool {
         let rises = |node: NodeId| self.rising.contains(&node);
-        self.state.may_bind(vm) && !self.state.evictions_of(vm.id).any(|eviction| rises(eviction.node))
+        self.state.may_bind(vm) && !self.state.evictions_of(vm.id).any(|it| !it.is_inert && rises(it.node))
     }
 }

@@ -224,6 +224,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::ChangeEgress(it) => Subject::Project(it.project),
         Command::RecordVmSnapshot(it) => Subject::Vm(it.vm),
         Command::RevertVm(it) => Subject::Vm(it.vm),
+        Command::MigrateVm(it) => Subject::Vm(it.vm),
         Command::AcceptReplica(it) => resource(Kind::Volume, it.volume),
         Command::AdmitNode(it) => Subject::Node(it.node),
         Command::UpdateNode(it) => Subject::Node(it.node),

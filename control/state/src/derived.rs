@@ -28,6 +28,8 @@ pub struct Derived {
     pub seats: OrdSet<(NodeId, Unit)>,
     /// VMs that wait for a placement, with since when: those that wait longest first.
     pub pending: OrdSet<(Timestamp, VmId)>,
+    /// VMs with a live migration that is not handed over yet.
+    pub migrating: OrdSet<VmId>,
     /// Placed members of each anti-affinity group, by node.
     pub groups: OrdSet<(ProjectId, Name, NodeId, VmId)>,
     /// The same for affinity groups.
@@ -171,6 +173,10 @@ fn vms(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
             allocate(state, node, vm.id.into(), takes)?;
             gathered.seats.push((node, vm.id.into()));
             seat_beside(state, vm.id.into(), node);
+        }
+        if let Some(migration) = vm.migration() {
+            allocate(state, migration.to, vm.id.into(), migration.takes)?;
+            state.derived.migrating.insert(vm.id);
         }
         if let Some(waits) = wait_of(vm) {
             state.derived.pending.insert(waits);

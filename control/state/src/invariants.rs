@@ -99,6 +99,7 @@ pub fn check_sampled(state: &State) -> Verdict {
         Unit::Instance(key) => state.instance(key).map(|instance| instance.takes).unwrap_or_default(),
     });
     let sum = placed.chain(state.evictions_on(*node).map(|eviction| eviction.takes));
+    let sum = sum.chain(state.arrivals_on(*node).map(|(_, migration)| migration.takes));
     let sum = sum.fold(Default::default(), scp_model::Resources::plus);
     equal(
         &format!("allocated on node {node}"),
@@ -232,12 +233,15 @@ fn placement_is_sound(state: &State, vm: &Vm) -> Verdict {
     ensure(vm.status.observed_generation <= vm.generation, || {
         format!("vm {}: a generation was observed that was never asked for", vm.id)
     })?;
+    let is_at_source = vm.migration().is_none_or(|migration| vm.node() == Some(migration.from));
+    ensure(is_at_source, || format!("vm {} is migrated from where it is not", vm.id))?;
     let waits = phase != VmPhase::Deleting || state.holdout(vm.id).is_some();
     ensure(waits, || format!("vm {} is being deleted and waits for no node", vm.id))?;
     let Some(placement) = vm.placement else { return Ok(()) };
     ensure(placement.epoch.0 <= state.index, || format!("vm {} has an epoch of the future", vm.id))?;
     state.evictions_of(vm.id).try_for_each(|eviction| {
-        ensure(eviction.epoch < placement.epoch, || format!("vm {} has an eviction above its epoch", vm.id))?;
+        let is_earlier = eviction.epoch < placement.epoch || eviction.is_inert;
+        ensure(is_earlier, || format!("vm {} has an eviction above its epoch", vm.id))?;
         ensure(eviction.node != placement.node, || format!("vm {} is placed where it is evicted", vm.id))
     })
 }

@@ -45,6 +45,7 @@ pub mod invariants;
 mod keys;
 pub mod level;
 pub mod limits;
+mod migrations;
 mod names;
 mod outside;
 pub mod queries;

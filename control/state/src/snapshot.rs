@@ -202,9 +202,9 @@ fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
 }
 
 fn eviction_row(eviction: &Eviction) -> RowOf<'_> {
-    let Eviction { unit, node, epoch, takes: resources, disk: _, since } = *eviction;
+    let Eviction { unit, node, epoch, takes: resources, disk: _, since, is_inert } = *eviction;
     match unit {
-        Unit::Vm(vm) => RowOf::Eviction(Box::new(VmEviction { vm, node, epoch, resources, since })),
+        Unit::Vm(vm) => RowOf::Eviction(Box::new(VmEviction { vm, node, epoch, resources, since, is_inert })),
         Unit::Replica(_) | Unit::Head(_) | Unit::Member(_) | Unit::Instance(_) => {
             RowOf::UnitEviction(eviction)
         }
@@ -308,9 +308,12 @@ fn image_of_replica(state: &mut State, id: ImageId) -> Result<&mut Image, Snapsh
 }
 
 fn insert_vm_eviction(state: &mut State, eviction: VmEviction) -> bool {
-    let VmEviction { vm, node, epoch, resources: takes, since } = eviction;
+    let VmEviction { vm, node, epoch, resources: takes, since, is_inert } = eviction;
     let unit = Unit::Vm(vm);
-    state.evictions.insert((node, unit), Eviction { unit, node, epoch, takes, disk: None, since }).is_none()
+    state
+        .evictions
+        .insert((node, unit), Eviction { unit, node, epoch, takes, disk: None, since, is_inert })
+        .is_none()
 }
 
 /// A row of a list is always new.

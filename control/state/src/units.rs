@@ -111,7 +111,10 @@ impl State {
         if scp_mutant::on("holdout-ignored") {
             return None;
         }
-        let mut nodes = self.evictions_of(unit).filter_map(|eviction| self.nodes.get(&eviction.node));
+        let may_run =
+            |eviction: &&Eviction| !eviction.is_inert || scp_mutant::on("arrival-holds-failover-up");
+        let mut nodes =
+            self.evictions_of(unit).filter(may_run).filter_map(|eviction| self.nodes.get(&eviction.node));
         nodes.find(|node| node.is_up())
     }
 

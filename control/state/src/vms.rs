@@ -20,9 +20,11 @@ impl State {
     /// The placement whose UEFI variables and TPM state this node may report. A guest that leaves its node still writes them
     /// while it shuts down.
     pub fn firmware_epoch(&self, vm: VmId, node: NodeId) -> Option<Epoch> {
-        match self.compute.vms.get(&vm)?.placement {
+        // The files of a migration's destination are outdated until the guest has run there.
+        let vm = self.compute.vms.get(&vm).filter(|vm| !vm.is_resuming())?;
+        match vm.placement {
             Some(placement) => (placement.node == node).then_some(placement.epoch),
-            None => self.evictions.get(&(node, Unit::Vm(vm))).map(|eviction| eviction.epoch),
+            None => self.evictions.get(&(node, Unit::Vm(vm.id))).filter(|it| !it.is_inert).map(|it| it.epoch),
         }
     }
 

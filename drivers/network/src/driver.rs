@@ -353,7 +353,7 @@ fn nothing() -> Router {
 fn ports(order: &NodeNetwork) -> BTreeMap<ResourceId, NetNumber> {
     let ports = order.routers.iter().flat_map(|(number, router)| {
         let here = router.segments.values().flat_map(|segment| &segment.here);
-        here.map(move |port| (port.id, *number))
+        here.map(|port| port.id).chain(router.arriving.keys().copied()).map(move |port| (port, *number))
     });
     ports.collect()
 }

@@ -83,6 +83,7 @@
 //! - Without encryption, VXLAN is not authenticated: any packet with a member's source address is accepted.
 
 mod arp;
+mod conntrack;
 mod dns;
 mod dnsmasq;
 mod driver;

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
 };
 
@@ -93,6 +93,25 @@ impl Networks {
         let make = if to.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
         let socket = blocking(move || namespace.run(make).and_then(|made| made).map_err(failed)).await?;
         socket.connect(to).await.map_err(failed)
+    }
+
+    /// The tracked connections of these addresses behind a router, for [`Self::track`] on another node.
+    pub async fn tracked(&self, router: NetNumber, addresses: Vec<IpAddr>) -> Result<String, NetworkError> {
+        self.behind(router, move || crate::conntrack::list(&addresses)).await
+    }
+
+    pub async fn track(&self, router: NetNumber, connections: String) -> Result<(), NetworkError> {
+        self.behind(router, move || crate::conntrack::insert(&connections)).await
+    }
+
+    async fn behind<T: Send + 'static>(
+        &self,
+        router: NetNumber,
+        work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
+    ) -> Result<T, NetworkError> {
+        let namespace = self.shared.namespace(router).ok_or(NetworkError::UnknownRouter { router })?;
+        let failed = move |error: io::Error| NetworkError::namespace(&router.namespace(), &error);
+        blocking(move || namespace.run(work).map_err(failed)?).await
     }
 
     /// Connections of guests to 169.254.169.254:80, with the port whose guest it is. Taken once.

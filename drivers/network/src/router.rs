@@ -380,10 +380,10 @@ impl LiveRouter {
     }
 }
 
-/// Of its ports on this node.
+/// Of its ports on this node, and of those that are arriving.
 pub(crate) fn ordered_taps(order: &Router) -> BTreeSet<String> {
     let ports = order.segments.values().flat_map(|segment| &segment.here);
-    ports.map(|port| names::tap(port.id)).collect()
+    ports.map(|port| port.id).chain(order.arriving.keys().copied()).map(names::tap).collect()
 }
 
 /// Deletes those of the taps that are in the calling thread's namespace.

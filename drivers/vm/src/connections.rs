@@ -34,6 +34,14 @@ pub trait Connections: Send + Sync + 'static {
     /// The hypervisor has opened them, and the guest does not run yet. Repeating it changes nothing.
     async fn connect(&self, vm: VmId) -> Result<(), DriverError>;
 
+    /// The guest's tracked connections, for [`Self::track`] on the node that it is migrated to.
+    async fn tracked(&self, _vm: VmId) -> String {
+        String::new()
+    }
+
+    /// Restores them, as soon as the guest's ports are on this node. A failure costs only idle connections.
+    async fn track(&self, _vm: VmId, _connections: &str) {}
+
     /// Bytes that the guest received and sent.
     async fn traffic(&self, vm: VmId) -> (u64, u64);
 

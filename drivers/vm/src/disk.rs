@@ -37,11 +37,20 @@ pub fn close_to_others(path: &Path) -> io::Result<()> {
 /// Has root and QEMU's group read what several guests start from, and nobody write it. Where there is no such group QEMU
 /// runs as somebody we do not know, and everybody may read it.
 pub fn share_with_qemu(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, fs::Permissions::from_mode(if give_to_qemu(path) { 0o440 } else { 0o444 }))
+}
+
+/// Lets QEMU create a socket in a directory.
+pub fn open_to_qemu(dir: &Path) -> io::Result<()> {
+    fs::set_permissions(dir, fs::Permissions::from_mode(if give_to_qemu(dir) { 0o730 } else { 0o733 }))
+}
+
+/// Returns whether it has QEMU's group now.
+fn give_to_qemu(path: &Path) -> bool {
     let known = fs::read_to_string("/etc/group").unwrap_or_default();
     let mut groups = known.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let group = groups.find(|words| words[0] == QEMU_GROUP).and_then(|words| words.get(2)?.parse().ok());
-    let is_shared = group.is_some() && chown(path, None, group).is_ok();
-    fs::set_permissions(path, fs::Permissions::from_mode(if is_shared { 0o440 } else { 0o444 }))
+    group.is_some() && chown(path, None, group).is_ok()
 }
 
 /// The file that a VM writes to whose disk is no volume, by the grant by which it is here.

@@ -3,7 +3,8 @@
 //! Choices and their reasons:
 //! - **q35**, not `pc`: PCIe, and no slower to boot under tcg (measured: a Debian kernel with a busybox
 //!   initramfs takes 3.2 to 4.8 s of processor time on q35, 3.6 to 4.2 s on pc).
-//! - **CPU**: `host-passthrough` under kvm. Under tcg `maximum`: as fast as `qemu64` (measured: 3.3 s
+//! - **CPU**: the city's common model if its servers differ, and otherwise `host-passthrough` under kvm.
+//!   Under tcg `maximum`: as fast as `qemu64` (measured: 3.3 s
 //!   against 3.2 s) and new enough for distributions that require x86-64-v2.
 //! - **Nested virtualisation** only on request: `vmx` (Intel) and `svm` (AMD) are hidden from all other guests, which therefore
 //!   cannot attack the server's kernel with them. Under tcg that kernel is not exposed, and a guest on an AMD
@@ -21,6 +22,7 @@
 //! - **A channel for the guest agent**, which freezes file systems for snapshots. Its controller has a fixed slot on the root
 //!   bus, so the disks and cards of VMs from earlier releases keep their PCI addresses.
 
+mod cpu;
 pub mod hardware;
 pub mod screen;
 
@@ -92,6 +94,7 @@ pub fn definition_digest(order: &EnsureVm) -> Digest {
     (order.generation, order.reboots, order.epoch) = (0, 0, scp_model::Epoch(0));
     order.is_paused = false;
     order.devices.stores = Default::default();
+    order.devices.cpu = None;
     let payload = scp_codec::to_payload(&order).expect("an order is plain data and always encodes");
     Digest(Sha256::digest(payload).into())
 }
@@ -105,11 +108,14 @@ pub fn build(order: &EnsureVm, record: &Record, paths: Paths<'_>, server: Server
         Accelerator::Kvm => "kvm",
         Accelerator::Tcg => "qemu",
     };
-    let domain = xml.create_element("domain").with_attribute(("type", kind));
+    let is_emulated = server.accelerator == Accelerator::Tcg;
+    let extension = is_emulated.then_some(("xmlns:qemu", "http://libvirt.org/schemas/domain/qemu/1.0"));
+    let domain = xml.create_element("domain").with_attribute(("type", kind)).with_attributes(extension);
     let written = domain.write_inner_content(|xml| {
         identity(xml, order, record)?;
         machine(xml, order, server)?;
-        node(xml, "devices", &[], |xml| devices(xml, order, paths, server))
+        node(xml, "devices", &[], |xml| devices(xml, order, paths, server))?;
+        if is_emulated { cpu::odd_memory(xml, order) } else { Ok(()) }
     });
     written.expect("writing to memory does not fail");
     let mut text = String::from_utf8(xml.into_inner()).expect("the writer was given text only");
@@ -135,16 +141,7 @@ fn machine(xml: &mut Xml, order: &EnsureVm, server: Server) -> io::Result<()> {
     text(xml, "memory", &[("unit", "MiB")], &order.resources.memory_mib.to_string())?;
     text(xml, "vcpu", &[("placement", "static")], &vcpus)?;
     hardware::os(xml, order)?;
-    let cpu: &[(&str, &str)] = match server.accelerator {
-        Accelerator::Kvm => &[("mode", "host-passthrough"), ("check", "none"), ("migratable", "on")],
-        Accelerator::Tcg => &[("mode", "maximum"), ("check", "none")],
-    };
-    node(xml, "cpu", cpu, |xml| {
-        leaf(xml, "topology", &[("sockets", "1"), ("dies", "1"), ("cores", &vcpus), ("threads", "1")])?;
-        let is_hidden = server.accelerator == Accelerator::Kvm && !order.nested_virtualisation;
-        let hidden = if is_hidden { ["vmx", "svm"].as_slice() } else { &[] };
-        hidden.iter().try_for_each(|name| leaf(xml, "feature", &[("policy", "disable"), ("name", name)]))
-    })?;
+    cpu::model(xml, order, server.accelerator)?;
     let offset = match order.devices.hardware.clock {
         Clock::Utc => "utc",
         Clock::Local => "localtime",
@@ -398,6 +395,8 @@ pub(crate) mod tests {
             power: Power::Running,
             started_at: Some(Timestamp(1_700_000_000_000)),
             definition: definition_digest(&order),
+            cpu: None,
+            is_migrated: false,
         }
     }
 

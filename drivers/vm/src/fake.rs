@@ -81,6 +81,9 @@ impl Instance {
             started_at: if self.off.is_none() { self.record.started_at } else { None },
             was_forced: self.off == Some(Off::Forced),
             is_held: self.is_paused,
+            // Its guests cannot move live.
+            cpu: None,
+            is_migrated: false,
         })
     }
 
@@ -275,6 +278,8 @@ impl Fake {
             power: Power::Stopped,
             started_at: None,
             definition: definition_digest(order),
+            cpu: None,
+            is_migrated: false,
         };
         let is_stubborn = matches!(&order.root, Root::Local(disk) if disk.image == STUBBORN);
         let fresh = || Instance::new(record, is_stubborn);
@@ -402,6 +407,7 @@ impl Driver for Fake {
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => {

@@ -36,6 +36,7 @@ pub mod images;
 pub mod libvirt;
 pub mod probe;
 pub mod record;
+pub mod relay;
 pub mod router;
 pub mod seed;
 #[cfg(feature = "fake")]

@@ -10,6 +10,8 @@ use scp_model::{Digest, Epoch, Fact, Timestamp, VmId, fact::RunState};
 pub const NAMESPACE: &str = "urn:scp:vm:1";
 /// Its prefix.
 pub const PREFIX: &str = "scp";
+/// The attribute of [`Record::is_migrated`].
+pub const MIGRATED: &str = "migrated";
 /// A record is one element of some 300 bytes.
 const RECORD_BYTES_MAX: usize = 4 << 10;
 
@@ -35,6 +37,10 @@ pub struct Record {
     pub started_at: Option<Timestamp>,
     /// Digest of what it was defined from, without generation and reboots.
     pub definition: Digest,
+    /// The fingerprint of its CPU model.
+    pub cpu: Option<u64>,
+    /// Its guest was started on another node.
+    pub is_migrated: bool,
 }
 
 /// The element is missing, foreign or damaged.
@@ -59,6 +65,8 @@ impl Record {
             ("definition", self.definition.to_string()),
         ];
         attributes.extend(self.started_at.map(|at| ("started_at", at.0.to_string())));
+        attributes.extend(self.cpu.map(|cpu| ("cpu", cpu.to_string())));
+        attributes.extend(self.is_migrated.then(|| (MIGRATED, "yes".into())));
         attributes
     }
 
@@ -119,6 +127,8 @@ impl Record {
             },
             started_at,
             definition: text("definition")?.parse().map_err(|_| malformed("definition"))?,
+            cpu: value("cpu")?.and_then(|cpu| cpu.parse().ok()),
+            is_migrated: value(MIGRATED)?.is_some(),
         })
     }
 }
@@ -130,6 +140,8 @@ pub enum Off {
     InOrder,
     /// The start itself failed.
     StartFailed,
+    /// Its guest was sent to another node.
+    Migrated,
     /// It was switched off, by us or by someone else.
     Forced,
     /// Its process died, its kernel panicked, or the engine does not know (the
@@ -140,7 +152,9 @@ pub enum Off {
 /// What an instance that is off is, given what it was last told to do.
 pub fn off_state(power: Power, off: Off) -> RunState {
     match (power, off) {
-        (Power::Stopped | Power::Rebooting, _) | (Power::Running, Off::StartFailed) => RunState::Stopped,
+        (Power::Stopped | Power::Rebooting, _) | (Power::Running, Off::StartFailed | Off::Migrated) => {
+            RunState::Stopped
+        }
         (Power::Running, Off::InOrder) => RunState::Shutdown,
         (Power::Running, Off::Forced | Off::Otherwise) => RunState::Crashed,
     }
@@ -169,6 +183,8 @@ mod tests {
             power: Power::Running,
             started_at: Some(Timestamp(1_000)),
             definition: Digest([9; 32]),
+            cpu: Some(7),
+            is_migrated: true,
         }
     }
 

@@ -228,7 +228,7 @@ fn files_that_libvirt_does_not_know_fence_and_are_listed_until_removed() {
         let refused = driver.carry_out(&Op::EnsureVm(Box::new(order))).await;
         assert!(matches!(refused, Err(DriverError::Fenced { got: 6, granted: 7, .. })), "{refused:?}");
         driver.carry_out(&Op::RemoveVm { vm, epoch: Epoch(7) }).await.expect("is removed");
-        assert_eq!(driver.observe().await, Ok(vec![]));
+        assert!(matches!(driver.observe().await.as_deref(), Ok([Fact::Processor(_)])));
     });
 }
 

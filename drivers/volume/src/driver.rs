@@ -3,6 +3,7 @@
 
 mod health;
 mod upgrade;
+mod waiting;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -316,13 +317,22 @@ impl Volumes {
             Some(newest) if newest.epoch > epoch => {
                 return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.epoch.0 });
             }
+            Some(_) | None if order.is_waiting() => {
+                self.start_waiting(order).await.map_err(failed)?;
+                return Ok(self.waiting_head(volume).map(Fact::Head).into_iter().collect());
+            }
             // It ran once. To run it again could bring writes back that were overtaken.
             Some(newest) if newest.epoch == epoch => {}
             Some(_) | None => {
-                process::kill(&self.head_pid(volume)).await.map_err(failed)?;
-                self.ensure_gate().await.map_err(failed)?;
+                let is_started = self.end_waiting(volume, epoch);
+                if !is_started {
+                    process::kill(&self.head_pid(volume)).await.map_err(failed)?;
+                    self.ensure_gate().await.map_err(failed)?;
+                }
                 self.note_head(volume, LastHead { epoch, ended: None }).map_err(failed)?;
-                self.start_head(order).await.map_err(failed)?;
+                if !is_started {
+                    self.start_head(order).await.map_err(failed)?;
+                }
                 self.follow(volume, epoch);
             }
         }
@@ -336,7 +346,7 @@ impl Volumes {
         let (volume, running) = (order.volume, self.paths().running(order.volume));
         make_dir(&running)?;
         let socket = self.paths().head_socket(volume);
-        let is_successor = socket.exists();
+        let is_successor = socket.exists() || order.is_waiting();
         for left in [&socket, &self.paths().guest_socket(volume)] {
             let _ = fs::remove_file(left);
         }
@@ -350,6 +360,7 @@ impl Volumes {
             identity: self.config.identity.clone(),
             gate_port: self.config.gate.port(),
             is_successor,
+            is_waiting: order.is_waiting(),
         };
         let mut command = Command::new(&self.config.program);
         command.arg(HEAD).arg(serde_json::to_string(&config)?);
@@ -362,6 +373,7 @@ impl Volumes {
         let doing = format!("closing volume {volume}");
         let gone = vec![Fact::UnitGone { unit: Unit::Head(volume) }];
         let _turn = self.heads.read().await;
+        self.remove_waiting(volume, epoch).await.map_err(|error| disk_error(&doing, &error))?;
         let Some(LastHead { epoch: newest, ended }) = self.last_head(volume) else { return Ok(gone) };
         if newest > epoch {
             return Err(DriverError::Fenced { doing, got: epoch.0, granted: newest.0 });
@@ -433,6 +445,7 @@ impl Driver for Volumes {
             }
             Op::RemoveUnit { unit: Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_), .. }
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::EnsureMember(_)
             | Op::EnsureVm(_)
@@ -458,6 +471,8 @@ impl Driver for Volumes {
                 facts.extend(self.head_fact(volume).await.map(Fact::Head));
             }
         }
+        let running = volumes_in(&self.paths().run).map_err(failed)?;
+        facts.extend(running.into_iter().filter_map(|volume| self.waiting_head(volume)).map(Fact::Head));
         Ok(facts)
     }
 

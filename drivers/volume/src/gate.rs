@@ -8,7 +8,7 @@
 //! A head sends `open VOLUME EPOCH`; `look VOLUME EPOCH` for an extra connection beside the one that it writes through; or
 //! `ping`, which echoes each byte to show that this server is alive. A snapshot's reader sends `freeze VOLUME` and then reads:
 //! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. `switching VOLUME` asks whether the replica's
-//! absence is planned and short. All other requests go to [`Others`].
+//! absence is planned and short. `migration` goes to [`relay`], and all other requests go to [`Others`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use scp_drivers::relay;
 use scp_host::gateway::{self, pass, reply};
 pub use scp_host::gateway::{Others, Stream, answer, reach};
 use scp_mesh::IdentityDirectory;
@@ -173,6 +174,9 @@ impl Gate {
             Hello::Freeze(volume) => self.show(volume, stream).await,
             Hello::Marks(volume, epoch) => {
                 marks::serve(stream, &self.config.paths, volume, (node, epoch)).await
+            }
+            Hello::Other(wanted) if wanted.split(' ').next() == Some(relay::REQUEST) => {
+                relay::serve(node, &wanted, stream).await
             }
             Hello::Other(wanted) => {
                 let opened = self.others.open(&wanted).await;

@@ -17,6 +17,7 @@ use scp_drivers::{Driver, DriverError};
 use scp_model::{
     Actor, Command, Fact, Op, Report, Timestamp,
     fact::ReportBatch,
+    migration::MigrationOp,
     op::{Failing, Role},
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -220,6 +221,14 @@ fn summary(op: &Op) -> String {
         }
         Op::EnsureInstance(order) => {
             format!("ensure {} of app {} epoch {}", order.label, order.name, order.key.epoch.0)
+        }
+        Op::Migrate(op) => {
+            let step = match **op {
+                MigrationOp::Receive { .. } => "receive",
+                MigrationOp::Send(_) => "send",
+                MigrationOp::Abort { .. } => "stop sending",
+            };
+            format!("{step} vm {} in migration {}", op.key().0, op.key().1.0)
         }
         Op::StoreBuild(key) => format!("store the build of app {} epoch {}", key.app, key.epoch.0),
         Op::RemoveUnit { unit, epoch } => format!("remove {unit} epoch {}", epoch.0),

@@ -63,6 +63,8 @@ struct Port {
     router: NetNumber,
     addresses: Vec<IpAddr>,
     is_bridged: bool,
+    /// Its guest is being migrated here.
+    is_arriving: bool,
 }
 
 /// What was carried out last.
@@ -96,10 +98,21 @@ impl InForce {
             let (id, addresses) = (port.id, port.addresses.clone());
             let is_bridged = order.routers[&router].lan.is_some();
             match port.vm {
-                Some(vm) => {
-                    in_force.ports.entry(vm).or_default().push(Port { id, router, addresses, is_bridged })
-                }
+                Some(vm) => in_force.ports.entry(vm).or_default().push(Port {
+                    id,
+                    router,
+                    addresses,
+                    is_bridged,
+                    is_arriving: false,
+                }),
                 None => drop(in_force.instance_ports.insert(id)),
+            }
+        }
+        for (number, router) in &order.routers {
+            for (id, vm) in &router.arriving {
+                let (addresses, is_bridged) = (Vec::new(), router.lan.is_some());
+                let port = Port { id: *id, router: *number, addresses, is_bridged, is_arriving: true };
+                in_force.ports.entry(*vm).or_default().push(port);
             }
         }
         in_force
@@ -259,9 +272,12 @@ impl TenantNetworks {
         let published = self.published.read().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(published) = published else { return Ok(Vec::new()) };
         let wanted: Vec<ResourceId> = published.state().ports_of(vm).map(|(port, _)| port.id).collect();
+        let may_be_arriving = published.state().migration_of(vm).is_some();
         let is_whole = |it: &InForce| {
             let here = it.ports.get(&vm).map(Vec::as_slice).unwrap_or_default();
-            wanted.iter().all(|id| here.iter().any(|port| port.id == *id))
+            wanted
+                .iter()
+                .all(|id| here.iter().any(|port| port.id == *id && (may_be_arriving || !port.is_arriving)))
         };
         let mut in_force = self.in_force.subscribe();
         if let Ok(Ok(found)) = timeout(IN_FORCE_WITHIN, in_force.wait_for(is_whole)).await {
@@ -377,6 +393,31 @@ impl Connections for TenantNetworks {
             self.driver.plug(port.id).await.map_err(|error| DriverError::retryable(&doing, error))?;
         }
         Ok(())
+    }
+
+    /// Each line begins with the number of its router.
+    async fn tracked(&self, vm: VmId) -> String {
+        let ports = self.in_force.borrow().ports.get(&vm).cloned().unwrap_or_default();
+        let mut all = String::new();
+        for Port { router, addresses, .. } in ports {
+            let lines = self.driver.tracked(router, addresses).await.unwrap_or_default();
+            all.extend(lines.lines().map(|line| format!("{} {line}\n", router.0)));
+        }
+        all
+    }
+
+    async fn track(&self, vm: VmId, connections: &str) {
+        let ports = self.ports("restoring connections", vm).await.unwrap_or_default();
+        for router in ports.iter().map(|port| port.router).collect::<BTreeSet<_>>() {
+            let prefix = format!("{} ", router.0);
+            let lines: String =
+                connections.split_inclusive('\n').filter_map(|it| it.strip_prefix(&prefix)).collect();
+            if !lines.is_empty()
+                && let Err(error) = self.driver.track(router, lines).await
+            {
+                tracing::warn!(%vm, %error, "not all connections of a migrated guest are tracked");
+            }
+        }
     }
 
     async fn traffic(&self, vm: VmId) -> (u64, u64) {

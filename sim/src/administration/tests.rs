@@ -33,6 +33,8 @@ played! {
     keys: SetRecoveryKey DealSecret AddProjectKey;
     // Not simulated: golden scripts play these, and the table `erasure` on real servers.
     oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
+    // `crate::migration` plays it, with a finer model of guests than the cities have.
+    migration: MigrateVm;
     // Not simulated: the table `audit` exchanges these between two real cities.
     partners: CountersignAudit;
 }

@@ -153,6 +153,8 @@ pub enum Part {
     Storage,
     /// An OVA without virtio drivers is imported, operated through noVNC in Chromium, and loses its server
     Import,
+    /// A VM moves live ten times under load; then the source and the destination fail in the middle of a move
+    Migrate,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

@@ -79,6 +79,9 @@ const NIGHTLY: &[TestStep] = &[
     ("storage", || {
         demo::demo(args::Demo { part: args::Part::Storage, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),
+    ("migrate", || {
+        demo::demo(args::Demo { part: args::Part::Migrate, ..args::Demo::default() }).map(|()| ONE_PASSED)
+    }),
     ("import", || {
         demo::demo(args::Demo { part: args::Part::Import, ..args::Demo::default() }).map(|()| ONE_PASSED)
     }),

@@ -44,6 +44,20 @@ impl Client {
         self.json(Call::new(Method::POST, &path).query(&within(project)).body(action)).await
     }
 
+    pub async fn migrate_vm(
+        &self,
+        vm: &str,
+        project: Option<&str>,
+        migrate: &v1::VmMigrate,
+    ) -> Result<v1::Vm> {
+        let path = ["v1", "vms", vm, "migration"];
+        self.json(Call::new(Method::POST, &path).query(&within(project)).body(migrate)).await
+    }
+
+    pub async fn cancel_migration(&self, vm: &str, project: Option<&str>) -> Result<v1::Vm> {
+        self.json(Call::new(Method::DELETE, &["v1", "vms", vm, "migration"]).query(&within(project))).await
+    }
+
     pub async fn revert_vm(&self, vm: &str, project: Option<&str>, snapshot: &str) -> Result<VmSnapshot> {
         let revert = VmRevert { snapshot: snapshot.into() };
         self.json(Call::new(Method::POST, &["v1", "vms", vm, "revert"]).query(&within(project)).body(&revert))

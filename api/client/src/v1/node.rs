@@ -159,6 +159,12 @@ pub struct DrainPreview {
     /// Applications whose last healthy instance is there and fits on no other node, in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub staying_apps: Vec<String>,
+    /// VMs that move live.
+    #[serde(default)]
+    pub live: u64,
+    /// VMs that are to be running and cannot move live: they are shut down, and started elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarted: Vec<StayingVm>,
     /// VMs whose disk is a file of this server: it is lost, and they restart from their images.
     pub disks_lost: Vec<Reference>,
     /// What no other node has, in words: `volume archive`. It is copied if there is room elsewhere; what is not is away while
@@ -166,7 +172,7 @@ pub struct DrainPreview {
     pub only_copies: Vec<String>,
 }
 
-/// A VM that cannot leave its node.
+/// A VM that cannot leave its node, or not without a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StayingVm {
     pub vm: Reference,

@@ -123,6 +123,9 @@ pub struct Vm {
     /// The previous flavor, while a resize waits for its confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<String>,
+    /// Its live migration in progress, or the last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<Box<VmMigration>>,
     /// The volume that it boots from existed before it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_boot_volume: bool,
@@ -300,4 +303,38 @@ pub struct ConsoleLogQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
+}
+
+/// A live migration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VmMigration {
+    /// Identifies it. The VM has this epoch afterwards.
+    pub epoch: u64,
+    pub from: Reference,
+    pub to: Reference,
+    pub phase: MigrationPhase,
+    /// When the phase began.
+    pub since: Time,
+    /// Why it failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationPhase {
+    Preparing,
+    Copying,
+    /// The destination has the VM, and resumes it.
+    Resuming,
+    Done,
+    Failed,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmMigrate {
+    /// Name or id of the destination. Default: a node with a replica of the disk, then the one with the most free memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
 }

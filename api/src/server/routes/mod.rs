@@ -20,6 +20,7 @@ mod join_approval;
 pub(crate) mod keypair;
 mod label;
 pub(crate) mod metrics;
+mod migration;
 mod node;
 mod overcommit;
 mod processing;
@@ -148,6 +149,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(vm::stop))
         .routes(routes!(vm::reboot))
         .routes(routes!(vm_control::control_vm))
+        .routes(routes!(migration::migrate_vm, migration::cancel_migration))
         .routes(routes!(vm_snapshot::list_vm_snapshots, vm_snapshot::create_vm_snapshot))
         .routes(routes!(vm_snapshot::revert_vm))
         .routes(routes!(vm::explain))

@@ -182,6 +182,7 @@ fn verb(command: &Command) -> &'static str {
         Command::ChangeEgress(_) => "change egress of",
         Command::RecordVmSnapshot(_) => "take snapshot of",
         Command::RevertVm(_) => "revert",
+        Command::MigrateVm(it) => super::vm_control::migration_verb(&it.step),
         Command::AcceptReplica(_) => "accept damaged replica of",
         Command::SetNodeSchedulable(it) => if it.schedulable { "uncordon" } else { "cordon" },
         Command::DrainNode(_) => "drain",

@@ -1,6 +1,6 @@
 //! Drain preview: what would happen to a node's workloads.
 
-use scp_model::{Kind, NodeId, ResourceKey, Unit, explain::Staying, image::Image, vm::Vm};
+use scp_model::{Kind, NodeId, ResourceKey, Unit, explain::Staying, image::Image, sandbox::Power, vm::Vm};
 use scp_state::State;
 
 use super::Names;
@@ -38,7 +38,17 @@ pub(crate) fn drain_preview(
             Unit::Replica(_) | Unit::Head(_) => {}
         }
     }
+    let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));
+    let restart = |vm: &&Vm| {
+        let why = state.migration_target(vm).err()?;
+        // What a node lacks may name other VMs.
+        let why = state.why_not_live(vm).unwrap_or_else(|| names.words(&why)).to_owned();
+        Some(v1::StayingVm { vm: vm_reference(vm, names), why })
+    };
+    let restarted: Vec<_> = leaving.clone().filter_map(restart).collect();
     v1::DrainPreview {
+        live: (leaving.count() - restarted.len()) as u64,
+        restarted,
         vms: vms.len() as u64,
         staying: staying_vms,
         staying_databases,

@@ -64,6 +64,7 @@ impl Server {
             | Op::EnsureMember(_)
             | Op::RemoveUnit { .. }
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::RemoveDisk { .. } => {
                 panic!("this city has no volumes: {op:?}")
@@ -100,6 +101,8 @@ impl Server {
                 started_at: None,
                 was_forced: false,
                 is_held: false,
+                cpu: None,
+                is_migrated: false,
             },
             image: Some(disk.image),
             starts: 0,

@@ -30,6 +30,7 @@ pub use self::{
     egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
     vm_snapshot::*,
 };
+pub use crate::migration::MigrateVm;
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
     fact::ReportBatch,
@@ -167,6 +168,7 @@ commands! {
         SetRecoveryKey(SetRecoveryKey) = 115,
         DealSecret(Box<DealSecret>) = 116,
         AddProjectKey(AddProjectKey) = 117,
+        MigrateVm(MigrateVm) = 140,
         SetTunnelEncryption(SetTunnelEncryption) = 156,
         RecordAttempt(Box<RecordAttempt>) = 180,
         CountersignAudit(Box<CountersignAudit>) = 181,

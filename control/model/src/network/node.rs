@@ -109,6 +109,8 @@ pub struct Router {
     pub lan: Option<Lan>,
     /// Addresses that several ports have as a pair. ARP decides which of them holds one.
     pub shared: BTreeSet<Ipv4Addr>,
+    /// Ports of guests that are being migrated here. Their taps exist and are in no bridge; the ports are still elsewhere.
+    pub arriving: BTreeMap<ResourceId, VmId>,
 }
 
 /// The node that answers for all floating addresses of a router whose ports are forwarded. What guests answer goes back

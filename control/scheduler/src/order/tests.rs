@@ -93,6 +93,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
         orphans,
         interfaces: Default::default(),
         app_support: Default::default(),
+        processor: None,
         tunnels: None,
     }
 }

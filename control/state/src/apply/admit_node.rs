@@ -83,6 +83,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
         orphans: Vec::new(),
         interfaces: Default::default(),
         app_support: Default::default(),
+        processor: None,
         tunnels: None,
     };
     let name = profile.name.clone();

@@ -134,6 +134,7 @@ impl State {
         let (phase, since, message) = (VmPhase::Pending, self.time, Some(DISK_IS_LOST.into()));
         let status = VmStatus { phase, since, observed_generation: 0, message, failures: 0 };
         let mut vm = Vm { placement: None, status, ..vm.clone() };
+        (vm.control.migration, vm.control.cpu) = (None, None);
         // It would start again from its image.
         if self.root_of(vm.id).is_none() {
             Arc::make_mut(&mut vm.spec).power = Power::Stopped;

@@ -74,7 +74,7 @@ impl State {
 }
 
 impl Change<'_> {
-    fn vm_mut(&mut self, id: VmId) -> &mut Vm {
+    pub(super) fn vm_mut(&mut self, id: VmId) -> &mut Vm {
         self.state.compute.vms.get_mut(&id).expect("a VM that is controlled is known")
     }
 
@@ -82,7 +82,7 @@ impl Change<'_> {
         &mut self.vm_mut(id).control
     }
 
-    fn vm_event(&mut self, vm: &Vm, event: VmEvent) {
+    pub(super) fn vm_event(&mut self, vm: &Vm, event: VmEvent) {
         self.event(Subject::Vm(vm.id), Some(vm.spec.project), EventKind::Vm(event));
     }
 

@@ -71,6 +71,7 @@ mod join_token;
 mod keypair;
 mod keys;
 mod liveness;
+mod migration;
 mod node;
 mod outside;
 mod permit;
@@ -187,6 +188,9 @@ impl State {
             .and_then(|()| change.state.respects_erasures(actor, &proposal.command))
             .and_then(|()| change.apply_approved(proposal));
         change.advance_erasures();
+        if result.is_ok() {
+            change.settle_migrations();
+        }
         let events = change.events;
         self.forget_labels(&events);
         self.update_annotations(&events);
@@ -251,7 +255,7 @@ fn effect(command: &Command) -> &dyn Effect {
         SetTwoPersonRule DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
         SetRecoveryKey AddProjectKey
         ConfirmErasure SetController SetTunnelEncryption
-        ChangeImage RetireImage
+        ChangeImage RetireImage MigrateVm
         SetOvercommit CreateJoinToken RevokeJoinToken SetNodeSchedulable DrainNode MarkNodeDown
         MarkNodeUp RemoveNode CreateDepartment DeleteDepartment CreateProject SetQuota
         DeleteProject CreateUser UpdateUser DeleteUser CreateKeypair DeleteKeypair CreateFlavor

@@ -80,6 +80,7 @@ fn speaker(command: &Command) -> Speaker {
         Command::CreateImage(create) => Speaker::Node(create.held_by),
         Command::FillImage(fill) => Speaker::Node(fill.held_by),
         Command::RegisterImage(_) | Command::ChangeImage(_) | Command::RetireImage(_) => Speaker::Owner,
+        Command::MigrateVm(_) => Speaker::Owner,
         Command::CreateArchive(create) => Speaker::Node(create.held_by),
         Command::InitCity(_) | Command::AdmitNode(_) | Command::RequestJoin(_) => Speaker::Stranger,
         Command::Amend(amend) => amend.command.as_ref().map_or(Speaker::Owner, speaker),

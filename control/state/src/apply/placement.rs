@@ -32,9 +32,18 @@ impl Change<'_> {
             return;
         }
         let since = self.now();
-        self.state.derived.evictions_of.insert((unit, node));
-        let eviction = Eviction { unit, node, epoch, takes, disk: None, since };
-        self.state.evictions.insert((node, unit), eviction);
+        self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: false });
+    }
+
+    /// The node is to remove an instance that a live migration has left there.
+    pub(super) fn evict_inert(&mut self, vm: VmId, node: NodeId, epoch: Epoch, takes: Resources) {
+        let (unit, since) = (Unit::Vm(vm), self.now());
+        self.leave_eviction(Eviction { unit, node, epoch, takes, disk: None, since, is_inert: true });
+    }
+
+    fn leave_eviction(&mut self, eviction: Eviction) {
+        self.state.derived.evictions_of.insert((eviction.unit, eviction.node));
+        self.state.evictions.insert((eviction.node, eviction.unit), eviction);
     }
 
     /// Nothing of the unit is on the node any more.
@@ -60,6 +69,10 @@ impl Change<'_> {
 impl Change<'_> {
     /// The VM is the node's from now on, and its volumes are opened there; this command's index is the epoch.
     pub(super) fn grant(&mut self, id: VmId, node: NodeId) {
+        if self.state.evictions.get(&(node, Unit::Vm(id))).is_some_and(|eviction| eviction.is_inert) {
+            // The node removes what it has under earlier epochs before it starts anything.
+            self.drop_eviction(node, Unit::Vm(id));
+        }
         self.connect_if_alone(id);
         self.close_disk_slots(id);
         self.begin_disk(id);
@@ -80,8 +93,10 @@ impl Change<'_> {
 
     /// Ends the placement, if there is one, and leaves an eviction behind; the VM enters `phase`.
     pub(super) fn revoke(&mut self, id: VmId, phase: VmPhase) -> Option<Placement> {
+        self.fail_migration(id, "the VM is to be stopped where it is");
         let since = self.now();
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose placement ends is known");
+        vm.control.cpu = None;
         let waited = derived::wait_of(vm);
         let placement = vm.placement.take();
         // The next node starts over: what the last one saw is of no meaning there.

@@ -40,6 +40,7 @@ impl Effect for RemoveNode {
         }
         let name = node.profile.name.clone();
 
+        change.fail_migrations_to(self.node);
         change.state.leave_server(self.node);
         change.purge_only_copies_on(self.node);
         change.end_share_servers_on(self.node);

@@ -89,6 +89,12 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             change.state.storage.engines.insert(node, engines.iter().map(clip).collect());
         }
         Report::Firmware { vm, kind, store } => change.store_seen(node, *vm, *kind, store),
+        Report::Migration { vm, epoch, report } => change.migration_seen(node, *vm, *epoch, report),
+        Report::Arrived { vm, epoch, is_same_guest } => {
+            change.arrival_seen(node, *vm, *epoch, *is_same_guest)
+        }
+        Report::Processor(processor) => change.processor_seen(node, processor),
+        Report::GuestCpu { vm, epoch, cpu } => change.guest_seen(node, *vm, *epoch, cpu.as_ref()),
         Report::Instance(fact) => change.instance_seen(node, fact),
         Report::Built { key, content } => change.build_stored(node, *key, content),
         Report::AppSupport(support) => {

@@ -219,7 +219,7 @@ impl Change<'_> {
         self.volume_ids(vm).into_iter().for_each(|id| self.settle_head(id));
     }
 
-    fn volume_ids(&self, vm: VmId) -> Vec<ResourceId> {
+    pub(super) fn volume_ids(&self, vm: VmId) -> Vec<ResourceId> {
         self.state.volumes_of(vm).map(|(volume, _)| volume.id).collect()
     }
 
@@ -234,7 +234,7 @@ impl Change<'_> {
         // A node that is down holds nothing up elsewhere, but has to end its old head before it gets a new one.
         let wanted = wanted.filter(|node| !self.state.evictions.contains_key(&(*node, Unit::Head(id))));
         if let Some(node) = wanted.filter(|_| self.state.holdout(Unit::Head(id)).is_none()) {
-            self.open(id, node);
+            self.open(id, node, Epoch(self.index));
         }
     }
 
@@ -246,7 +246,20 @@ impl Change<'_> {
         self.evict(Unit::Head(id), head.node, head.epoch, Resources::default());
     }
 
-    fn open(&mut self, id: ResourceId, node: NodeId) {
+    /// The head has ended on the source of a live migration, gracefully if `closed_on` names that node. The head that waits
+    /// on the destination follows it.
+    pub(super) fn hand_head_over(&mut self, id: ResourceId, to: Placement, closed_on: Option<NodeId>) {
+        let status = self.state.storage.volumes.get_mut(&id).expect("a VM's volume is known");
+        let head = status.head.take().expect("a migration is cancelled when a head ends");
+        if closed_on == Some(head.node) {
+            note_closed(status);
+        }
+        derived::unseat(self.state, Unit::Head(id), head.node);
+        self.state.end_holding(Holding::Unit(Unit::Head(id)), head.node);
+        self.open(id, to.node, to.epoch);
+    }
+
+    fn open(&mut self, id: ResourceId, node: NodeId, epoch: Epoch) {
         let status = self.state.storage.volumes.get(&id).expect("a volume that is opened is known");
         let up: BTreeSet<NodeId> = self.state.openable(status).collect();
         // Its own node's copy is read without the network.
@@ -258,7 +271,7 @@ impl Change<'_> {
             Contents::Untouched | Contents::Equal | Contents::MayDiffer => up,
         };
         let left: BTreeSet<NodeId> = status.in_sync().filter(|node| !keeps.contains(node)).collect();
-        let (epoch, since) = (Epoch(self.index), self.now());
+        let since = self.now();
         self.status(id, |status| {
             if head_selects {
                 let is_equal =
@@ -396,11 +409,7 @@ impl Change<'_> {
         let Some(status) = self.state.storage.volumes.get_mut(&id) else { return };
         let is_last = status.epoch == epoch && status.head.is_none_or(|head| head.node == node);
         if is_last && status.contents == Contents::MayDiffer {
-            status.contents = Contents::Equal;
-            // A head that has reported a mark also stores the closing one.
-            if status.mark.epoch == epoch {
-                status.mark = Mark::closing(epoch);
-            }
+            note_closed(status);
         }
         self.head_lost(id, (node, epoch));
     }
@@ -416,6 +425,15 @@ impl Change<'_> {
             })
             .collect();
         volumes.into_iter().for_each(|volume| self.settle_head(volume));
+    }
+}
+
+/// The newest head has ended gracefully.
+fn note_closed(status: &mut VolumeStatus) {
+    status.contents = Contents::Equal;
+    // A head that has reported a mark also stores the closing one.
+    if status.mark.epoch == status.epoch {
+        status.mark = Mark::closing(status.epoch);
     }
 }
 

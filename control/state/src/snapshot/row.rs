@@ -102,6 +102,8 @@ pub(super) struct VmEviction {
     pub(super) epoch: Epoch,
     pub(super) resources: Resources,
     pub(super) since: Timestamp,
+    #[serde(default, with = "scp_model::Since::<3>")]
+    pub(super) is_inert: bool,
 }
 
 /// The same, in the same order, as it is written: the state's own records. A list of millions is walked through it, so it is

@@ -260,6 +260,7 @@ impl Tenants {
             entrance: self.entrance(node, servers),
             routes: self.routes.clone(),
             inner_ranges: self.routes.iter().map(|route| route.to).collect(),
+            arriving: Default::default(),
             lan: self.bridged.contains(&number).then(|| lan(servers)),
             shared: self.shared.clone(),
         }

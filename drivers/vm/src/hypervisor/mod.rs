@@ -166,6 +166,7 @@ impl Driver for Absent {
             // could tell.
             Op::RemoveVm { vm, .. } => Err(self.refusal(&format!("removing VM {vm}"))),
             Op::EnsureVm(order) => Err(self.refusal(&format!("starting VM {}", order.vm))),
+            Op::Migrate(op) => Err(self.refusal(&format!("migrating VM {}", op.key().0))),
             Op::StopVm { vm, .. } => Err(self.refusal(&format!("stopping VM {vm}"))),
             Op::RebootVm { vm, .. } => Err(self.refusal(&format!("rebooting VM {vm}"))),
             Op::EnsureImage(_)

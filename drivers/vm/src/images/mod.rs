@@ -182,6 +182,7 @@ impl Driver for Images {
             | Op::EnsureHead(_)
             | Op::EnsureMember(_)
             | Op::EnsureInstance(_)
+            | Op::Migrate(_)
             | Op::StoreBuild(_)
             | Op::RemoveDisk { .. }
             | Op::RemoveUnit { .. } => {

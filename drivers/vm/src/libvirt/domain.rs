@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Dead is not: its process goes in a moment.
-    fn has_a_guest(self) -> bool {
+    pub(super) fn has_a_guest(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }
 
@@ -74,6 +74,7 @@ fn state_of(state: sys::virDomainState, reason: i32) -> State {
         sys::VIR_DOMAIN_SHUTOFF => State::Off(match reason {
             sys::VIR_DOMAIN_SHUTOFF_SHUTDOWN => Off::InOrder,
             sys::VIR_DOMAIN_SHUTOFF_FAILED => Off::StartFailed,
+            sys::VIR_DOMAIN_SHUTOFF_MIGRATED => Off::Migrated,
             sys::VIR_DOMAIN_SHUTOFF_DESTROYED => Off::Forced,
             _ => Off::Otherwise,
         }),
@@ -146,6 +147,8 @@ fn fact(name: &str, found: &Found) -> Fact {
             started_at: record.started_at.filter(|_| found.state.has_a_guest()),
             was_forced: found.state == State::Off(Off::Forced),
             is_held: found.is_held,
+            cpu: record.cpu,
+            is_migrated: record.is_migrated,
         }),
         Err(why) => {
             let running = if found.state.is_active() { "running" } else { "off" };

@@ -32,7 +32,10 @@ mod events;
 mod files;
 pub(crate) mod guest_agent;
 mod link;
+mod migrate;
 mod plug;
+mod processor;
+mod send;
 mod vm;
 
 use std::{
@@ -44,8 +47,11 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use scp_model::{
-    Fact, Op, VmId,
+    Fact, Op, Unit, VmId,
+    migration::MigrationOp,
     node::{Compute, Orphan},
+    op::OpSubject,
+    processor::Processor,
 };
 use tokio::{net::UnixStream, sync::mpsc};
 
@@ -74,6 +80,9 @@ pub struct Libvirt {
     config: HypervisorConfig,
     server: Server,
     consoles: Consoles,
+    senders: migrate::Senders,
+    processor: tokio::sync::OnceCell<Processor>,
+    facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
     /// One lock a VM with an op in progress: the driver keeps the order even if its caller does not.
     turns: Mutex<BTreeMap<VmId, Weak<tokio::sync::Mutex<()>>>>,
@@ -98,13 +107,16 @@ impl Libvirt {
         let link = Arc::new(Link::start(config.uri.clone(), wakes)?);
         link.run(doing, |connect| connect.get_hyp_version()).await?;
         let (facts, events) = mpsc::channel(EVENTS_MAX);
-        tokio::spawn(tell(Arc::downgrade(&link), woken, facts));
+        tokio::spawn(tell(Arc::downgrade(&link), woken, facts.clone()));
         Ok(Self {
             link,
             files,
             config,
             server: Server { accelerator, cache },
             consoles: Consoles::default(),
+            senders: migrate::Senders::default(),
+            processor: tokio::sync::OnceCell::new(),
+            facts,
             events: Mutex::new(Some(events)),
             turns: Mutex::default(),
         })
@@ -197,7 +209,15 @@ async fn look_again(link: &Weak<Link>, doing: &str) -> Result<Vec<Fact>, DriverE
 #[async_trait]
 impl Driver for Libvirt {
     async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        let is_send = matches!(op, Op::Migrate(op) if matches!(**op, MigrationOp::Send(_)));
+        if let (OpSubject::Unit(Unit::Vm(vm)), false) = (op.subject(), is_send) {
+            self.senders.abort(vm).await;
+        }
         match op {
+            Op::Migrate(op) => {
+                let _turn = self.turn(op.key().0).await;
+                self.migrate(op).await
+            }
             Op::EnsureVm(order) => {
                 let _turn = self.turn(order.vm).await;
                 self.ensure(order).await
@@ -235,6 +255,11 @@ impl Driver for Libvirt {
         guest_agent::thaw_abandoned(&self.config);
         let mut facts = self.link.run(doing, domain::facts).await?;
         facts.extend(self.leftovers(doing).await?);
+        facts.extend(self.senders.facts());
+        let accelerator = self.server.accelerator;
+        let read = || self.link.run(doing, move |connect| processor::read(connect, accelerator));
+        // Without it, guests run and cannot move live.
+        facts.extend(self.processor.get_or_try_init(read).await.ok().cloned().map(Fact::Processor));
         Ok(facts)
     }
 

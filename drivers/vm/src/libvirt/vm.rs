@@ -16,7 +16,7 @@
 
 use std::{path::Path, time::Duration};
 
-use scp_model::{Epoch, Fact, VmId, image::Firmware, op::EnsureVm};
+use scp_model::{Epoch, Fact, VmId, image::Firmware, op::EnsureVm, processor::GuestCpu};
 use tokio::time::Instant;
 
 use super::{
@@ -29,6 +29,7 @@ use crate::{
     disk::disk_error,
     domain_xml::{self, Paths, definition_digest, domain_name},
     record::{Power, Record},
+    relay::Directory,
 };
 
 /// A guest in early boot ignores the power button: it is pressed again.
@@ -66,6 +67,16 @@ impl Libvirt {
                 self.start(&doing, order, order.reboots).await?;
             }
             Some((record, state)) => match state {
+                State::Running | State::Paused if Directory::of(order.epoch).is_published() => {
+                    let resume = async {
+                        let is_due = state == State::Paused && !order.is_paused;
+                        if is_due { self.resume(&doing, order.vm).await } else { Ok(()) }
+                    };
+                    self.connect_arrival(order, resume).await?;
+                    if !order.is_paused {
+                        self.adopt(&doing, order, record).await?;
+                    }
+                }
                 State::Running | State::Paused if order.is_paused => {}
                 State::Running => self.adopt(&doing, order, record).await?,
                 State::Paused => {
@@ -128,6 +139,18 @@ impl Libvirt {
     }
 
     async fn start(&self, doing: &str, order: &EnsureVm, reboots: u64) -> Result<(), DriverError> {
+        Directory::of(order.epoch).remove();
+        let record = self.prepare(doing, order, reboots).await?;
+        self.run(doing, record).await
+    }
+
+    /// Everything but the start: files, taps and the definition.
+    pub(super) async fn prepare(
+        &self,
+        doing: &str,
+        order: &EnsureVm,
+        reboots: u64,
+    ) -> Result<Record, DriverError> {
         self.files.prepare(order).await?;
         if let Some(key) = order.devices.tpm_key {
             let passphrase = self.config.keys.tpm_passphrase(key);
@@ -145,10 +168,12 @@ impl Libvirt {
             power: Power::Stopped,
             started_at: None,
             definition: definition_digest(order),
+            cpu: order.devices.cpu.as_ref().map(GuestCpu::fingerprint),
+            is_migrated: false,
         };
         let taps = self.config.connections.prepare(order.vm).await?;
         self.define(doing, order, &record, &taps).await?;
-        self.run(doing, record).await
+        Ok(record)
     }
 
     async fn define(
@@ -213,6 +238,7 @@ impl Libvirt {
         if record.epoch > epoch {
             return Err(fenced(doing, epoch, record));
         }
+        Directory::of(epoch).remove();
         let generation = record.generation.max(generation);
         let noted = Record { generation, power: Power::Stopped, ..record };
         if noted != record {
@@ -273,7 +299,7 @@ impl Libvirt {
     }
 
     /// Process, files, definition: in this order, see the module's guarantees.
-    async fn take_away(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
+    pub(super) async fn take_away(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
         self.destroy(doing, vm).await?;
         self.remove_files(doing, vm, epoch).await?;
         self.link.run(doing, move |connect| domain::forget_tpm_passphrase(connect, vm)).await?;
@@ -312,13 +338,19 @@ impl Libvirt {
     }
 
     async fn remove_files(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
+        Directory::of(epoch).remove();
         let files = self.files.clone();
         let removed = tokio::task::spawn_blocking(move || files.remove(vm, epoch)).await;
         removed.expect("removing files does not panic").map_err(|error| disk_error(doing, &error))
     }
 
     /// Files outlive a definition that was lost: their epoch fences too.
-    async fn refuse_newer_files(&self, doing: &str, vm: VmId, epoch: Epoch) -> Result<(), DriverError> {
+    pub(super) async fn refuse_newer_files(
+        &self,
+        doing: &str,
+        vm: VmId,
+        epoch: Epoch,
+    ) -> Result<(), DriverError> {
         let files = self.files.clone();
         let epochs = tokio::task::spawn_blocking(move || files.epochs(vm)).await;
         let epochs = epochs.expect("listing does not panic").map_err(|error| disk_error(doing, &error))?;
@@ -329,7 +361,11 @@ impl Libvirt {
     }
 
     /// The domain of a VM, if there is one and it is ours.
-    async fn find_own(&self, doing: &str, vm: VmId) -> Result<Option<(Record, State)>, DriverError> {
+    pub(super) async fn find_own(
+        &self,
+        doing: &str,
+        vm: VmId,
+    ) -> Result<Option<(Record, State)>, DriverError> {
         let found = self.link.run(doing, move |connect| domain::find(connect, vm)).await?;
         match found {
             None => Ok(None),
@@ -346,7 +382,7 @@ impl Libvirt {
     }
 
     /// What is here now, read back.
-    async fn told(&self, doing: &str, vm: VmId) -> Result<Vec<Fact>, DriverError> {
+    pub(super) async fn told(&self, doing: &str, vm: VmId) -> Result<Vec<Fact>, DriverError> {
         let fact = self.link.run(doing, move |connect| domain::fact_of(connect, vm)).await?;
         Ok(vec![fact.unwrap_or(Fact::VmGone { vm })])
     }

@@ -1,4 +1,4 @@
-<domain type="qemu">
+<domain type="qemu" xmlns:qemu="http://libvirt.org/schemas/domain/qemu/1.0">
   <name>scp-00000000-0000-0000-0000-000000005eed</name>
   <uuid>00000000-0000-0000-0000-000000005eed</uuid>
   <title>web-1</title>
@@ -109,4 +109,12 @@
     </rng>
     <panic model="isa"/>
   </devices>
+  <qemu:commandline>
+    <qemu:arg value="-object"/>
+    <qemu:arg value="memory-backend-ram,id=odd,size=524296k"/>
+    <qemu:arg value="-machine"/>
+    <qemu:arg value="memory-backend=odd"/>
+    <qemu:arg value="-m"/>
+    <qemu:arg value="524296k"/>
+  </qemu:commandline>
 </domain>

@@ -58,6 +58,12 @@ impl Head {
         true
     }
 
+    /// Starts what a waiting head has held, once it is ready. Returns whether the head has closed.
+    pub(super) fn release_early(&mut self) -> bool {
+        let early = self.early.take_if(|_| self.core.sync().is_ready);
+        early.into_iter().flatten().any(|request| self.take(request))
+    }
+
     /// Returns whether the head has closed.
     pub(super) fn release(&mut self, id: u64) -> bool {
         let Some(hold) = self.hold.take_if(|hold| hold.id == id) else { return false };

@@ -76,6 +76,9 @@ pub struct Config {
     /// An earlier head has run since the node was started, so its guest may still be running.
     #[serde(default)]
     pub is_successor: bool,
+    /// Its guest is being migrated here, and connects before the first order.
+    #[serde(default)]
+    pub is_waiting: bool,
 }
 
 impl Config {
@@ -163,6 +166,8 @@ struct Head {
     reported: (Mark, Instant),
     closing: Option<Closing>,
     hold: Option<Hold>,
+    /// The requests that a waiting head holds until it is ready for the first time.
+    early: Option<Vec<Event>>,
 }
 
 /// A head that closes takes no new requests, finishes those that it has, and flushes: then its copies are equal.
@@ -197,6 +202,7 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
     }
     let mut head = Head {
         core,
+        early: config.is_waiting.then(Vec::new),
         config,
         events: events.clone(),
         links: BTreeMap::new(),
@@ -217,6 +223,10 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
     let (mut together, mut is_served) = (Vec::new(), false);
     let (mut copied_at, mut ticked_at) = (Instant::now(), Instant::now());
     loop {
+        if !is_served && (head.config.is_waiting || head.said.borrow().sync.is_ready) {
+            is_served = true;
+            guest::serve(&paths.guest_socket(volume), sized.clone(), events.clone())?;
+        }
         tokio::select! {
             count = happened.recv_many(&mut together, TOGETHER_MAX) => if count == 0 { return Ok(()) },
             () = tokio::time::sleep_until(copied_at + COPY_EVERY), if head.core.has_work() => {}
@@ -238,16 +248,12 @@ async fn serve(config: Config, said: watch::Sender<Said>, local: host::Local) ->
             ticked_at = Instant::now();
             head.core.tick();
         }
-        if head.act() {
+        if head.act() || head.release_early() {
             return Ok(());
         }
         head.sweep();
         head.grow();
         head.tell();
-        if !is_served && head.said.borrow().sync.is_ready {
-            is_served = true;
-            guest::serve(&paths.guest_socket(volume), sized.clone(), events.clone())?;
-        }
     }
 }
 
@@ -280,6 +286,11 @@ impl Head {
             Event::Unverified(progress) => self.follow_settlement(progress),
             // QEMU repeats it with the next head.
             Event::Asked { .. } | Event::ReadOrZero { .. } if self.closing.is_some() => {}
+            // No write has been acknowledged yet. QEMU flushes when it is ended, and would hang.
+            Event::Asked { command: Command::Flush, answers, handle, .. } if self.early.is_some() => {
+                answers.give(handle, Ok(Bytes::new()));
+            }
+            Event::Asked { .. } if self.early.is_some() => self.early.get_or_insert_default().push(event),
             Event::Asked { .. } | Event::ReadOrZero { .. } if self.hold.is_some() => {
                 self.hold.as_mut().expect("the guard has checked it").defer(event);
             }

@@ -21,6 +21,7 @@ mod city;
 pub mod database;
 pub mod forward;
 pub mod interruptions;
+mod migrate;
 mod network;
 pub mod pilots;
 mod restart;
@@ -70,6 +71,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         args::Part::Server => Some((Options { count: 1, libvirt: true }, |city, _| found_quietly(city))),
         args::Part::Console => Some((browser::servers(), browser::play)),
         args::Part::Storage => Some((Options::default(), storage::play)),
+        args::Part::Migrate => Some((Options::default(), migrate::play)),
         args::Part::Import => Some((Options::default(), browser::import)),
         _ => None,
     };
@@ -87,6 +89,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         | args::Part::Pilots
         | args::Part::Console
         | args::Part::Storage
+        | args::Part::Migrate
         | args::Part::Import
         | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
         args::Part::City => found(&mut city, &mut timeline, &mut measures),
@@ -133,6 +136,7 @@ fn tour(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Re
     let mut vm = String::new();
     shop.gather(city, timeline, |timeline| create(city, timeline, measures).map(|id| vm = id))?;
     look_inside(city, timeline)?;
+    migrate::there_and_back(city, timeline, "web")?;
     compare_lists(city, timeline)?;
     shop.prepare_for_loss()?;
     lose_a_server(city, timeline, measures, &vm, Some(shop))

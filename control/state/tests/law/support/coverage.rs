@@ -47,7 +47,7 @@ names! { command_name, COMMANDS, Command:
     AssignMember ReplacePrimary AllowDatabaseExtension CorrectTime SetDataRules SetDataClass SetLegalBasis
     RecordAccess AddDisk RemoveDisk ChangeVm Amend CreateApiToken RevokeApiToken RecordApiTokenUse
     RequestJoin ApproveJoin SetJoinApproval ChangeEgress
-    RecordVmSnapshot RevertVm AcceptReplica ControlVm
+    RecordVmSnapshot RevertVm AcceptReplica ControlVm MigrateVm
     SetRecoveryKey DealSecret AddProjectKey
     ConfirmErasure SetController SetTunnelEncryption
     RecordAttempt CountersignAudit

@@ -1,9 +1,11 @@
 //! Script commands for the actions on VMs: `control VM ACTION …`.
 
 use scp_model::{
-    Command, ImageId, Kind, VmId,
+    Command, Epoch, ImageId, Kind, Report, VmId,
     command::{ControlVm, VmSize},
+    migration::{MigrateVm, MigrationReport, MigrationStep},
     network::spec::{NewPort, NewPortId},
+    processor::Processor,
     vm_control::{GroupPolicy, ServerGroup, VmAction},
     volume::AttachedVolume,
 };
@@ -54,4 +56,35 @@ pub fn volumes(world: &mut World, line: &Line<'_>, key: &str) -> Vec<AttachedVol
 pub fn group(line: &Line<'_>) -> ServerGroup {
     let is_affinity = line.setting("policy") == Some("affinity");
     ServerGroup { policy: if is_affinity { GroupPolicy::Affinity } else { GroupPolicy::AntiAffinity } }
+}
+
+fn last_migration(world: &World, vm: VmId) -> Epoch {
+    let migration = world.state.compute.vms.get(&vm).and_then(|vm| vm.control.migration.as_ref());
+    migration.map_or(Epoch(0), |migration| migration.epoch)
+}
+
+/// `migrate VM to=NODE` begins a live migration, and `migrate VM` cancels it.
+pub fn migrate(world: &mut World, line: &Line<'_>) -> Command {
+    let vm = VmId::from_u128(world.number("vm", line.subject(0)));
+    let step = match line.setting("to") {
+        Some(node) => MigrationStep::Begin { to: world.node(node) },
+        None => MigrationStep::Cancel { epoch: last_migration(world, vm), why: "it was cancelled".into() },
+    };
+    Command::MigrateVm(MigrateVm { vm, step })
+}
+
+/// `report NODE processor model=NAME`, and `report NODE cpu|ready|hand-over|arrived VM`.
+pub fn migration_report(world: &World, line: &Line<'_>, vm: VmId) -> Report {
+    let processor =
+        Processor { model: line.setting("model").unwrap_or_default().into(), ..Processor::default() };
+    let placement = world.state.compute.vms.get(&vm).and_then(|vm| vm.placement);
+    let (epoch, placed) = (last_migration(world, vm), placement.map_or(Epoch(0), |it| it.epoch));
+    let closed = world.state.volumes_of(vm).map(|(volume, _)| volume.id).collect();
+    match line.subject(1) {
+        "processor" => Report::Processor(processor),
+        "cpu" => Report::GuestCpu { vm, epoch: placed, cpu: Some(processor.host()) },
+        "ready" => Report::Migration { vm, epoch, report: MigrationReport::Ready },
+        "hand-over" => Report::Migration { vm, epoch, report: MigrationReport::HandOver { closed } },
+        _ => Report::Arrived { vm, epoch, is_same_guest: true },
+    }
 }

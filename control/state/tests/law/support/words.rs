@@ -249,6 +249,7 @@ fn change_hardware(world: &mut World, line: &Line<'_>) -> Command {
 
 fn vm(world: &mut World, line: &Line<'_>) -> Option<Command> {
     Some(match line.verb {
+        "migrate" => super::vm_control::migrate(world, line),
         "create-image" => Command::CreateImage(Box::new(create_image(world, line))),
         "copy-image" => {
             let origin = Origin {
@@ -428,6 +429,9 @@ fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
         "failed" => Report::ImageFailed { image, message: message.unwrap_or_default() },
         "disks" => nodes::disks(world, subject),
         "tunnels" => nodes::tunnels(line),
+        "processor" | "cpu" | "ready" | "hand-over" | "arrived" => {
+            super::vm_control::migration_report(world, line, vm)
+        }
         "repaired" => Report::NetworkRepaired { what: message.unwrap_or_default() },
         "orphans" => {
             let names = subject.split(',').filter(|name| !name.is_empty());

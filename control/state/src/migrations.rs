@@ -1,0 +1,127 @@
+//! Queries on live migrations: which are in progress, and whether a VM can move live.
+
+use scp_model::{
+    Epoch, Level, NodeId, Resources, Subject, Timestamp, Unit, VmId,
+    migration::{FAILURES_REMEMBERED_MS, Migration, MigrationPhase},
+    node::Node,
+    processor::GuestCpu,
+    sandbox::Power,
+    vm::{Vm, VmPhase},
+    volume::Volume,
+};
+
+use crate::State;
+
+/// So many nodes are named with what they lack.
+const NODES_NAMED_MAX: usize = 3;
+
+impl State {
+    /// The migrations that are not handed over yet.
+    pub fn migrations(&self) -> impl Iterator<Item = (&Vm, &Migration)> {
+        let vms = self.derived.migrating.iter().filter_map(|id| self.compute.vms.get(id));
+        vms.filter_map(|vm| Some((vm, vm.migration()?)))
+    }
+
+    /// Those of them whose destination is this node.
+    pub fn arrivals_on(&self, node: NodeId) -> impl Iterator<Item = (&Vm, &Migration)> {
+        self.migrations().filter(move |(_, migration)| migration.to == node)
+    }
+
+    /// The epoch under which a node prepares a VM or a head that it does not own yet.
+    pub fn arrival(&self, unit: Unit, node: NodeId) -> Option<Epoch> {
+        let vm = match unit {
+            Unit::Vm(vm) => vm,
+            Unit::Head(volume) => self.spec_of::<Volume>(volume)?.vm?,
+            Unit::Replica(_) | Unit::Member(_) | Unit::Instance(_) => return None,
+        };
+        self.migration_of(vm).filter(|migration| migration.to == node).map(|migration| migration.epoch)
+    }
+
+    /// A VM's migration that is not handed over yet.
+    pub fn migration_of(&self, vm: VmId) -> Option<&Migration> {
+        self.compute.vms.get(&vm)?.migration()
+    }
+
+    /// The CPU model of guests that start on a node now. None: the node has not reported its processor.
+    pub fn cpu_on(&self, node: NodeId) -> Option<GuestCpu> {
+        let own = self.nodes.get(&node)?.processor.as_deref()?;
+        let others = self.nodes.values().filter(|node| node.profile.compute.runs_vms());
+        Some(own.common(others.filter_map(|node| node.processor.as_deref())))
+    }
+
+    /// Why a VM cannot move live to any node.
+    pub fn why_not_live(&self, vm: &Vm) -> Option<&'static str> {
+        let node = vm.node().and_then(|node| self.nodes.get(&node));
+        let has_head = |volume| node.is_some_and(|node| self.grant(Unit::Head(volume), node.id).is_some());
+        Some(match () {
+            () if self.level < Level::THIRD => "not all servers are upgraded yet",
+            () if vm.spec.power != Power::Running || vm.status.phase != VmPhase::Running => {
+                "it is not running"
+            }
+            () if !node.is_some_and(Node::is_up) => "its server is down",
+            () if self.root_of(vm.id).is_none() => "its disk is a file of its server",
+            () if self.compute.nesting.contains(&Subject::Vm(vm.id)) => "it has nested virtualisation",
+            () if self.compute.sizes.contains_key(&vm.id) => "it was resized, and has not restarted since",
+            () if vm.status.observed_generation != vm.generation => "a change of it is in progress",
+            () if vm.control.cpu.is_none() => {
+                "it has not been stopped and started since its server was upgraded"
+            }
+            () if !self.volumes_of(vm.id).all(|(volume, _)| has_head(volume.id)) => {
+                "a volume of it is not open"
+            }
+            () => return None,
+        })
+    }
+
+    /// Why a node cannot continue this running guest, apart from what keeps any VM from it.
+    pub fn why_not_live_on(&self, vm: &Vm, node: &Node) -> Option<&'static str> {
+        let processor = node.processor.as_deref().zip(vm.control.cpu.as_deref());
+        let is_closing = |volume| self.evictions.contains_key(&(node.id, Unit::Head(volume)));
+        Some(match () {
+            () if vm.node() == Some(node.id) => "runs it already",
+            () if !processor.is_some_and(|(processor, cpu)| processor.can_run(cpu)) => {
+                "has another processor than the guest was started with"
+            }
+            () if self.volumes_of(vm.id).any(|(volume, _)| is_closing(volume.id)) => {
+                "has not closed a volume of it yet"
+            }
+            () => return None,
+        })
+    }
+
+    /// Why a VM cannot move live to this node, as a clause that follows the node's name.
+    pub fn migration_obstacle(&self, vm: &Vm, node: &Node) -> Option<String> {
+        let general = || self.obstacle(vm, node).map(|obstacle| obstacle.to_string());
+        let special = self.why_not_live_on(vm, node).map(str::to_owned);
+        if vm.node() == Some(node.id) { special } else { general().or(special) }
+    }
+
+    /// The best destination: one with a replica of the VM's disk, then the one with the most free memory.
+    pub fn migration_target(&self, vm: &Vm) -> Result<NodeId, String> {
+        self.why_not_live(vm).map_or(Ok(()), Err)?;
+        let root = self.root_of(vm.id).and_then(|root| self.storage.volumes.get(&root));
+        let rank = |node: &&Node| {
+            let Resources { memory_mib, .. } = self.free(node);
+            (root.is_some_and(|status| status.is_current(node.id)), memory_mib)
+        };
+        let others = || self.nodes.values().filter(|node| vm.node() != Some(node.id));
+        let best = others().filter(|node| self.migration_obstacle(vm, node).is_none()).max_by_key(rank);
+        best.map(|node| node.id).ok_or_else(|| {
+            let lack =
+                |node: &Node| Some(format!("{} {}", node.profile.name, self.migration_obstacle(vm, node)?));
+            let lacks: Vec<String> = others().filter_map(lack).take(NODES_NAMED_MAX).collect();
+            if lacks.is_empty() { "there is no other node".into() } else { lacks.join("; ") }
+        })
+    }
+
+    /// How many migrations from the VM's present placement have just failed.
+    pub fn failed_migrations(&self, vm: &Vm, now: Timestamp) -> u32 {
+        let is_recent = |last: &&Migration| {
+            matches!(last.phase, MigrationPhase::Failed(_))
+                && vm.placement.is_some_and(|placement| placement.epoch < last.epoch)
+                && now.since_ms(last.since) < FAILURES_REMEMBERED_MS
+        };
+        let last = vm.control.migration.as_deref().filter(is_recent);
+        last.map_or(0, |last| last.earlier_failures.saturating_add(1))
+    }
+}

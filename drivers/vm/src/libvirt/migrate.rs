@@ -1,0 +1,183 @@
+//! Executes the ops of a live migration.
+//!
+//! ```text
+//! Receive   files, taps, definition ─▶ offer ─▶ (the source starts QEMU here) ─▶ taps go behind their routers
+//! Send      once for each migration ─▶ send.rs, in the background ─▶ a fact
+//! EnsureVm  of an arrival: resume ─▶ restore its tracked connections ─▶ withdraw the offer
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use scp_model::{
+    Epoch, Fact, NodeId, VmId,
+    migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
+    op::{EnsureVm, Root},
+};
+use tokio::sync::{oneshot, watch};
+
+use super::{Libvirt, domain, send::Sender};
+use crate::{
+    DriverError,
+    disk::disk_error,
+    relay::{Directory, Offer, Peer, Places},
+};
+
+const LIBVIRT_SOCKET: &str = "/run/libvirt/libvirt-sock";
+/// How often the destination checks whether QEMU has opened its taps.
+const START_POLL: Duration = Duration::from_millis(50);
+
+/// The last migration that each VM was sent in. A sender ends with this process, so nothing of it is read back.
+#[derive(Default)]
+pub(super) struct Senders(Mutex<BTreeMap<VmId, Sending>>);
+
+struct Sending {
+    epoch: Epoch,
+    run: watch::Receiver<MigrationRun>,
+    /// Dropping it aborts.
+    _abort: oneshot::Sender<()>,
+}
+
+impl Senders {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<VmId, Sending>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn facts(&self) -> Vec<Fact> {
+        self.lock().iter().map(|(vm, it)| fact(*vm, it.epoch, it.run.borrow().clone())).collect()
+    }
+
+    /// Returns when the VM is not being sent. libvirt would refuse most calls on it until then.
+    pub(super) async fn abort(&self, vm: VmId) {
+        let run = self.lock().remove(&vm).map(|sending| sending.run);
+        if let Some(mut run) = run {
+            let _ = run.wait_for(|run| *run != MigrationRun::Sending).await;
+        }
+    }
+}
+
+fn fact(vm: VmId, epoch: Epoch, run: MigrationRun) -> Fact {
+    Fact::Migration(MigrationFact { vm, epoch, run })
+}
+
+impl Libvirt {
+    pub(super) async fn migrate(&self, op: &MigrationOp) -> Result<Vec<Fact>, DriverError> {
+        let (vm, epoch) = op.key();
+        let run = match op {
+            MigrationOp::Receive { order, from } => self.receive(order, *from).await?,
+            MigrationOp::Send(order) => self.send(*order).await?,
+            MigrationOp::Abort { .. } => MigrationRun::Aborted,
+        };
+        let mut facts = vec![fact(vm, epoch, run)];
+        if !matches!(op, MigrationOp::Send(_)) {
+            facts.extend(self.told(&format!("migrating VM {vm}"), vm).await?);
+        }
+        Ok(facts)
+    }
+
+    fn places(&self, vm: VmId, epoch: Epoch) -> Places {
+        let (instance, console) = (self.files.dir(vm, epoch), self.files.console_socket(vm));
+        Places { instance, volumes: self.config.volumes.clone(), console }
+    }
+
+    async fn receive(&self, order: &EnsureVm, from: NodeId) -> Result<MigrationRun, DriverError> {
+        let (vm, epoch, doing) = (order.vm, order.epoch, format!("preparing to receive VM {}", order.vm));
+        self.refuse_newer_files(&doing, vm, epoch).await?;
+        if Directory::of(epoch).is_published() {
+            return Ok(MigrationRun::Receiving);
+        }
+        if let Some((record, _)) = self.find_own(&doing, vm).await?.filter(|(record, _)| record.epoch < epoch)
+        {
+            self.take_away(&doing, vm, record.epoch).await?;
+        }
+        self.prepare(&doing, order, order.reboots).await?;
+        let root = match &order.root {
+            Root::Volume(disk) => Some(*disk),
+            Root::Local(_) => None,
+        };
+        let socket = self.config.uri.split(['?', '&']).find_map(|part| part.strip_prefix("socket="));
+        let offer = Offer {
+            from,
+            vm,
+            libvirt: PathBuf::from(socket.unwrap_or(LIBVIRT_SOCKET)),
+            places: self.places(vm, epoch),
+            disks: root.into_iter().chain(order.volumes.iter().copied()).collect(),
+        };
+        Directory::of(epoch).publish(&offer).map_err(|error| disk_error(&doing, &error))?;
+        self.connect_when_started(vm, epoch);
+        Ok(MigrationRun::Receiving)
+    }
+
+    /// Moving a tap takes tens of milliseconds, which would otherwise be part of the guest's pause.
+    fn connect_when_started(&self, vm: VmId, epoch: Epoch) {
+        let (link, connections) = (Arc::downgrade(&self.link), self.config.connections.clone());
+        tokio::spawn(async move {
+            while let Some(link) = link.upgrade().filter(|_| Directory::of(epoch).is_published()) {
+                let found = link.run("receiving a guest", move |connect| domain::find(connect, vm)).await;
+                if matches!(found, Ok(Some(found)) if found.is_held) {
+                    // If it fails, it is repeated when the guest is resumed.
+                    return drop(connections.connect(vm).await);
+                }
+                tokio::time::sleep(START_POLL).await;
+            }
+        });
+    }
+
+    /// Connects a guest that was migrated here while it is resumed. It need not wait: what it sends too early is dropped.
+    pub(super) async fn connect_arrival(
+        &self,
+        order: &EnsureVm,
+        resume: impl Future<Output = Result<(), DriverError>>,
+    ) -> Result<(), DriverError> {
+        let (dir, connections) = (Directory::of(order.epoch), &self.config.connections);
+        let connect = async {
+            connections.track(order.vm, &fs::read_to_string(dir.connections()).unwrap_or_default()).await;
+            connections.connect(order.vm).await
+        };
+        let (resumed, connected) = tokio::join!(resume, connect);
+        resumed.and(connected).map(|()| dir.remove())
+    }
+
+    async fn send(&self, order: SendVm) -> Result<MigrationRun, DriverError> {
+        let (vm, epoch, doing) = (order.vm, order.epoch, format!("sending VM {}", order.vm));
+        let known =
+            self.senders.lock().get(&vm).filter(|it| it.epoch == epoch).map(|it| it.run.borrow().clone());
+        if let Some(run) = known {
+            return Ok(run);
+        }
+        self.senders.abort(vm).await;
+        let marker = self.files.dir(vm, order.instance).join("sent-in");
+        if fs::read_to_string(&marker).is_ok_and(|text| text == epoch.0.to_string()) {
+            return Ok(MigrationRun::Failed("scpd was restarted".into()));
+        }
+        let found = self.find_own(&doing, vm).await?;
+        if !found.is_some_and(|(record, state)| record.epoch == order.instance && state.has_a_guest()) {
+            return Ok(MigrationRun::Failed("the guest is not running".into()));
+        }
+        // Not synced: a power cut also ends the guest.
+        fs::write(&marker, epoch.0.to_string()).map_err(|error| disk_error(&doing, &error))?;
+        let identity = self.config.dir.with_file_name("identity");
+        let sender = Sender {
+            order,
+            uri: self.config.uri.clone(),
+            peer: Peer { identity, node: order.to, address: order.address, epoch },
+            places: self.places(vm, order.instance),
+            connections: self.config.connections.clone(),
+        };
+        let ((abort, aborted), (outcome, run)) = (oneshot::channel(), watch::channel(MigrationRun::Sending));
+        self.senders.lock().insert(vm, Sending { epoch, run, _abort: abort });
+        let facts = self.facts.clone();
+        tokio::spawn(async move {
+            let run = sender.run(async { drop(aborted.await) }).await;
+            tracing::info!(%vm, ?run, "a guest is no longer being sent");
+            outcome.send_replace(run.clone());
+            let _ = facts.send(fact(vm, epoch, run)).await;
+        });
+        Ok(MigrationRun::Sending)
+    }
+}

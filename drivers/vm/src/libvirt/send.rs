@@ -1,0 +1,270 @@
+//! The source of a live migration: sends a guest through the [`relay`](crate::relay), and decides whether it was sent.
+//!
+//! # Guarantees
+//! - A guest counts as sent only if its process here has ended, and it did not run after its last state had left.
+//! - A migration is attempted once. The destination may still have a whole guest of an earlier attempt, which is outdated.
+//!
+//! # Failure paths
+//! - The destination is silent, or the guest's memory does not converge: the relay is cut, and libvirt resumes the guest.
+//! - `scpd` ends: so do the relay and its connections to libvirt. The next `scpd` reports the migration as failed.
+
+use std::{
+    fs, io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use scp_model::{
+    Epoch, VmId,
+    migration::{MigrationRun, SendVm},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+use virt::{
+    connect::Connect,
+    domain::{Domain, MigrateParameters},
+    error::Error,
+};
+use virt_sys as sys;
+
+use crate::{
+    Connections,
+    domain_xml::domain_name,
+    record::MIGRATED,
+    relay::{self, Directory, Offer, Peer, Places},
+};
+
+/// QEMU stops the guest when it can send the rest within this many milliseconds.
+const DOWNTIME_MS: u64 = 50;
+/// Until the first byte: the destination starts QEMU meanwhile.
+const START_WITHIN: Duration = Duration::from_secs(60);
+/// The longest time without a byte. The guest may be paused for so long.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// QEMU slows a busy guest down by a tenth in every other pass, so it is at its slowest before this many.
+const PASSES_MAX: u64 = 30;
+/// How long libvirt has to resume the guest after the relay was cut.
+const CUT_WITHIN: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(2);
+/// The guest is paused meanwhile, and would lose only idle connections.
+const CONNECTIONS_WITHIN: Duration = Duration::from_millis(300);
+
+pub(super) struct Sender {
+    pub(super) order: SendVm,
+    pub(super) uri: String,
+    pub(super) peer: Peer,
+    pub(super) places: Places,
+    pub(super) connections: Arc<dyn Connections>,
+}
+
+/// A connection that is closed with its last user.
+struct Connection(Connect);
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let _ = self.0.close();
+    }
+}
+
+type Outcome = Result<(), String>;
+
+impl Sender {
+    /// Returns when the guest is sent, or is not going to be.
+    pub(super) async fn run(self, abort: impl Future<Output = ()>) -> MigrationRun {
+        let dir = Directory::of(self.order.epoch);
+        let outcome = self.send(&dir, abort).await;
+        dir.remove();
+        outcome.map_or_else(MigrationRun::Failed, |()| MigrationRun::Sent)
+    }
+
+    async fn send(&self, dir: &Directory, abort: impl Future<Output = ()>) -> Outcome {
+        let offer = timeout(SILENCE_MAX, self.peer.offer()).await;
+        let offer = offer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        let offer = offer.map_err(|error| format!("the destination is not reached: {error}"))?;
+        let listeners = dir
+            .create()
+            .and_then(|()| Ok((relay::listen(&dir.libvirt())?, relay::listen(&dir.stream(self.order.vm))?)));
+        let (libvirt, stream) =
+            listeners.map_err(|error| format!("cannot listen for the stream: {error}"))?;
+        let process = qemu_process(self.order.vm);
+        let (destination, mut migrated) = self.start(dir, offer)?;
+        let (sent, (copied, are_copied)) = (AtomicU64::new(0), oneshot::channel());
+        let copy_connections = async {
+            let connections = self.connections.tracked(self.order.vm).await;
+            if let Err(error) = self.peer.send_connections(&connections).await {
+                tracing::warn!(vm = %self.order.vm, %error, "the guest's tracked connections were not sent");
+            }
+            let _ = copied.send(());
+        };
+        let relays = async {
+            let stream = self.peer.relay_stream(stream, &sent, copy_connections);
+            let ended = tokio::join!(self.peer.relay_libvirt(libvirt), stream);
+            tracing::debug!(?ended, "the relays of a migration have ended");
+            std::future::pending().await
+        };
+        let is_sent = async {
+            let outcome = tokio::select! {
+                outcome = &mut migrated => outcome.unwrap_or_else(|_| Err("libvirt's client has ended".into())),
+                () = has_arrived(self.order.vm, process, destination) => Ok(()),
+            };
+            if outcome.is_ok() {
+                let _ = timeout(CONNECTIONS_WITHIN, are_copied).await;
+            }
+            outcome
+        };
+        let why = tokio::select! {
+            outcome = is_sent => return outcome,
+            why = stall(&sent, self.order.memory_mib << 20) => why,
+            () = abort => "it was cancelled",
+            never = relays => never,
+        };
+        // The relays are cut now. libvirt may have got its last answer just before.
+        match timeout(CUT_WITHIN, migrated).await {
+            Ok(Ok(Ok(()))) => Ok(()),
+            _ => Err(why.into()),
+        }
+    }
+
+    /// libvirt's call blocks for as long as the migration takes, so it has a thread and connections of its own.
+    fn start(
+        &self,
+        dir: &Directory,
+        offer: Offer,
+    ) -> Result<(oneshot::Receiver<Arc<Connection>>, oneshot::Receiver<Outcome>), String> {
+        let ((connected, destination), (done, migrated)) = (oneshot::channel(), oneshot::channel());
+        let (order, uri, places, dir) = (self.order, self.uri.clone(), self.places.clone(), dir.clone());
+        let migrate = move || -> Result<(), Error> {
+            let source = Connection(Connect::open(Some(&uri))?);
+            let uri = format!("qemu+unix:///system?socket={}", dir.libvirt().display());
+            let destination = Arc::new(Connection(Connect::open(Some(&uri))?));
+            let _ = connected.send(destination.clone());
+            let domain = Domain::lookup_by_uuid(&source.0, order.vm.0)?;
+            let xml = domain.get_xml_desc(sys::VIR_DOMAIN_XML_MIGRATABLE)?;
+            let parameters = MigrateParameters {
+                dest_xml: Some(arrival_xml(&xml, (order.instance, order.epoch), &places, &offer)),
+                uri: Some(format!("unix://{}", dir.stream(order.vm).display())),
+                ..MigrateParameters::default()
+            };
+            domain.migrate_set_max_downtime(DOWNTIME_MS, 0)?;
+            let flags = sys::VIR_MIGRATE_LIVE
+                | sys::VIR_MIGRATE_PAUSED
+                | sys::VIR_MIGRATE_AUTO_CONVERGE
+                | sys::VIR_MIGRATE_ABORT_ON_ERROR;
+            domain.migrate3(&destination.0, parameters, flags).map(drop)
+        };
+        let work = move || drop(done.send(migrate().map_err(|error| error.message().to_owned())));
+        let spawned = std::thread::Builder::new().name("libvirt-migrate".into()).spawn(work);
+        spawned.map(|_| (destination, migrated)).map_err(|error| error.to_string())
+    }
+}
+
+/// Why the migration is given up.
+async fn stall(sent: &AtomicU64, memory_bytes: u64) -> &'static str {
+    let (mut before, mut deadline) = (0, Instant::now() + START_WITHIN);
+    loop {
+        sleep(Duration::from_millis(250)).await;
+        let now = sent.load(Ordering::Relaxed);
+        if now > memory_bytes.saturating_mul(PASSES_MAX) {
+            return "the guest changes its memory faster than it can be sent";
+        }
+        if now != before {
+            (before, deadline) = (now, Instant::now() + SILENCE_MAX);
+        } else if Instant::now() >= deadline {
+            return "the transfer makes no progress";
+        }
+    }
+}
+
+/// The file in `/proc` that is empty or missing once the guest's QEMU has ended.
+fn qemu_process(vm: VmId) -> Option<String> {
+    let pid = fs::read_to_string(format!("/run/libvirt/qemu/{}.pid", domain_name(vm))).ok()?;
+    let file = format!("/proc/{}/cmdline", pid.trim().parse::<u32>().ok()?);
+    String::from_utf8_lossy(&fs::read(&file).ok()?).contains(&domain_name(vm)).then_some(file)
+}
+
+/// Returns sooner than libvirt's call, which takes some tenths of a second to clean up; or never.
+///
+/// libvirt resumes the source only if the destination has failed, or its answer was lost with their connection. So a guest whose
+/// process has ended did not run again if that same connection shows afterwards that the destination has finished.
+async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Arc<Connection>>) {
+    if let Some((process, destination)) = process.zip(destination.await.ok()) {
+        let has_ended = || match fs::read(&process) {
+            Ok(bytes) => bytes.is_empty(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        while !has_ended() {
+            sleep(POLL).await;
+        }
+        let state =
+            tokio::task::spawn_blocking(move || Domain::lookup_by_uuid(&destination.0, vm.0)?.get_state());
+        let finished = (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_USER as i32);
+        if matches!(state.await, Ok(Ok(state)) if state == finished) {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// The running guest's XML with the destination's paths and epoch.
+///
+/// Each volume gets a geometry. QEMU would otherwise read its first sector, which a waiting head cannot answer.
+fn arrival_xml(xml: &str, epochs: (Epoch, Epoch), own: &Places, offer: &Offer) -> String {
+    let text = |path: &Path| quick_xml::escape::escape(path.to_string_lossy()).into_owned();
+    let (before, after) = epochs;
+    let migrated = format!(" {MIGRATED}=\"yes\"");
+    let mut xml = xml
+        .replace(&migrated, "")
+        .replace(&format!(" epoch=\"{}\"", before.0), &format!(" epoch=\"{}\"{migrated}", after.0))
+        .replace(&format!("'{}/", text(&own.instance)), &format!("'{}/", text(&offer.places.instance)))
+        .replace(&format!("'{}/", text(&own.volumes)), &format!("'{}/", text(&offer.places.volumes)))
+        .replace(&text(&own.console), &text(&offer.places.console))
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("<geometry "))
+        .collect::<Vec<_>>()
+        .join("\n");
+    for disk in &offer.disks {
+        let serial = format!("<serial>{}</serial>", &disk.volume.0.simple().to_string()[..20]);
+        let cylinders = (disk.size_mib * 2048 / (16 * 63)).clamp(2, 16_383);
+        xml = xml.replace(&serial, &format!("<geometry cyls='{cylinders}' heads='16' secs='63'/>{serial}"));
+    }
+    xml
+}
+
+#[cfg(test)]
+mod tests {
+    use scp_model::{NodeId, ResourceId, op::VolumeDisk};
+
+    use super::*;
+
+    #[test]
+    fn the_arrival_has_the_destinations_paths_and_epoch() {
+        let places = |dir: &str, epoch: u64| Places {
+            instance: format!("/{dir}/vm/{epoch}").into(),
+            volumes: format!("/run/{dir}").into(),
+            console: format!("/console/{dir}.sock").into(),
+        };
+        let domain = |dir: &str, epoch: u64, geometry: &str| {
+            format!(
+                "<scp:vm epoch=\"{epoch}\" migrated=\"yes\"/><source file='/{dir}/vm/{epoch}/seed.img'/>\n\
+                 <host socket='/run/{dir}/v/guest.sock'/><source path='/console/{dir}.sock'/>\n\
+                 {geometry}<serial>00000000000000000000</serial>"
+            )
+        };
+        let disks = vec![VolumeDisk { volume: ResourceId::from_u128(1), size_mib: 256 }];
+        let offer = Offer {
+            from: NodeId(1),
+            vm: VmId::from_u128(1),
+            libvirt: "/l".into(),
+            places: places("b", 9),
+            disks,
+        };
+        let sent = domain("a", 4, "<geometry cyls='2' heads='16' secs='63'/>\n");
+        let arrived = arrival_xml(&sent, (Epoch(4), Epoch(9)), &places("a", 4), &offer);
+        assert_eq!(arrived, domain("b", 9, "<geometry cyls='520' heads='16' secs='63'/>"));
+    }
+}

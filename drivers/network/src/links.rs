@@ -288,6 +288,10 @@ impl Links {
             if there != Some(link) {
                 steps.ip.push(link.setting(name));
                 steps.bridge.extend(link.place.as_ref().map(|place| place.setting(name)));
+                if link.address.is_some() {
+                    // Setting a hardware address deletes the link's neighbours, even if it is the same one.
+                    seen.to_mut().neighbours.retain(|key, _| !key.ends_with(&format!(" dev {name}")));
+                }
             }
         }
         steps.ip.extend(changes(Verbs::ADDRESS, &self.addresses, &seen.addresses));

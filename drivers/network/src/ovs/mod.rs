@@ -41,6 +41,8 @@ const BRIDGE: &str = "scp-tunnels";
 const VXLAN: &str = "scp-vxlan";
 /// The tools would wait for a hung daemon forever.
 const TIMEOUT: &str = "--timeout=30";
+/// Before that, Open vSwitch 3.1.0 starts no threads for the kernel's datapath.
+const UPTIME_S_MIN: u64 = 10;
 /// sFlow samples one frame in so many, as Open vSwitch does by default.
 const SAMPLING: u32 = 400;
 
@@ -117,6 +119,20 @@ pub(crate) fn remove_bridge() -> Result<(), NetworkError> {
     vsctl(&format!("--if-exists del-br {BRIDGE}")).map(drop)
 }
 
+/// A kernel datapath that Open vSwitch 3.1.0 opens in the first seconds after a boot loses every packet, until it is closed
+/// with its last bridge. A bridge from before the reboot causes that.
+fn close_early_datapath() -> Result<(), NetworkError> {
+    remove_bridge()?;
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap_or_default();
+    match uptime.split('.').next().and_then(|seconds| seconds.parse::<u64>().ok()) {
+        Some(seconds) if seconds < UPTIME_S_MIN => Err(NetworkError::Tool {
+            program: "ovs-vswitchd".into(),
+            why: format!("is not used in the first {UPTIME_S_MIN} seconds after a boot"),
+        }),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// The bridge's settings and table 0. What cannot be read is left out.
 fn listing() -> String {
     let settings = vsctl(&format!(
@@ -179,6 +195,9 @@ impl Ovs {
     fn set_up(&self, underlay: &Underlay) -> Result<(), NetworkError> {
         check_running().map_err(NetworkError::Lacks)?;
         let (local, number, is_userspace) = (self.local, flows::VXLAN_PORT, self.is_userspace()?);
+        if !is_userspace && !seen::devices()?.keys().any(|name| names::ovs_port_of(name).is_some()) {
+            close_early_datapath()?;
+        }
         let has_port = || {
             let found = vsctl(&format!("--if-exists get interface {VXLAN} ofport"))?;
             Ok::<_, NetworkError>(found.trim() == number.to_string())
@@ -187,16 +206,21 @@ impl Ovs {
             // Open vSwitch does not retry a port that failed.
             vsctl(&format!("--if-exists del-port {VXLAN}"))?;
         }
+        // As the kernel's devices have it: over IPv6 they drop packets without a checksum.
+        let options = format!(
+            r#"key=flow,remote_ip=flow,local_ip="{local}",dst_port="{TUNNEL_PORT}",df_default="false",csum="true""#
+        );
         let datapath = if is_userspace { "netdev" } else { "system" };
         vsctl(&format!(
             "--may-exist add-br {BRIDGE} -- set bridge {BRIDGE} datapath_type={datapath} fail_mode=secure -- \
              --may-exist add-port {BRIDGE} {VXLAN} -- set interface {VXLAN} type=vxlan ofport_request={number} \
-             options={{key=flow,remote_ip=flow,local_ip=\"{local}\",dst_port=\"{TUNNEL_PORT}\",df_default=\"false\"}}"
+             options={{{options}}}"
         ))?;
         let is_blocked = is_userspace && underlay.encryption == TunnelEncryption::On;
+        let monitored = self.remove_stale_ports().and_then(|()| self.monitor());
+        // After the mirror: Open vSwitch 3.1 applies one to running connections only when flows change.
         change_flows(&flows::admit(&if is_blocked { BTreeSet::new() } else { underlay.members.clone() }))?;
-        self.remove_stale_ports()?;
-        self.monitor()?;
+        monitored?;
         match has_port()? {
             true => Ok(()),
             false => Err(NetworkError::Tool {

@@ -56,8 +56,11 @@ fn job() -> Result<String> {
     cargo::use_programs_of_tests();
     let scpd = cargo::build_binaries()?.scpd;
     let programs = scpd.parent().context("scpd is in no directory")?;
-    let mut job =
-        format!("modprobe -a openvswitch wireguard\nexport SCP_BINARIES='{}'\n", programs.display());
+    // The driver does not use Open vSwitch in the first ten seconds after a boot.
+    let mut job = format!(
+        "modprobe -a openvswitch wireguard\nsleep 10\nexport SCP_BINARIES='{}'\n",
+        programs.display()
+    );
     for (test, arguments) in TESTS {
         let program = program(test, programs)?;
         job.push_str(&format!("'{}' --test-threads=1 --color=never {arguments}\n", program.display()));
@@ -74,7 +77,18 @@ fn run_guest(dir: &Path) -> Result<()> {
     let modules = dir.join("kernel/lib/modules");
     let parameters = "console=ttyS0 quiet loglevel=1 mitigations=off panic=-1";
     let mut qemu = Command::new("timeout");
-    qemu.args([LIMIT_S, "qemu-system-x86_64", "-accel", "tcg", "-cpu", "Westmere", "-m", "3072"]);
+    qemu.args([
+        LIMIT_S,
+        "qemu-system-x86_64",
+        "-accel",
+        "tcg",
+        "-cpu",
+        "Westmere",
+        "-smp",
+        "2",
+        "-m",
+        "3072",
+    ]);
     qemu.args(["-nodefaults", "-display", "none", "-serial", "stdio", "-no-reboot"]);
     qemu.args(["-virtfs", "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"]);
     qemu.arg("-kernel").arg(&kernel.image).arg("-initrd").arg(&initrd);

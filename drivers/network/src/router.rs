@@ -194,13 +194,17 @@ impl LiveRouter {
     /// Makes its links what the order says, and tells what somebody else had done to them. `is_read`: what is there is read,
     /// though it is known.
     fn connect(&mut self, order: &Router, node: IpAddr, is_read: bool) -> Result<Vec<String>, NetworkError> {
-        let (repairs, seen) = match self.known.take() {
+        let (repairs, mut seen) = match self.known.take() {
             Some(known) if !is_read => (vec![], known),
             known => {
                 let seen = self.inside(|| seen::router(self.number, &*self.tunnels))?;
                 (known.map(|known| known.differences(&seen)).unwrap_or_default(), seen)
             }
         };
+        // The tap of a guest that did not arrive was never up, so the kernel does not show that nobody has it open.
+        let ordered = ordered_taps(order);
+        let unused = seen.ports().into_iter().filter(|tap| !seen.links[tap].is_up && !ordered.contains(tap));
+        seen.abandoned.extend(unused.collect::<Vec<_>>());
         let (taps, mtu) = (seen.ports(), self.encryption.guest_mtu(node));
         let wanted = Links::of_router(&RouterContext { router: self.number, node, mtu, taps: &taps }, order);
         let steps = wanted.steps_from(&seen);

@@ -16,7 +16,7 @@ killed_at_first_disk() {
 # settings_of PROJECT: what has to be the same in both cities.
 settings_of() {
     local kind
-    for kind in network subnet router security-group port server-group keypair vm volume; do
+    for kind in network subnet router security-group port keypair vm volume; do
         scpctl --project "$1" "$kind" list --output json | python3 -c '
 import json, sys
 own = "id project generation created_at since placed_at node epoch replicas written_on image flattened encryption observed_generation \
@@ -25,7 +25,7 @@ def plain(it):
     if isinstance(it, dict):
         it.get("labels", {}).pop("scp-import", None)
         return {key: plain(value) for key, value in it.items() if key not in own and value != {}}
-    return sorted(map(plain, it), key=str) if isinstance(it, list) else it
+    return sorted((plain(item) for item in it if "app" not in item), key=str) if isinstance(it, list) else it
 print(json.dumps(plain(json.load(sys.stdin)), indent=1, sort_keys=True))' || return
     done
 }

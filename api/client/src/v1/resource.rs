@@ -152,6 +152,9 @@ pub struct SecurityGroupChange {
 pub struct Port {
     pub network: Reference,
     pub vm: Option<Reference>,
+    /// The application to whose instance it belongs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Reference>,
     pub mac: String,
     pub addresses: Vec<String>,
     pub security_groups: Vec<Reference>,

@@ -150,6 +150,9 @@ impl Description {
         let id = &project.id.clone();
         let volumes = list::<v1::Volume>(client, id).await?;
         let (shares, volumes) = volumes.into_iter().partition(|it| it.spec.share.is_some());
+        // Those of instances come and go with them.
+        let mut ports = list::<v1::Port>(client, id).await?;
+        ports.retain(|it| it.spec.app.is_none());
         Ok(Self {
             format: FORMAT,
             project,
@@ -161,7 +164,7 @@ impl Description {
             subnets: list(client, id).await?,
             routers: list(client, id).await?,
             security_groups: list(client, id).await?,
-            ports: list(client, id).await?,
+            ports,
             floating_ips: list(client, id).await?,
             server_groups: list(client, id).await?,
             images: list_images(client, id).await?,

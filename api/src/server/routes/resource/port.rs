@@ -188,6 +188,7 @@ impl Served for Port {
         v1::Port {
             network: reference(state, Kind::Network, self.network),
             vm: self.vm.map(|vm| vm_reference(state, vm)),
+            app: state.derived.instance_ports.get(&resource.id).map(|it| reference(state, Kind::App, it.app)),
             mac: mac_text(self.mac.unwrap_or_default()),
             settings: settings::of_port(self),
             addresses: self.addresses.iter().map(ToString::to_string).collect(),

@@ -62,19 +62,10 @@ impl Import<'_> {
         .await
     }
 
-    pub(super) fn note_if_unencrypted(&self, what: &str, before: EncryptionState, now: EncryptionState) {
-        if before != EncryptionState::Unencrypted && now == EncryptionState::Unencrypted {
-            self.note(format!("{what} is not encrypted at rest here"));
-        }
-    }
-
     /// It begins as an image. An encrypted volume copies the data, and the image is deleted.
     pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
-        let (client, item, name) = (self.client, Item::Volume(source), &source.name);
+        let (client, item) = (self.client, Item::Volume(source));
         let image_name = self.temporary_name(item);
-        if source.spec.iops_limit.or(source.spec.mib_per_s_limit).is_some() {
-            self.note(format!("volume {name} has no limits here; an operator sets them"));
-        }
         let mut made = match self.progress_of(source).await? {
             Progress::Missing => {
                 let image = match self.own_image(&image_name).await? {
@@ -93,19 +84,13 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
-        self.note_if_unencrypted(&format!("volume {name}"), source.spec.encryption, made.spec.encryption);
         if made.spec.encryption != EncryptionState::Unencrypted {
             let change = v1::VolumeChange { encrypt: true, ..Default::default() };
             made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
         }
-        if let Some(image) = self.own_image(&image_name).await? {
-            match made.spec.encryption == EncryptionState::Converting || made.spec.flattened {
-                true => client.delete_image(&image.id, None).await?,
-                false => self.note(format!("volume {name} depends on the new image {image_name}")),
-            }
-        }
-        if made.id != source.id && !source.spec.boots {
-            self.note(format!("volume {name} has a new id, and so a new name in a guest's /dev/disk/by-id"));
+        let copies_data = made.spec.encryption == EncryptionState::Converting || made.spec.flattened;
+        if let Some(image) = self.own_image(&image_name).await?.filter(|_| copies_data) {
+            client.delete_image(&image.id, None).await?;
         }
         wait::volume(self.app, client, &made.id).await?;
         self.finish(source.into(), &made.id).await
@@ -129,15 +114,8 @@ impl Import<'_> {
         self.note_passwords(source);
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.app.out.talk(format!("Importing database {name}."));
-        self.note_if_unencrypted(&format!("database {name}"), it.encryption, made.spec.encryption);
         // Commits would wait for a replica for ever.
         let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
-        if is_alone && it.wanted_members > 1 {
-            self.note(format!(
-                "database {name} has one member instead of {}: the city has one server",
-                it.wanted_members
-            ));
-        }
         let first = DatabaseChange {
             members: is_alone.then_some(1),
             user: Some(owner.clone()),
@@ -175,9 +153,6 @@ impl Import<'_> {
                     "user {user} of database {name} needs a new password: scpctl db user add {name} {user} --project {project}"
                 ));
             }
-        }
-        if let Some(public) = &source.spec.public {
-            self.note(format!("database {name} is private here; its public address was {}", public.address));
         }
     }
 }

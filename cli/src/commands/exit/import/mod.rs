@@ -9,6 +9,7 @@
 //! An administrator's import does nothing that needs more than a manager, except for creating the project and missing flavors.
 
 mod data;
+mod differences;
 mod network;
 mod project;
 mod share;
@@ -194,6 +195,8 @@ impl Import<'_> {
             self.database(it).await.map_err(within("database", &it.name))?;
         }
         self.workloads().await?;
+        self.note_openstack_names();
+        self.differences().await?;
         self.roles().await
     }
 
@@ -212,6 +215,8 @@ impl Import<'_> {
                 if matches!(error.exit, Exit::Usage | Exit::NotFound | Exit::Denied | Exit::Refused) =>
             {
                 let why = if error.why.is_empty() { error.what } else { error.why.join("; ") };
+                // A repeated import skips a complete object, and would not find this out again.
+                self.app.out.talk(format!("warning: {what} is not imported"));
                 self.note(format!("{what} is not imported: {why}"));
                 Ok(None)
             }
@@ -322,12 +327,6 @@ impl Import<'_> {
                 it.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
             let change = v1::AnnotationsChange { description: it.description.clone(), metadata };
             client.annotate(&kind, id, None, &change).await?;
-        }
-        if source.annotations.is_some_and(|it| it.display_name.is_some() || !it.tags.is_empty()) {
-            self.note(format!(
-                "{kind} {}: its name and tags in OpenStack's API are not imported",
-                source.name
-            ));
         }
         if source.is_protected {
             client.set_protection(source.collection, id, true).await?;

@@ -105,12 +105,6 @@ impl Import<'_> {
             ..Default::default()
         };
         self.client.change_resource::<v1::Router>(&made.id, None, &change).await?;
-        if let Some(external) = router.settings.external_network.as_ref().filter(|it| !it.is_empty()) {
-            self.note(format!(
-                "router {}: its external network {external} belongs to the other city",
-                source.name
-            ));
-        }
         self.finish(source.into(), &made.id).await
     }
 }

@@ -118,7 +118,8 @@ impl<'a> Import<'a> {
         let lacking = classes.chain(there.policy.iter().filter(|it| !here.policy.contains(it)));
         let lacking = lacking.map(String::as_str).collect::<Vec<_>>().join(" and ");
         let former = &self.export.statement.country;
-        if country != former && here.policy.iter().any(|it| it.contains("home")) {
+        let names_home = |it: &String| it.contains("home") && here.policy.contains(it);
+        if country != former && there.policy.iter().any(names_home) {
             self.note(format!("home in the policy meant {former}, and means {country} here"));
         }
         if lacking.is_empty() {

@@ -76,11 +76,6 @@ impl Import<'_> {
         };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.app.out.talk(format!("Importing share {}.", source.name));
-        self.note_if_unencrypted(
-            &format!("share {}", source.name),
-            source.spec.encryption,
-            made.spec.encryption,
-        );
         let file = self.export.file(Item::Share(source))?;
         if !share_tar::is_empty(&file).map_err(|error| CliError::file(&file, &error))? {
             let unpacker =

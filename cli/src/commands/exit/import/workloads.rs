@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Without the last one, which is the name below the city's domain.
-fn own_routes(routes: &[String]) -> &[String] {
+pub(super) fn own_routes(routes: &[String]) -> &[String] {
     routes.split_last().map_or(routes, |(_, own)| own)
 }
 
@@ -102,11 +102,6 @@ impl Import<'_> {
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
-        if (made.resources.vcpus, made.resources.memory_mib)
-            != (source.resources.vcpus, source.resources.memory_mib)
-        {
-            self.note(format!("vm {name} has the larger flavor {}", made.flavor));
-        }
         if self.app.global.wait && made.power == v1::Power::Running {
             wait::vm(self.app, self.client, &made.id, wait::Goal::Running).await?;
         }
@@ -193,9 +188,6 @@ impl Import<'_> {
             self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
             return Ok(());
         }
-        if it.published_release.is_some() || it.origin.is_some() {
-            self.note(format!("app {name} is not published here, and has no origin in a catalog"));
-        }
         let made = match self.progress_of(source).await? {
             Progress::Missing => {
                 self.app.out.talk(format!("Creating app {name}."));
@@ -215,19 +207,9 @@ impl Import<'_> {
         for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
-            self.note_route(route, added.map(|it| it.spec.router_addresses).map_err(Into::into))?;
+            self.attempt(&format!("the route {route}"), added)?;
         }
         self.finish(source.into(), &made.id).await
-    }
-
-    fn note_route(&self, route: &str, added: Result<Vec<String>>) -> Result<()> {
-        if let Some(addresses) = self.attempt(&format!("the route {route}"), added)? {
-            self.note(format!(
-                "{route} has to resolve to {}, and needs its certificate",
-                addresses.join(" or ")
-            ));
-        }
-        Ok(())
     }
 
     /// Uploads the package, and gives the application a user in each of its databases.
@@ -302,7 +284,6 @@ impl Import<'_> {
             let changed = client.change_resource::<v1::FloatingIp>(&made.id, None, &change).await;
             self.attempt(&format!("port {} of floating IP {}", forward.port, source.name), changed)?;
         }
-        self.note(format!("floating IP {} is {} instead of {}", source.name, made.spec.address, it.address));
         self.finish(source.into(), &made.id).await
     }
 
@@ -344,18 +325,10 @@ impl Import<'_> {
             made = self.begin(source, &request).await;
         }
         let Some(made) = made? else { return Ok(()) };
-        if let Some((now, before)) = made.spec.port.zip(it.port).filter(|(now, before)| now != before) {
-            self.note(format!("lb {} has port {now} instead of {before}", source.name));
-        }
-        if let Some((now, before)) =
-            made.spec.address.as_ref().zip(it.address.as_ref()).filter(|(now, before)| now != before)
-        {
-            self.note(format!("lb {} has the address {now} instead of {before}", source.name));
-        }
         for route in own_routes(&it.routes) {
             let change = v1::LoadBalancerChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = self.client.change_resource::<v1::LoadBalancer>(&made.id, None, &change).await;
-            self.note_route(route, added.map(|it| it.spec.router_addresses).map_err(Into::into))?;
+            self.attempt(&format!("the route {route}"), added)?;
         }
         self.finish(source.into(), &made.id).await
     }

@@ -1,0 +1,141 @@
+//! Compares the imported objects with the exported ones. It reads the city, so it also covers what an interrupted import did.
+
+use scp_client::v1::{self, EncryptionState, Resource, ResourceKind};
+
+use super::{Import, workloads::own_routes};
+use crate::{commands::exit::description, error::Result};
+
+fn lost_encryption(before: EncryptionState, now: EncryptionState) -> Option<String> {
+    let is_lost = before != EncryptionState::Unencrypted && now == EncryptionState::Unencrypted;
+    is_lost.then(|| "it is not encrypted at rest".into())
+}
+
+fn changed<T: PartialEq + std::fmt::Display>(what: &str, before: T, now: T) -> Option<String> {
+    (before != now).then(|| format!("{what} is {now} instead of {before}"))
+}
+
+fn routes(before: &[String], now: &[String], addresses: &[String]) -> Vec<Option<String>> {
+    let describe = |route: &String| match now.contains(route) {
+        true => format!("{route} has to resolve to {}, and needs its certificate", addresses.join(" or ")),
+        false => format!("it lacks the route {route}"),
+    };
+    before.iter().map(describe).map(Some).collect()
+}
+
+impl Import<'_> {
+    /// Calls `compare` with each exported object and its imported counterpart.
+    async fn compare<T: ResourceKind>(
+        &self,
+        kind: &str,
+        exported: &[Resource<T>],
+        compare: impl Fn(&Resource<T>, &Resource<T>) -> Vec<Option<String>>,
+    ) -> Result<()> {
+        for now in description::list::<T>(self.client, &self.project.id).await? {
+            let Some(before) = exported.iter().find(|it| it.name == now.name) else { continue };
+            for difference in compare(before, &now).into_iter().flatten() {
+                self.note(format!("{kind} {}: {difference}", now.name));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn differences(&self) -> Result<()> {
+        self.compare_data().await?;
+        self.compare_addresses().await?;
+        for now in description::list_vms(self.client, &self.project.id).await? {
+            let Some(before) = self.source.vms.iter().find(|it| it.name == now.name) else { continue };
+            let size = |vm: &v1::Vm| (vm.resources.vcpus, vm.resources.memory_mib);
+            if size(before) != size(&now) {
+                self.note(format!("vm {}: it has the flavor {}, of another size", now.name, now.flavor));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_openstack_names(&self) {
+        fn of<T>(all: &[Resource<T>]) -> impl Iterator<Item = (&String, &Option<v1::Annotations>)> {
+            all.iter().map(|it| (&it.name, &it.annotations))
+        }
+        let it = self.source;
+        let networks = of(&it.networks).chain(of(&it.subnets)).chain(of(&it.routers)).chain(of(&it.ports));
+        let others = of(&it.security_groups).chain(of(&it.floating_ips)).chain(of(&it.server_groups));
+        let services = of(&it.volumes).chain(of(&it.databases)).chain(of(&it.load_balancers));
+        let all = (networks.chain(others).chain(services))
+            .chain(it.vms.iter().map(|it| (&it.name, &it.annotations)))
+            .chain(it.images.iter().map(|it| (&it.name, &it.annotations)));
+        let has_names = |it: &v1::Annotations| it.display_name.is_some() || !it.tags.is_empty();
+        let named: Vec<&str> =
+            all.filter(|it| it.1.as_ref().is_some_and(has_names)).map(|it| it.0.as_str()).collect();
+        if !named.is_empty() {
+            self.note(format!(
+                "display names and tags of OpenStack's API are not imported: {}",
+                named.join(", ")
+            ));
+        }
+    }
+
+    async fn compare_data(&self) -> Result<()> {
+        let volume = |before: &Resource<v1::Volume>, now: &Resource<v1::Volume>| {
+            let is_data_disk = !before.spec.boots && before.spec.share.is_none();
+            let image =
+                now.spec.image.as_ref().filter(|_| now.spec.encryption == EncryptionState::Unencrypted);
+            let limit = |it: &v1::Volume| it.iops_limit.or(it.mib_per_s_limit);
+            let address =
+                |it: &v1::Volume| it.share.as_ref().and_then(|it| it.address.clone()).unwrap_or_default();
+            vec![
+                lost_encryption(before.spec.encryption, now.spec.encryption),
+                (is_data_disk && before.id != now.id)
+                    .then(|| "it has a new id, and so a new name in a guest".into()),
+                image.map(|image| format!("it depends on the image {}", image.name)),
+                limit(&before.spec).filter(|_| limit(&now.spec).is_none()).map(|_| "it has no limits".into()),
+                changed("its address", address(&before.spec), address(&now.spec)),
+            ]
+        };
+        self.compare("volume", &self.source.volumes, volume).await?;
+        self.compare("share", &self.source.shares, volume).await?;
+        let database = |before: &Resource<v1::Database>, now: &Resource<v1::Database>| {
+            let (before, now) = (&before.spec, &now.spec);
+            vec![
+                lost_encryption(before.encryption, now.encryption),
+                changed("the number of members", before.wanted_members, now.wanted_members),
+                changed("its address", before.addresses.join(" and "), now.addresses.join(" and ")),
+                (before.public.is_some() && now.public.is_none()).then(|| "it has no public address".into()),
+            ]
+        };
+        self.compare("database", &self.source.databases, database).await
+    }
+
+    async fn compare_addresses(&self) -> Result<()> {
+        let source = self.source;
+        let router = |before: &Resource<v1::Router>, _: &Resource<v1::Router>| {
+            let external = before.spec.settings.external_network.as_ref().filter(|it| !it.is_empty());
+            vec![external.map(|it| format!("its external network {it} belongs to the other city"))]
+        };
+        self.compare("router", &source.routers, router).await?;
+        let floating = |before: &Resource<v1::FloatingIp>, now: &Resource<v1::FloatingIp>| {
+            let is_lost =
+                |it: &&v1::PortForward| !now.spec.forwards.iter().any(|there| there.port == it.port);
+            let lost = before.spec.forwards.iter().filter(is_lost);
+            let lost = lost.map(|it| Some(format!("it does not forward {}", it.port)));
+            lost.chain([changed("its address", &before.spec.address, &now.spec.address)]).collect()
+        };
+        self.compare("floating IP", &source.floating_ips, floating).await?;
+        let application = |before: &Resource<v1::App>, now: &Resource<v1::App>| {
+            let (before, now) = (&before.spec, &now.spec);
+            let own = if before.default_route { own_routes(&before.routes) } else { &before.routes };
+            let is_listed = before.published_release.is_some() || before.origin.is_some();
+            let catalog = is_listed.then(|| "it is not published, and has no origin in a catalog".into());
+            [routes(own, &now.routes, &now.router_addresses), vec![catalog]].concat()
+        };
+        self.compare("app", &source.apps, application).await?;
+        let balancer = |before: &Resource<v1::LoadBalancer>, now: &Resource<v1::LoadBalancer>| {
+            let (before, now) = (&before.spec, &now.spec);
+            let mut all = routes(own_routes(&before.routes), &now.routes, &now.router_addresses);
+            all.push(before.port.zip(now.port).and_then(|(before, now)| changed("its port", before, now)));
+            let addresses = before.address.as_ref().zip(now.address.as_ref());
+            all.push(addresses.and_then(|(before, now)| changed("its address", before, now)));
+            all
+        };
+        self.compare("lb", &source.load_balancers, balancer).await
+    }
+}

@@ -90,3 +90,4 @@ within() {
 . "$HERE/whereabouts.sh"
 . "$HERE/hardware.sh"
 . "$HERE/importing.sh"
+. "$HERE/exit.sh"

@@ -356,7 +356,16 @@ impl Writer<'_> {
         for it in &description.floating_ips {
             let port =
                 it.spec.port.as_ref().and_then(|port| description.ports.iter().find(|it| it.id == port.id));
-            let port = port.filter(|it| description.has_network(&it.spec.network));
+            // Neutron reaches a port only through a router with a gateway.
+            let mut routers = description.routers.iter().filter(|it| it.spec.way_out);
+            let port = port.filter(|port| routers.any(|it| it.spec.networks.contains(&port.spec.network)));
+            if let Some(unrouted) = it.spec.port.as_ref().filter(|_| port.is_none()) {
+                let _ = write!(
+                    self.text,
+                    "\n# Not attached to port {}, whose network has no gateway.",
+                    unrouted.name
+                );
+            }
             let body = Body::default()
                 .set("pool", "var.external_network")
                 .maybe("port_id", port.map(|it| id(PORT, &it.name)))

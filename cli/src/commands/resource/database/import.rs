@@ -170,6 +170,8 @@ impl Import<'_> {
         let mut client = self.target.mariadb("mariadb");
         client.args(["--binary-mode", "--comments", "--unbuffered", "--show-warnings", "--skip-reconnect"]);
         client.args(["--skip-force", "--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
+        // The dump may come from a package or an export of somebody else, and must not read this machine's files.
+        client.args(self.args.is_step.then_some("--local-infile=0"));
         let start = format!("SELECT '{STARTED}';");
         let Sent { progress, status, translated } =
             self.send(client.arg(&self.target.database), &start, "\n")?;

@@ -88,6 +88,7 @@ within() {
 . "$HERE/examples.sh"
 . "$HERE/encryption.sh"
 . "$HERE/whereabouts.sh"
+. "$HERE/erasure.sh"
 . "$HERE/hardware.sh"
 . "$HERE/importing.sh"
 . "$HERE/exit.sh"

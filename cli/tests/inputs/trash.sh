@@ -30,5 +30,3 @@ is_dormant() {
     done
     ! grep -q ' /run/scp/databases/.*/data ' /proc/mounts
 }
-
-. "$HERE/erasure.sh"

@@ -156,6 +156,9 @@ async fn emergency_access_ends_and_the_project_is_warned_until_an_approver_close
     assert!(is_warned("reader").await && is_warned("admin").await && !is_warned("stranger").await);
     assert!(city.get("reader", "/v1/events").await.ok().to_string().contains("emergency_access"));
     served(city.delete("manager", &access).await);
+    assert!(is_warned("reader").await, "no approver hides it within the first hour");
+    city.cluster.advance_ms(HOUR_MS);
+    served(city.delete("manager", &access).await);
     assert!(!is_warned("reader").await);
 }
 

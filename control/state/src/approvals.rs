@@ -414,7 +414,7 @@ fn is_upkeep(command: &Command) -> bool {
         command,
         Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
         | Command::RebootVm(_) | Command::EvacuateVm(_) | Command::ReplacePrimary(_) | Command::RecordAttempt(_)
-        | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
+        | Command::MigrateVm(_) | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
         // These have a need of their own when they loosen anything.
         | Command::SetDataRules(_) | Command::SetDataClass(_) | Command::SetTrashRetention(_)
         | Command::SetTwoPersonRule(_) | Command::EraseProject(_)

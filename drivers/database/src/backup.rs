@@ -31,3 +31,4 @@ pub(crate) use keep::{BackupSpec, Keeper};
 pub(crate) use remote::{BackupNodes, Vaults};
 pub(crate) use restore::restore;
 pub(crate) use standby::Standby;
+pub(crate) use trial::remove_remains;

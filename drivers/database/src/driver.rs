@@ -228,6 +228,12 @@ impl Databases {
         timeout(UP_WITHIN, up).await.map_err(|_| io::Error::other("the proxy does not come up"))?
     }
 
+    /// Removes what test restores have left on this node, which may be of any database. False: one is running.
+    pub async fn remove_test_restore(&self) -> io::Result<bool> {
+        crate::backup::remove_remains(&self.vaults(), &self.sandboxes, self.config.me, &self.config.paths.run)
+            .await
+    }
+
     fn vaults(&self) -> Vaults {
         let Config { paths, identity, me, gate_port, .. } = &self.config;
         let way = Way { run: paths.run.clone(), identity: identity.clone(), me: *me, gate_port: *gate_port };

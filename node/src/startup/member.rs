@@ -268,6 +268,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(crate::leftovers::Leftovers {
         proposer: proposer.clone(),
         data_dir: data_dir.clone(),
+        databases: start.server.engines.databases.clone(),
     });
     core.start_service(ImageScrub(start.server.images.clone()));
     crate::apps::start_acme(core);

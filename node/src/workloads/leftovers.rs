@@ -4,10 +4,12 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result};
+use scp_database::Databases;
 use scp_model::{
     Actor, Command, ResourceId, Unit,
     command::ConfirmErasure,
@@ -25,6 +27,7 @@ const AUDIT_FETCHED_MS: u64 = 24 * 3600 * 1000;
 pub struct Leftovers {
     pub proposer: Proposer,
     pub data_dir: PathBuf,
+    pub databases: Option<Arc<Databases>>,
 }
 
 /// What has to be gone before a copy is confirmed.
@@ -38,6 +41,7 @@ impl Service for Leftovers {
 
     async fn reconcile(&mut self) -> Result<()> {
         let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let has_test_restore = !self.remove_test_restore(&state).await?;
         let own = state
             .outside_copies()
             .filter(|(_, it)| matches!(it.place, CopyPlace::Server { node, .. } if node == me));
@@ -45,8 +49,9 @@ impl Service for Leftovers {
             let age_ms = self.proposer.clock.now().since_ms(copy.since);
             let check = match copy.content {
                 CopyContent::Holding(Holding::Backup(database)) => {
-                    // A member that still runs may write another file.
-                    if is_erased(&state, database) && state.holdout(Unit::Member(database)).is_some() {
+                    // A member that still runs may write another file, and a test restore is a whole copy.
+                    let is_in_use = has_test_restore || state.holdout(Unit::Member(database)).is_some();
+                    if is_in_use && is_erased(&state, database) {
                         return None;
                     }
                     let is_deleted = !state.storage.databases.contains_key(&database);
@@ -81,6 +86,22 @@ impl Service for Leftovers {
 
     async fn wait(&mut self) {
         tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Leftovers {
+    /// Nothing records whose data a test restore has, so it goes with any erased database. False: one is running.
+    async fn remove_test_restore(&self, state: &State) -> Result<bool> {
+        let is_awaited = state.outside_copies().any(|(_, copy)| {
+            matches!(copy.content, CopyContent::Holding(Holding::Backup(database)) if is_erased(state, database))
+                && matches!(copy.place, CopyPlace::Server { node, .. } if node == self.proposer.me())
+        });
+        match self.databases.as_ref().filter(|_| is_awaited) {
+            Some(databases) => {
+                databases.remove_test_restore().await.context("a test restore cannot be erased")
+            }
+            None => Ok(true),
+        }
     }
 }
 

@@ -31,6 +31,8 @@ use crate::{
 const OF_REQUESTER_MAX: usize = 50;
 /// Every guarded command searches them.
 const APPROVALS_MAX: usize = 5000;
+/// An emergency access is reported at least this long, so that an approver with a second account cannot suppress its alert.
+const REPORTED_MS_MIN: u64 = 3600 * 1000;
 /// A policy with all its clauses fits.
 const WHAT_BYTES_MAX: usize = 16 << 10;
 
@@ -182,8 +184,9 @@ impl Effect for DecideApproval {
             if approver.is_none() && !is_own {
                 return Err(forbidden("only an approver or the requester closes a request"));
             }
-            match approval.is_emergency && is_own {
-                // It stays reported until somebody else has seen it.
+            let is_recent = now.since_ms(approval.requested_at) < REPORTED_MS_MIN;
+            match approval.is_emergency && (is_own || is_recent) {
+                // It ends, and stays reported.
                 true => {
                     approval.expires_at = approval.expires_at.min(now);
                     change.state.tenancy.approvals.insert(number, approval)

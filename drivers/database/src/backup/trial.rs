@@ -4,15 +4,19 @@
 //! One at a time on a node, and only if the node has the memory and the space. It has a disk and a sandbox of its own, which are
 //! gone afterwards.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rand::seq::IteratorRandom;
 use scp_host::{file::make_dir, keys::VolumeKey};
 use scp_model::{
-    Timestamp,
+    NodeId, Timestamp,
     database::{self, Restore},
 };
-use scp_sandbox::{IDS, Sandbox, USER};
+use scp_sandbox::{IDS, Sandbox, Sandboxes, USER};
 use tokio::time::timeout;
 
 use super::{
@@ -29,6 +33,8 @@ use crate::{
 };
 
 const NAME: &str = "trial";
+const IMAGE: &str = "trial.img";
+const LOG: &str = "trial.log";
 /// Below those of members.
 const FIRST_ID: u32 = 0x4000_0000 - IDS;
 const EVERY_MS: u64 = 7 * 24 * HOUR_MS;
@@ -109,12 +115,7 @@ struct Trial {
 
 impl Trial {
     fn image(&self) -> PathBuf {
-        self.vaults.vault.join("trial.img")
-    }
-
-    /// Unique on the machine, which servers may share in tests.
-    fn sandbox(&self) -> String {
-        format!("{NAME}-{}", self.site.me)
+        self.vaults.vault.join(IMAGE)
     }
 
     fn data(&self) -> PathBuf {
@@ -152,14 +153,7 @@ impl Trial {
     }
 
     async fn clean(&self) -> io::Result<()> {
-        // Release 0.2 may have left one of the plain name.
-        self.site.sandboxes.remove(NAME).await?;
-        self.site.sandboxes.remove(&self.sandbox()).await?;
-        storage::release(&self.data()).await?;
-        match fs::remove_file(self.image()) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        remove_disk(&self.site.sandboxes, self.site.me, &self.site.run, &self.vaults.vault).await
     }
 
     async fn restore_and_check(&self) -> io::Result<()> {
@@ -174,7 +168,7 @@ impl Trial {
             .await?;
         let sandbox = Sandbox {
             root: scp_sandbox::Root::of_node(),
-            name: self.sandbox(),
+            name: sandbox_name(site.me),
             first_id: FIRST_ID,
             memory_mib: site.resources.memory_mib,
             vcpus: 1,
@@ -184,7 +178,7 @@ impl Trial {
         let (logs, password) = (data.join("restore"), site.password());
         let (to, encryption) = (Some(self.moment), database::Encryption::default());
         let from = Restore { of: site.database, secret: site.secret, to, aside: None, encryption };
-        let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join("trial.log"));
+        let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join(LOG));
         let engine = engine_of(
             self.engine,
             Site { name: sandbox.name, data, owner, pid, log, ..site.clone() }.with_default_settings(),
@@ -197,6 +191,40 @@ impl Trial {
             }
         }
     }
+}
+
+/// Unique on the machine, which servers may share in tests.
+fn sandbox_name(me: NodeId) -> String {
+    format!("{NAME}-{me}")
+}
+
+async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path) -> io::Result<()> {
+    // Release 0.2 may have left one of the plain name.
+    sandboxes.remove(NAME).await?;
+    sandboxes.remove(&sandbox_name(me)).await?;
+    storage::release(&run.join(NAME)).await?;
+    remove_file(&vault.join(IMAGE))
+}
+
+fn remove_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Removes the disk that an interrupted test restore has left, and the log of the last one. False: one is running.
+pub(crate) async fn remove_remains(
+    vaults: &Vaults,
+    sandboxes: &Sandboxes,
+    me: NodeId,
+    run: &Path,
+) -> io::Result<bool> {
+    let Ok(_turn) = vaults.trials.try_lock() else { return Ok(false) };
+    if vaults.vault.join(IMAGE).try_exists()? {
+        remove_disk(sandboxes, me, run, &vaults.vault).await?;
+    }
+    remove_file(&vaults.vault.join(LOG)).map(|()| true)
 }
 
 fn postponed(why: &str) -> io::Error {

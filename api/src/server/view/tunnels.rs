@@ -89,6 +89,7 @@ pub(super) fn warn(state: &State, out: &mut Warnings) {
 
 pub(super) fn note(state: &State) -> Option<&'static str> {
     let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
+    let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
     let is_copied =
         |node: &Node| node.tunnels.as_ref().is_some_and(|it| it.mirror.is_some() || it.sflow.is_some());
     match state.tunnel_encryption() {
@@ -96,7 +97,7 @@ pub(super) fn note(state: &State) -> Option<&'static str> {
             "some servers copy the traffic of VMs in clear text to a mirror port or by sFlow: scpctl network encryption",
         ),
         _ if !has_tunnels => None,
-        TunnelEncryption::Off | TunnelEncryption::Undecided if without_wireguard(state).is_none() => {
+        TunnelEncryption::Off | TunnelEncryption::Undecided if can_encrypt => {
             Some("traffic between VMs on different servers is not encrypted: scpctl network encryption on")
         }
         TunnelEncryption::Off | TunnelEncryption::Undecided => {

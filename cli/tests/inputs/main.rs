@@ -192,8 +192,8 @@ fn two_servers_of_three_unlock_each_other_and_one_does_not() {
 }
 
 #[test]
-fn a_city_without_wireguard_stays_unencrypted_and_says_so() {
-    play(&Options { count: 2, libvirt: false }, &["tunnels"]);
+fn a_server_without_wireguard_founds_an_unencrypted_city_and_gets_no_vms_in_an_encrypted_one() {
+    play(&Options { count: 3, libvirt: true }, &["tunnels"]);
 }
 
 #[test]

@@ -29,6 +29,8 @@ struct Head {
     order: EnsureHead,
     ended: Option<HeadRun>,
     has_opened: bool,
+    /// Only a note of its epoch is left, so that it never runs again.
+    is_removed: bool,
     /// Stale replicas that it has resynced under this revision, and writes to.
     level: BTreeSet<NodeId>,
 }
@@ -169,7 +171,7 @@ impl Machines {
     }
 
     pub(super) fn observe(&mut self, me: NodeId) -> Vec<Fact> {
-        let head = self.head_fact(me).filter(|fact| fact.run != HeadRun::Closed).map(Fact::Head);
+        let head = self.shown_head(me);
         let machine = self.on(me);
         let replica = machine.replica.as_ref().map(|replica| Fact::Replica(replica.fact));
         let always =
@@ -329,6 +331,7 @@ impl Machines {
                     order: order.clone(),
                     ended: None,
                     has_opened: false,
+                    is_removed: false,
                     level: BTreeSet::new(),
                 })
             }
@@ -342,10 +345,10 @@ impl Machines {
         if fact.epoch > epoch {
             return None;
         }
+        self.on(me).head.iter_mut().for_each(|head| head.is_removed = true);
         let can_close = matches!(&fact.run, HeadRun::Running(sync) if sync.is_ready && sync.lost.is_empty());
         if !can_close && fact.run != HeadRun::Closed {
             self.on(me).kill_head();
-            self.on(me).head.take_if(|head| head.ended == Some(HeadRun::Lost));
             return Some(gone);
         }
         self.is_unclosed &= !can_close;
@@ -367,6 +370,11 @@ impl Machines {
         in_sync.chain(head.level.iter().copied()).collect()
     }
 
+    fn shown_head(&self, me: NodeId) -> Option<Fact> {
+        self.all.get(&me)?.head.as_ref().filter(|head| !head.is_removed)?;
+        self.head_fact(me).map(Fact::Head)
+    }
+
     fn head_fact(&self, me: NodeId) -> Option<HeadFact> {
         let head = self.all.get(&me)?.head.as_ref()?;
         let (order, required) = (&head.order, Self::required(head));
@@ -386,10 +394,9 @@ impl Machines {
 
     /// The head opens and resyncs, and its guest writes once.
     pub(super) fn work(&mut self, me: NodeId) {
-        let before = self.head_fact(me);
         self.write(me);
-        let news = self.head_fact(me).filter(|fact| fact.run != HeadRun::Closed || before.is_none());
-        self.on(me).events.extend(news.map(Fact::Head));
+        let news = self.shown_head(me);
+        self.on(me).events.extend(news);
         let running: Vec<&Guest> =
             self.all.values().filter(|it| it.is_running()).flat_map(|it| &it.guest).collect();
         let boots: BTreeSet<u64> = running.iter().map(|guest| guest.boot).collect();

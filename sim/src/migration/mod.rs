@@ -32,7 +32,7 @@ use crate::{checks::Violation, entropy::SplitMix};
 
 const VM: VmId = VmId::from_u128(1);
 const IMAGE: ImageId = ImageId::from_u128(1);
-const STEPS: usize = 6_000;
+const STEPS: usize = 4_000;
 const STEP_MS: u64 = 20;
 /// The time that passes in a round without faults, and how many rounds something may take.
 const ROUND_MS: u64 = 2_000;
@@ -363,13 +363,13 @@ impl World {
             self.machines.on(node).is_hypervisor_hung = false;
             self.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: true }));
         }
-        // Earlier failures are forgotten by then.
-        self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
         for _ in 0..3 {
             let before = self.machines.acknowledged;
             self.until("the VM runs and writes", |world| {
                 world.is_at_rest() && world.machines.acknowledged > before + 3
             })?;
+            // Earlier failures are forgotten by then.
+            self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ const KINDS: [RegExp, Label][] = [
   [/^release_failed$/, "Release failed"],
   [/^instance_(unhealthy|failed)$/, "Instance failed"],
   [/^(instance_placed|vm_bound|volume_opened|router_address_moved)$/, "Placed on a server"],
-  [/^(vm_evacuated|eviction_fulfilled)$/, "Moved off a server"],
+  [/^(vm_evacuated|vm_migrated|eviction_fulfilled)$/, "Moved off a server"],
   [/^node_down$/, "Declared down"],
   [/^node_up$/, "Up again"],
   [/^(node_admitted|join_token_used)$/, "Joined the city"],

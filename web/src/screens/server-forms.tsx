@@ -73,7 +73,16 @@ function DrainPreview({ node }: { node: Node }) {
     <Loaded from={useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once")}>
       {(it) => (
         <>
-          <p>{t("Everything moves to other servers. VMs that restart for this: {count}.", { count: it.vms })}</p>
+          <p>
+            {t("Everything moves to other servers. VMs that restart for this: {count}.", {
+              count: it.restarted?.length ?? 0,
+            })}
+          </p>
+          {it.restarted?.map(({ vm, why }) => (
+            <p key={vm.id}>
+              {t("Cannot move live")}: <Said text={`${vm.name}: ${why}`} />
+            </p>
+          ))}
           {!!it.disks_lost?.length && (
             <p>
               <strong>{t("These VMs lose their disks: {names}.", names(it.disks_lost.map((vm) => vm.name)))}</strong>

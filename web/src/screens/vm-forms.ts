@@ -163,6 +163,36 @@ const changeCd = (vm: Vm) =>
     run: ({ cdrom, first }) => change(vm, { hardware: cdrom ? { cdrom, boot: first ? "cdrom" : "disk" } : { cdrom } }),
   }));
 
+const migrate = (vm: Vm) =>
+  action(t("Migrate"), () => ({
+    title: `${t("Migrate")}: ${vm.name}`,
+    intro: t("The VM moves to another server while it runs. It pauses for a moment."),
+    fields: {
+      to: orNone(
+        {
+          label: t("Server"),
+          type: "select",
+          source: {
+            path: () => "/v1/nodes",
+            choice: (it: Api["Node"]) =>
+              it.phase === "up" && it.id !== vm.node?.id && { value: it.name, text: it.name },
+          },
+        },
+        t("Automatic"),
+      ),
+    },
+    command: ({ to }) => on("vm migrate", vm, option("--to", to)),
+    run: ({ to }) => send("POST", `${pathOf(VMS, vm)}/migration`, { to: to || undefined } satisfies Api["VmMigrate"]),
+  }));
+
+export function migrationSummary({ migration }: Vm) {
+  if (!migration) return undefined;
+  const nodes = { from: migration.from.name, to: migration.to.name };
+  if (migration.phase === "done") return t("Moved from {from} to {to}.", nodes);
+  if (migration.phase === "failed") return `${t("Not moved to {to}.", nodes)} ${migration.error}`;
+  return t("Moving from {from} to {to}.", nodes);
+}
+
 export function vmActions(vm: Vm) {
   if (!may.change(vm)) return [];
   const interrupts = t("Its services are unavailable until it has started again. Its disks stay.");
@@ -177,6 +207,7 @@ export function vmActions(vm: Vm) {
       command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
       run: ({ flavor }) => change(vm, { flavor }),
     })),
+    may.operate() && vm.phase === "running" && migrate(vm),
     changeHardware(vm),
     changeCd(vm),
     action(t("Rename"), () => ({

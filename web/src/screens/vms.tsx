@@ -13,7 +13,7 @@ import { Log } from "../ui/Log";
 import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
-import { createVm, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
+import { createVm, migrationSummary, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
 import { hardwareSummary } from "./vm-hardware";
 import { ConnectionBadge, VmScreen } from "./vm-screen";
 import { vmPhase } from "./workloads";
@@ -113,6 +113,7 @@ export const vms = screenOf<Vm>({
     [t("Hardware"), vm.hardware && hardwareSummary(vm.hardware)],
     [t("ISO image"), <Link to="images" item={vm.hardware?.cdrom} />],
     [t("Server"), <Link to="servers" item={vm.node} />],
+    [t("Live migration"), migrationSummary(vm)],
     [t("Addresses"), <Codes of={vm.addresses} />],
     [
       t("Floating IP"),

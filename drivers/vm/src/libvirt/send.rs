@@ -12,7 +12,7 @@ use std::{
     fs, io,
     path::Path,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -62,7 +62,7 @@ pub(super) struct Sender {
     pub(super) connections: Arc<dyn Connections>,
 }
 
-/// A connection that is closed with its last user.
+/// A connection that is closed with its last user. That blocks and needs the relay, so no task may own one.
 struct Connection(Connect);
 
 impl Drop for Connection {
@@ -135,14 +135,14 @@ impl Sender {
         &self,
         dir: &Directory,
         offer: Offer,
-    ) -> Result<(oneshot::Receiver<Arc<Connection>>, oneshot::Receiver<Outcome>), String> {
+    ) -> Result<(oneshot::Receiver<Weak<Connection>>, oneshot::Receiver<Outcome>), String> {
         let ((connected, destination), (done, migrated)) = (oneshot::channel(), oneshot::channel());
         let (order, uri, places, dir) = (self.order, self.uri.clone(), self.places.clone(), dir.clone());
         let migrate = move || -> Result<(), Error> {
             let source = Connection(Connect::open(Some(&uri))?);
             let uri = format!("qemu+unix:///system?socket={}", dir.libvirt().display());
             let destination = Arc::new(Connection(Connect::open(Some(&uri))?));
-            let _ = connected.send(destination.clone());
+            let _ = connected.send(Arc::downgrade(&destination));
             let domain = Domain::lookup_by_uuid(&source.0, order.vm.0)?;
             let xml = domain.get_xml_desc(sys::VIR_DOMAIN_XML_MIGRATABLE)?;
             let parameters = MigrateParameters {
@@ -191,7 +191,7 @@ fn qemu_process(vm: VmId) -> Option<String> {
 ///
 /// libvirt resumes the source only if the destination has failed, or its answer was lost with their connection. So a guest whose
 /// process has ended did not run again if that same connection shows afterwards that the destination has finished.
-async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Arc<Connection>>) {
+async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Receiver<Weak<Connection>>) {
     if let Some((process, destination)) = process.zip(destination.await.ok()) {
         let has_ended = || match fs::read(&process) {
             Ok(bytes) => bytes.is_empty(),
@@ -200,10 +200,12 @@ async fn has_arrived(vm: VmId, process: Option<String>, destination: oneshot::Re
         while !has_ended() {
             sleep(POLL).await;
         }
-        let state =
-            tokio::task::spawn_blocking(move || Domain::lookup_by_uuid(&destination.0, vm.0)?.get_state());
+        let state = tokio::task::spawn_blocking(move || {
+            let destination = destination.upgrade()?;
+            Domain::lookup_by_uuid(&destination.0, vm.0).and_then(|domain| domain.get_state()).ok()
+        });
         let finished = (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_USER as i32);
-        if matches!(state.await, Ok(Ok(state)) if state == finished) {
+        if matches!(state.await, Ok(Some(state)) if state == finished) {
             return;
         }
     }

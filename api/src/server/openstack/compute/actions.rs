@@ -75,6 +75,7 @@ pub(super) async fn act(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
         "createBackup" => return images::back_up(os, &vm, input::typed(&action, arguments)?).await,
         "reboot" => reboot(os, &vm, input::typed(&action, arguments)?).await?,
         "resize" => resize(os, &vm, arguments).await?,
+        "os-migrateLive" => migrate_live(os, &vm, input::typed(&action, arguments)?).await?,
         "addSecurityGroup" => security_groups::add(os, &vm, input::typed(&action, arguments)?).await?,
         "removeSecurityGroup" => security_groups::remove(os, &vm, input::typed(&action, arguments)?).await?,
         "addFloatingIp" => floating_ips::associate(os, &vm, input::typed(&action, arguments)?).await?,
@@ -109,6 +110,26 @@ async fn reboot(os: &mut Os, vm: &Vm, body: Reboot) -> Result<()> {
         _ => return Err(Fault::bad_request("Invalid input for reboot.type: use HARD or SOFT.")),
     };
     os.run(request).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MigrateLive {
+    host: Option<String>,
+    #[serde(default, deserialize_with = "input::boolean")]
+    block_migration: Option<bool>,
+    /// It applies only to a block migration.
+    #[serde(rename = "disk_over_commit", default, deserialize_with = "input::boolean")]
+    _disk_over_commit: Option<bool>,
+}
+
+async fn migrate_live(os: &mut Os, vm: &Vm, body: MigrateLive) -> Result<()> {
+    os.may(Action::NodeManage, Scope::City)?;
+    if body.block_migration == Some(true) {
+        return Err(Fault::unsupported("block_migration"));
+    }
+    Status::of(&os.state, vm).allows("os-migrateLive", &["ACTIVE", "PAUSED"])?;
+    os.run(V1::post(format!("/v1/vms/{}/migration", vm.id), &v1::VmMigrate { to: body.host })).await
 }
 
 #[derive(Deserialize)]

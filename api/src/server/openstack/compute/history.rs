@@ -24,6 +24,7 @@ fn action(event: &Event) -> Option<&'static str> {
         EventKind::Vm(VmEvent::Locked) => "lock",
         EventKind::Vm(VmEvent::Unlocked) => "unlock",
         EventKind::Vm(VmEvent::Rebuilt { .. }) => "rebuild",
+        EventKind::Vm(VmEvent::MigrationStarted { .. }) => "live-migration",
         EventKind::Vm(VmEvent::ResizeConfirmed) => "confirmResize",
         EventKind::Vm(VmEvent::ResizeReverted) => "revertResize",
         _ => return None,

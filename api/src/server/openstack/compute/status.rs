@@ -39,6 +39,9 @@ impl Status {
             VmPhase::Deleting => (if is_stopped { SHUTOFF } else { ACTIVE }).during("deleting"),
             _ if is_unreachable && !is_stopped => settled("UNKNOWN", "active"),
             VmPhase::Crashed if !is_stopped => settled("ERROR", "error"),
+            _ if control.migration.as_ref().is_some_and(|migration| migration.is_in_progress()) => {
+                settled("MIGRATING", if control.is_paused { "paused" } else { "active" }).during("migrating")
+            }
             _ if control.resize.is_some() => settled("VERIFY_RESIZE", "resized"),
             VmPhase::Running | VmPhase::Stopping if is_stopped => ACTIVE.during("powering-off"),
             _ if is_stopped => SHUTOFF,

@@ -25,7 +25,7 @@ fn report(city: &City, reports: Vec<Report>) {
 }
 
 /// The node removes what it has to, and executes the VM's desired state.
-fn settle(city: &City, id: &str) {
+pub fn settle(city: &City, id: &str) {
     let state = city.cluster.snapshot();
     let gone = state.evictions.values().map(|eviction| match eviction.unit {
         Unit::Vm(vm) => Report::VmGone { vm, epoch: eviction.epoch },

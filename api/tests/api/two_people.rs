@@ -2,7 +2,12 @@
 
 use axum::http::Method;
 use scp_api::{cluster::Cluster, v1};
-use scp_model::{Actor, Command, Report, command::RemoveNode, fact::ReportBatch};
+use scp_model::{
+    Actor, Command, Report,
+    command::{MarkNodeDown, RemoveNode},
+    fact::ReportBatch,
+    node::Evidence,
+};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -111,6 +116,7 @@ async fn openstack_obeys_the_rule_and_names_the_request() {
     let (admin, state) = (city.openstack("admin").await, city.cluster.snapshot());
     let id = |name: &str| state.find_user(name).expect("a user").id.0.simple().to_string();
     let vm = state.compute.vms.keys().next().expect("a VM");
+    crate::openstack_compute::settle(&city, &vm.to_string());
     let action = format!("/compute/v2.1/servers/{vm}/action");
     let project = crate::openstack::hex(crate::city::DEFAULT);
     let roles = admin.get("/identity/v3/roles?name=member").await.expect(200);
@@ -184,6 +190,8 @@ async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
     );
 
     report(first, Report::ImageGone { image });
+    let evidence = Evidence { leader_silence_ms: 2500, observers: Vec::new() };
+    city.cluster.must(Command::MarkNodeDown(MarkNodeDown { node: second, evidence }));
     city.cluster.must(Command::RemoveNode(RemoveNode { node: second, force: true }));
     let ended = erasure(&city, "auditor").await;
     assert_eq!(ended.erased.iter().map(|it| it.place.as_str()).collect::<Vec<_>>(), ["on n1"]);

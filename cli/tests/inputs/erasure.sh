@@ -15,9 +15,14 @@ newest_request() { scpctl approval list --output json | grep -oP '"number": \K\d
 places() { grep -rlF -- "$1" /var/lib/scp /run/scp --exclude-dir=sandboxes -D skip 2>/dev/null | cut -d/ -f1-5 | sort -u; }
 is_absent() { [ -z "$(places "$1" | tee /dev/stderr)" ]; }
 
-# in_folder FOLDER TEXT: whether any block of the repository has that text, also one that no backup refers to.
+in_repository() { restic --no-cache --no-lock --repo "$1/scp-backups" --password-file passwords/good.txt "${@:2}"; }
+
+# blobs_in FOLDER: writes the ids of the repository's data blocks to the file blobs, also of those that no backup refers to.
+blobs_in() { in_repository "$1" list blobs >all-blobs && awk '$1 == "data" { print $2 }' all-blobs >blobs; }
+
+# in_folder FOLDER TEXT: whether any of those blocks has that text.
 in_folder() {
-    local restic=(restic --no-cache --no-lock --repo "$1/scp-backups" --password-file passwords/good.txt) blob
-    "${restic[@]}" list blobs | awk '$1 == "data" { print $2 }' >blobs && [ -s blobs ] || return 2
-    for blob in $(cat blobs); do "${restic[@]}" cat blob "$blob"; done | grep -cF -- "$2" >/dev/null
+    local blob
+    blobs_in "$1" && [ -s blobs ] || return 2
+    for blob in $(cat blobs); do in_repository "$1" cat blob "$blob"; done | grep -cF -- "$2" >/dev/null
 }

@@ -9,5 +9,6 @@ pub mod history;
 pub mod native;
 pub mod requests;
 pub mod server;
+pub mod vault;
 
 pub use scp_client::{client, health, input, local, signed, v1};

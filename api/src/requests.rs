@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use scp_codec::CodecError;
 use scp_model::{
-    DiskId, ResourceId, VmId,
+    DiskId, Name, ResourceId, VmId,
     app::order::{LogFilter, LogLine},
     database::Activity,
     disk::{Device, DiskSource},
@@ -27,6 +27,7 @@ use crate::{
     cluster::{AddedDisk, KeyStanding, LeftVms, VmStats},
     history::{Object, Reading, Row},
     v1::HistoryRange,
+    vault::{VaultReply, VaultRequest},
 };
 
 /// Frame version of requests and replies.
@@ -159,5 +160,9 @@ requests! {
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
+        /// Executes a request in the vault that the node has for a partner city.
+        [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
+        /// Has the node send a request to this city's vault in a partner city.
+        [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
     }
 }

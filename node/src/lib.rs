@@ -8,7 +8,7 @@
 //! | `peers/` | Requests between the nodes of a city, and what each node knows about the others. |
 //! | `listeners/` | Serves the API on HTTPS and on the local socket, and gives the API access to the city. |
 //! | `workloads/` | Runs what is placed on this node: VMs, images, networks, volumes, databases and applications. |
-//! | `federation/` | Treaties and links with other cities. |
+//! | `federation/` | Treaties and links with other cities, and backups there. |
 //! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
 //! | `audit/` | Writes and verifies this node's audit log. |
 //! | `history/` | Samples the load of the server and its workloads, and keeps a week of it. |
@@ -31,7 +31,7 @@ pub use consensus::{
     backup, city_clock, freshness, full_disks, leader, machine, membership, network, proposal_batcher,
     proposer, recovery,
 };
-pub use federation::{cities, treaty};
+pub use federation::{cities, treaty, vault};
 pub use identity::{
     admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server,
 };

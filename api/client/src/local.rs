@@ -56,6 +56,8 @@ pub struct LocalInitialised {
 /// How a backup begins that a server keeps by itself.
 pub const BACKUP: &str =
     "Backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";
+/// How one begins that a partner city has stored. The recovery code opens it.
+pub const VAULT_BACKUP: &str = "Backup of a city of the Storm Cloud Platform from a vault, for: scpctl init --from-backup FILE --recovery-code-file FILE\n";
 /// How one begins that has a passphrase.
 pub const ENCRYPTED_BACKUP: &str =
     "Encrypted backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";

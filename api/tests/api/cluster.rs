@@ -17,6 +17,7 @@ use axum::{
 };
 use ed25519_dalek::{Signer, SigningKey};
 use futures::StreamExt;
+use scp_api::vault::VaultReply;
 use scp_api::{
     audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
     cluster::{
@@ -414,6 +415,8 @@ impl Cluster for TestCluster {
                 it.reply(&rows)
             }
             NodeRequest::GetReadings(it) => it.reply(&crate::history::readings(node)),
+            NodeRequest::UseHostedVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
+            NodeRequest::AskPartnerVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
             // The chain is the name that it is valid for.
             NodeRequest::InspectCertificate(it) => {

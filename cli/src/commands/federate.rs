@@ -40,7 +40,7 @@ pub enum Command {
         /// Who answers for the data in this city: name and address, as in a contract
         #[arg(long, value_name = "TEXT")]
         controller: String,
-        /// What each city may query: status, nodes, images, projects, apps
+        /// What each city may query: status, nodes, images, projects, apps, backups
         #[arg(long, value_name = "QUESTION", value_delimiter = ',', default_values = ["status", "images"])]
         allow: Vec<Asked>,
         /// Answers are about projects whose data is no more sensitive: public, internal, personal or special
@@ -108,6 +108,8 @@ pub enum Asked {
     Projects,
     /// Its published applications, which may be installed
     Apps,
+    /// Storing encrypted backups there, if its administrator agrees
+    Backups,
 }
 
 impl From<Asked> for Question {
@@ -118,6 +120,7 @@ impl From<Asked> for Question {
             Asked::Images => Self::Images,
             Asked::Projects => Self::Projects,
             Asked::Apps => Self::Apps,
+            Asked::Backups => Self::Backups,
         }
     }
 }
@@ -233,6 +236,7 @@ fn questions(treaty: &v1::Treaty) -> String {
         Question::Images => "images",
         Question::Projects => "projects",
         Question::Apps => "apps",
+        Question::Backups => "backups",
     };
     treaty.questions.iter().map(word).collect::<Vec<_>>().join(", ")
 }

@@ -9,7 +9,7 @@ use std::{
 use scp_client::{
     client::Client,
     input::{address, recovery_code::RecoveryCode},
-    local::{LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalStatus},
+    local::{LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalStatus, VAULT_BACKUP},
     v1,
 };
 
@@ -202,9 +202,14 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     ));
     if !lost.is_empty() {
         let rows = lost.iter().map(|it| [it.kind.clone(), it.name.clone(), it.project.clone()]);
+        let remedy = match backup.starts_with(VAULT_BACKUP.as_bytes()) {
+            true => {
+                "Sign a new treaty with the partner city, and restore their data: scpctl backup vault restore CITY --wait"
+            }
+            false => "Delete them, and recreate them from what you have, images first.",
+        };
         app.out.talk(format!(
-            "What was on its old servers is lost. The city knows that there were:\n{}\
-             Delete them, and recreate them from what you have, images first.",
+            "What was on its old servers is lost. The city knows that there were:\n{}{remedy}",
             table(["LOST", "NAME", "PROJECT"], rows)
         ));
     }

@@ -106,6 +106,11 @@ fn a_project_that_two_people_erase_is_on_no_disk_that_its_certificate_omits() {
 }
 
 #[test]
+fn a_partner_city_stores_backups_that_nobody_reads_or_deletes_and_a_new_city_restores() {
+    play(&Options { count: 4, libvirt: true }, &["vault"]);
+}
+
+#[test]
 fn deleted_data_is_restored_from_the_trash() {
     play(&Options { count: 3, libvirt: true }, &["trash"]);
 }

@@ -92,3 +92,4 @@ within() {
 . "$HERE/hardware.sh"
 . "$HERE/importing.sh"
 . "$HERE/exit.sh"
+. "$HERE/vault.sh"

@@ -60,6 +60,7 @@ pub mod trash;
 pub mod treaty;
 pub mod unit;
 pub mod units;
+pub mod vault;
 pub mod vm;
 pub mod vm_control;
 pub mod vm_snapshot;

@@ -7,7 +7,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, Name, NodeId, ProjectId, Subject, Timestamp, holding::Holding, residency::DataClass};
+use crate::{
+    Country, Name, NodeId, ProjectId, Subject, Timestamp,
+    holding::Holding,
+    residency::{DataClass, Day},
+};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// A server keeps the backups of a deleted database this long: a city that is restored from an earlier state has their key.
@@ -52,6 +56,8 @@ pub enum CopyPlace {
     City { name: Name },
     /// Downloaded by a user.
     Export { user: String },
+    /// Encrypted backups in a partner city, which removes the last of them at that time.
+    Vault { name: Name, until: Timestamp },
 }
 
 /// Why a copy is no longer listed.
@@ -80,7 +86,7 @@ impl CopyPlace {
             Self::FormerServer { node, name }
             | Self::Server { node, name }
             | Self::Folder { node, name, .. } => Some((*node, name)),
-            Self::City { .. } | Self::Export { .. } => None,
+            Self::City { .. } | Self::Export { .. } | Self::Vault { .. } => None,
         }
     }
 }
@@ -93,6 +99,9 @@ impl std::fmt::Display for CopyPlace {
             Self::Folder { name, path, .. } => write!(f, "left behind in {path} on {name}"),
             Self::City { name } => write!(f, "transferred to the city {name}"),
             Self::Export { user } => write!(f, "exported by {user}"),
+            Self::Vault { name, until } => {
+                write!(f, "backed up in the city {name} until {}", Day::of(*until))
+            }
         }
     }
 }

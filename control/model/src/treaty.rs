@@ -19,10 +19,13 @@ pub enum Question {
     Projects,
     /// Its catalog of published applications, which may be installed.
     Apps,
+    /// Storing encrypted backups there, if its administrator agrees: see [`crate::vault`].
+    Backups,
 }
 
 impl Question {
-    pub const ALL: [Self; 5] = [Self::Status, Self::Nodes, Self::Images, Self::Projects, Self::Apps];
+    pub const ALL: [Self; 6] =
+        [Self::Status, Self::Nodes, Self::Images, Self::Projects, Self::Apps, Self::Backups];
 
     pub const fn word(self) -> &'static str {
         match self {
@@ -31,6 +34,7 @@ impl Question {
             Self::Images => "images",
             Self::Projects => "projects",
             Self::Apps => "apps",
+            Self::Backups => "backups",
         }
     }
 

@@ -26,6 +26,7 @@ use scp_model::{
     resource::Spec,
     tenancy::{CityRole, ProjectRole, User},
     treaty::Treaty,
+    vault::{ChangeVault, VaultChange, VaultSettings},
 };
 
 use crate::{
@@ -266,6 +267,10 @@ impl State {
             Command::DeleteResource(delete) if delete.key.kind == Kind::Alert => {
                 (Guarded::LoosenPolicy, subject, format!("delete {}", self.title(subject)))
             }
+            Command::ChangeVault(change) => {
+                let (action, what) = self.changed_vault(change)?;
+                (action, subject, what)
+            }
             Command::CreateResource(create) => {
                 (Guarded::LoosenPolicy, Subject::City, new_treaty(&create.spec, None)?)
             }
@@ -277,6 +282,37 @@ impl State {
             _ => return None,
         };
         self.need(None, action, subject, what)
+    }
+
+    /// Describes a change that sends more to a partner city, or keeps less there.
+    fn changed_vault(&self, change: &ChangeVault) -> Option<(Guarded, String)> {
+        let (city, before) = (&change.city, self.residency.vaults.get(&change.city).map(|it| &it.settings));
+        let after = match &change.change {
+            VaultChange::Set(after) => after,
+            VaultChange::Remove => {
+                return before.map(|_| (Guarded::DeleteBackups, format!("stop the backups in {city}")));
+            }
+            VaultChange::BackUp | VaultChange::Restore { .. } | VaultChange::Host { .. } => return None,
+        };
+        let action = match before {
+            Some(it)
+                if it.classes == after.classes
+                    && it.every_s >= after.every_s
+                    && it.keep_s == after.keep_s =>
+            {
+                return None;
+            }
+            Some(it) if after.classes.is_subset(&it.classes) && after.keep_s <= it.keep_s => {
+                Guarded::DeleteBackups
+            }
+            Some(_) | None => Guarded::LoosenPolicy,
+        };
+        let classes: Vec<&str> = after.classes.iter().map(|class| class.word()).collect();
+        let VaultSettings { every_s, keep_s, .. } = after;
+        Some((
+            action,
+            format!("back up {} data in {city} every {every_s} s, for {keep_s} s", classes.join(",")),
+        ))
     }
 
     /// One for each rule with a project whose data may then be in the country, or stay there longer.

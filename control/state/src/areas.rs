@@ -7,8 +7,8 @@ use std::{
 
 use imbl::{OrdMap, OrdSet, Vector};
 use scp_model::{
-    ApiTokenId, CityId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, NodeId, ProjectId,
-    ResourceId, Resources, Subject, Timestamp, UserId, VmId,
+    ApiTokenId, CityId, Country, DepartmentId, DiskId, FlavorId, ImageId, KeypairId, Kind, Name, NodeId,
+    ProjectId, ResourceId, Resources, Subject, Timestamp, UserId, VmId,
     annotation::Annotations,
     app::status::AppStatus,
     approval::Approval,
@@ -23,6 +23,7 @@ use scp_model::{
     outside::OutsideCopy,
     residency::{DataClass, LegalBasis, Residency},
     tenancy::{ApiToken, Department, Keypair, Project, User},
+    vault::{HostedVault, Vault},
     vm::Vm,
     volume::VolumeStatus,
 };
@@ -121,6 +122,10 @@ pub struct ResidencyTables {
     pub controller: Option<String>,
     /// Projects that are being erased, or were.
     pub erasures: OrdMap<ProjectId, ProjectErasure>,
+    /// This city's backups in partner cities, by their names.
+    pub vaults: OrdMap<Name, Vault>,
+    /// The backups of partner cities here. An entry outlasts its treaty.
+    pub hosted_vaults: OrdMap<Name, HostedVault>,
 }
 
 // Each comparison names all fields, so that a new table does not compile until it is compared or left out on purpose.
@@ -199,6 +204,8 @@ impl ResidencyTables {
             left_treaties: _,
             controller: _,
             erasures: _,
+            vaults: _,
+            hosted_vaults: _,
         } = self;
         projects.ptr_eq(&before.projects)
             && data_classes.ptr_eq(&before.data_classes)

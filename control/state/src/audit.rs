@@ -18,6 +18,7 @@ mod redact;
 
 use std::collections::BTreeSet;
 
+use scp_model::vault::VaultReport;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, Name, ProjectId, Proposal, Rejection, ResourceKey, Since, Subject,
     command::{
@@ -211,6 +212,13 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
         Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) => Subject::City,
+        Command::ChangeVault(_) => Subject::City,
+        Command::ReportVault(it) => match &it.report {
+            VaultReport::VolumeRestored { volume, .. } => resource(Kind::Volume, *volume),
+            VaultReport::DatabaseRestored { database, .. } => resource(Kind::Database, *database),
+            VaultReport::Sending { .. } | VaultReport::BackedUp { .. } | VaultReport::Removed { .. }
+            | VaultReport::Restored { .. } => Subject::City,
+        },
         Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::RequestApproval(it) => it.need.project.map_or(Subject::City, Subject::Project),
         Command::DecideApproval(it) => it.project.map_or(Subject::City, Subject::Project),

@@ -58,6 +58,7 @@ mod transit;
 pub mod trash;
 pub mod treaty;
 pub mod units;
+pub mod vaults;
 mod vm_snapshots;
 mod vms;
 pub mod volumes;

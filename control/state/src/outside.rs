@@ -13,7 +13,7 @@ use scp_model::{
     residency::{DataClass, DataRules, Forbidden},
 };
 
-use crate::{State, limits::OUTSIDE_COPIES_MAX};
+use crate::{State, limits::OUTSIDE_COPIES_MAX, residency::Part};
 
 /// Queries.
 impl State {
@@ -26,11 +26,19 @@ impl State {
             .map(|(number, copy)| (*number, copy))
     }
 
+    /// The settings of a project count as its most sensitive data.
+    fn parts_of_copy(&self, subject: Subject) -> Vec<Part> {
+        match subject {
+            Subject::Project(project) => vec![Part { project, class: None }],
+            _ => self.parts_of_subject(subject),
+        }
+    }
+
     /// The class of a copy under these rules. It follows its original to a more sensitive class, and never to a lesser one.
     fn class_under(&self, copy: &OutsideCopy, rules: &DataRules) -> Option<DataClass> {
         let parts = match copy.content {
             CopyContent::Holding(holding) => self.parts_of(holding),
-            CopyContent::Object(subject) => self.parts_of_subject(subject),
+            CopyContent::Object(subject) => self.parts_of_copy(subject),
             CopyContent::AuditEntries { .. } => Vec::new(),
         };
         copy.class.max(parts.first().map(|own| own.class.unwrap_or(rules.class())))
@@ -55,7 +63,7 @@ impl State {
     /// The copies of a project in other cities that these rules forbid, as people read them.
     pub fn transfers_broken_by(&self, project: ProjectId, rules: &DataRules) -> Vec<String> {
         let transfers = self.outside_copies().filter(|(_, copy)| {
-            matches!(copy.place, CopyPlace::City { .. })
+            matches!(copy.place, CopyPlace::City { .. } | CopyPlace::Vault { .. })
                 && copy.project.as_ref().is_some_and(|it| it.0 == project)
         });
         let broken = transfers.filter_map(|(number, copy)| {
@@ -98,7 +106,7 @@ impl State {
 
     /// Records that an object was read to a place outside the city. A repetition adds no entry.
     pub(crate) fn record_departure(&mut self, subject: Subject, place: CopyPlace, country: Option<Country>) {
-        let (content, parts) = (CopyContent::Object(subject), self.parts_of_subject(subject));
+        let (content, parts) = (CopyContent::Object(subject), self.parts_of_copy(subject));
         let class = self.class_of_parts(&parts);
         let is_same = |it: &OutsideCopy| {
             (it.content, &it.place, it.country, it.class) == (content, &place, country, class)
@@ -109,6 +117,21 @@ impl State {
         let Some(name) = self.name_of(subject).cloned() else { return };
         let (project, since) = (self.with_name(self.project_of(subject)), self.time);
         self.add_outside(OutsideCopy { content, name, project, class, place, country, since, end: None });
+    }
+
+    /// Records files with an object's data that a node has for a while, and confirms the removal of.
+    pub(crate) fn list_files(&mut self, subject: Subject, files: Holding, node: NodeId) {
+        let Some((known, name)) = self.nodes.get(&node).zip(self.name_of(subject)) else { return };
+        self.add_outside(OutsideCopy {
+            content: CopyContent::Holding(files),
+            name: name.clone(),
+            project: self.with_name(self.project_of(subject)),
+            class: self.class_of_parts(&self.parts_of_subject(subject)),
+            place: CopyPlace::Server { node, name: known.profile.name.clone() },
+            country: Some(known.profile.country),
+            since: self.time,
+            end: None,
+        });
     }
 
     /// Records that a holding's data stays at this place. Called before the holding ends.

@@ -184,7 +184,9 @@ fn register_rows(tables: &crate::ResidencyTables) -> impl Iterator<Item = RowOf<
     let controller = tables.controller.as_deref().map(RowOf::Controller);
     let erasures = tables.erasures.iter().map(|(project, erasure)| RowOf::Erasure(*project, erasure));
     let past = tables.past_holdings.iter().map(RowOf::PastHolding);
-    past.chain(outside).chain(left).chain(controller).chain(erasures)
+    let vaults = tables.vaults.iter().map(|(partner, vault)| RowOf::Vault(partner, vault));
+    let hosted = tables.hosted_vaults.iter().map(|(city, vault)| RowOf::HostedVault(city, vault));
+    past.chain(outside).chain(left).chain(controller).chain(erasures).chain(vaults).chain(hosted)
 }
 
 fn approval_rows(tables: &crate::TenancyTables) -> impl Iterator<Item = RowOf<'_>> {
@@ -385,6 +387,8 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Approvers(project, users) => state.tenancy.approvers.insert(project, users).is_none(),
         Row::Approval(number, it) => state.tenancy.approvals.insert(number, *it).is_none(),
         Row::Erasure(project, it) => state.residency.erasures.insert(project, *it).is_none(),
+        Row::Vault(partner, it) => state.residency.vaults.insert(partner, *it).is_none(),
+        Row::HostedVault(city, it) => state.residency.hosted_vaults.insert(city, it).is_none(),
         Row::RecoveryKey(key) => Arc::make_mut(&mut state.keys).recovery_key.replace(key).is_none(),
         Row::Dealing(dealing) => Arc::make_mut(&mut state.keys).dealing.replace(*dealing).is_none(),
         Row::ProjectKey(id, key) => Arc::make_mut(&mut state.keys).projects.insert(id, key).is_none(),

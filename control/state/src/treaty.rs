@@ -217,6 +217,12 @@ fn write(document: &Document) -> String {
     if terms.questions.iter().any(|word| word == Question::Apps.word()) {
         questions.push_str("\n# apps: published applications, which may be installed.");
     }
+    if terms.questions.iter().any(|word| word == Question::Backups.word()) {
+        questions.push_str(
+            "\n# backups: a city may store encrypted backups in the other, which keeps them until their retention ends, also\n\
+             # after the treaty has ended.",
+        );
+    }
     let words = [
         ("Who is invited.", "with", Value::from(terms.with.as_str()).to_string()),
         (&questions, "questions", list(terms.questions.clone())),

@@ -22,6 +22,7 @@ use scp_model::{
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
+use scp_model::{database::Database, keys::KeyName};
 use scp_sandbox::Sandboxes;
 use tokio::{
     net::UnixStream,
@@ -31,7 +32,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{BackupNodes, Vaults, vault},
+    backup::{BackupNodes, FetchedBackup, NewestBackup, Vaults, vault},
     engine,
     lease::Lease,
     member::{self, Tells},
@@ -140,6 +141,21 @@ impl Databases {
     /// Marks the backups of these databases as in use, so that the vault keeps them.
     pub fn retain_backups<'a>(&self, databases: impl IntoIterator<Item = &'a ResourceId>) {
         vault::keep_alive(&self.config.paths.vault(), databases);
+    }
+
+    /// The newest backup of a database on the servers that are up.
+    pub async fn newest_backup(&self, name: KeyName, spec: &Database) -> io::Result<Option<NewestBackup>> {
+        NewestBackup::find(self.vaults(), &self.config.keys, name, spec).await
+    }
+
+    /// Prepares this node for the backup files of a lost database, under the id `files`.
+    pub fn fetch_backup(
+        &self,
+        name: KeyName,
+        spec: &Database,
+        files: ResourceId,
+    ) -> io::Result<FetchedBackup> {
+        FetchedBackup::start(self.vaults(), &self.config.keys, name, spec, files)
     }
 
     /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.

@@ -43,7 +43,7 @@ mod tls;
 mod version;
 mod witness;
 
-pub use backup::sealed;
+pub use backup::{FetchedBackup, NewestBackup, sealed};
 pub use driver::{Config, Databases};
 pub use paths::Paths;
 

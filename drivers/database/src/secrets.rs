@@ -42,7 +42,12 @@ impl Secrets {
         )
     }
 
-    fn derive(keys: &Keyring, name: KeyName, encryption: Encryption, secret: Digest) -> Result<Self, Locked> {
+    pub(crate) fn derive(
+        keys: &Keyring,
+        name: KeyName,
+        encryption: Encryption,
+        secret: Digest,
+    ) -> Result<Self, Locked> {
         let secret = match encryption {
             Encryption::Wrapped(wrapped) => {
                 let opened = keys.open(name, &wrapped.wrapped())?;

@@ -126,6 +126,11 @@ impl Keyring {
         Ok(Digest(*self.derive(name, label, &salt.0)?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
+    /// The key of a volume's or a database's backups in a partner city.
+    pub fn vault_key(&self, name: KeyName) -> Result<Digest, Locked> {
+        Ok(Digest(*self.derive(name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
+    }
+
     /// The CHAP password of an iSCSI export: 16 characters, the most that Windows takes, with 80 bits. `salt` is the export's
     /// time of creation.
     pub fn chap_password(&self, name: KeyName, salt: u64) -> Result<String, Locked> {

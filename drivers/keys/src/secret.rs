@@ -129,6 +129,20 @@ impl Secret {
     }
 }
 
+/// The length of a sealed key: the ephemeral public key, the nonce, the key and the tag.
+pub const SEALED_KEY_BYTES: usize = 32 + NONCE_LEN + 32 + 16;
+
+/// A random key, and that key sealed to a recovery code. None: no code has this public key.
+pub fn new_sealed_key(recovery_key: PublicKey) -> Option<(Digest, Wrapped)> {
+    let key = Secret::generate();
+    Some((Digest(key.0), key.seal(recovery_key)?))
+}
+
+/// None: it was sealed to another recovery code, or is damaged.
+pub fn unseal_key(sealed: &Wrapped, seed: &[u8; 32]) -> Option<Digest> {
+    Secret::unseal(sealed, seed).map(|key| Digest(key.0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -73,6 +73,10 @@ pub enum BadBackup {
     Foreign,
     #[error("the passphrase is wrong, or the beginning of the backup is damaged")]
     Passphrase,
+    #[error(
+        "this backup is from a partner city, and needs the recovery code that was in force when it was made"
+    )]
+    RecoveryCode,
     #[error("the backup is cut short or damaged: {0}")]
     Damaged(String),
     #[error("the backup was written by scpd {0}, which this scpd is too old to read")]

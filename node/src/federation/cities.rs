@@ -25,6 +25,7 @@ use axum::{
     extract::ConnectInfo,
     http::{self, HeaderMap},
 };
+use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -67,6 +68,12 @@ const RETRIED_EVERY: Duration = Duration::from_secs(5);
 const CUT_AFTER_MS: u64 = 20_000;
 /// Of the reason for a cut link, which the other city may have chosen.
 const WHY_CHARACTERS_MAX: usize = 300;
+
+/// A request to another city: a `POST` if it has a body.
+struct Outgoing {
+    question: CityQuestion,
+    body: Option<Bytes>,
+}
 
 /// The links of one node.
 pub struct Cities {
@@ -224,12 +231,26 @@ impl Cities {
 
     /// Asks another city, and gives its answer as it comes.
     pub async fn ask(self: &Arc<Self>, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
+        self.request(Outgoing { question, body: None }).await
+    }
+
+    /// The same with a body. The request must be idempotent: it may arrive twice.
+    pub async fn post(
+        self: &Arc<Self>,
+        question: CityQuestion,
+        body: Bytes,
+    ) -> Result<http::Response<Body>, ClusterError> {
+        self.request(Outgoing { question, body: Some(body) }).await
+    }
+
+    async fn request(self: &Arc<Self>, outgoing: Outgoing) -> Result<http::Response<Body>, ClusterError> {
+        let question = &outgoing.question;
         let state = self.state().ok_or_else(|| internal("this node is starting"))?;
         let key = ResourceKey { kind: Kind::Treaty, id: question.treaty };
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(question.treaty));
         let (resource, treaty) = known.ok_or_else(|| internal("the treaty is gone"))?;
         let unreachable = |why| ClusterError::CityUnreachable { city: resource.name.clone(), why };
-        let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &question)).await;
+        let asked = timeout(ANSWER_TIMEOUT, self.ask_any_server(&state, treaty, &outgoing)).await;
         let answer = asked.unwrap_or_else(|_| Err("no answer in time".into()));
         answer.map_err(unreachable)
     }
@@ -238,10 +259,11 @@ impl Cities {
         self: &Arc<Self>,
         state: &State,
         treaty: &Treaty,
-        question: &CityQuestion,
+        outgoing: &Outgoing,
     ) -> Result<http::Response<Body>, String> {
+        let question = &outgoing.question;
         if let Some(link) = self.open_link(question.treaty) {
-            let answer = send_over(&link, question).await;
+            let answer = send_over(&link, outgoing).await;
             // A link to a lost server seems open for some seconds. Questions change nothing, so another one can be asked.
             if answer.is_ok()
                 || !self.is_in_force(question.treaty)
@@ -250,9 +272,16 @@ impl Cities {
                 return answer;
             }
         }
+        // A backup has thousands of requests, and each would wait for a dial to a city that takes none.
+        if outgoing.body.is_some()
+            && let Some(stream) = self.through_others(state, question.treaty).await
+            && let Ok(answer) = send(stream, outgoing).await
+        {
+            return Ok(answer);
+        }
         match self.dial(question.treaty, treaty).await {
-            Ok(link) => send_over(&link, question).await,
-            Err(why) => send(self.through_others(state, question.treaty).await.ok_or(why)?, question).await,
+            Ok(link) => send_over(&link, outgoing).await,
+            Err(why) => send(self.through_others(state, question.treaty).await.ok_or(why)?, outgoing).await,
         }
     }
 
@@ -338,15 +367,16 @@ fn internal(why: &str) -> ClusterError {
 }
 
 /// Where the link ends meanwhile, the error is why it did: the other city may have said so.
-async fn send_over(link: &CityLink, question: &CityQuestion) -> Result<http::Response<Body>, String> {
-    match async { send(link.open().await?, question).await }.await {
+async fn send_over(link: &CityLink, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
+    match async { send(link.open().await?, outgoing).await }.await {
         Err(_) if !link.is_open() => Err(link.closed().await),
         answer => answer,
     }
 }
 
 /// One question on a stream of its own.
-async fn send(stream: Duplex, question: &CityQuestion) -> Result<http::Response<Body>, String> {
+async fn send(stream: Duplex, outgoing: &Outgoing) -> Result<http::Response<Body>, String> {
+    let Outgoing { question, body } = outgoing;
     let shaken = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
     let (mut sender, connection) = shaken.map_err(|error| error.to_string())?;
     tokio::spawn(async move {
@@ -354,11 +384,14 @@ async fn send(stream: Duplex, question: &CityQuestion) -> Result<http::Response<
             tracing::debug!(%error, "an answer of another city broke off");
         }
     });
-    let mut request = http::Request::get(&question.path).header(http::header::HOST, "city");
+    let method = if body.is_some() { http::Method::POST } else { http::Method::GET };
+    let mut request =
+        http::Request::builder().method(method).uri(&question.path).header(http::header::HOST, "city");
     if let Some(headers) = request.headers_mut() {
         headers.extend(question.headers.clone());
     }
-    let request = request.body(Body::empty()).map_err(|error| error.to_string())?;
+    let request =
+        request.body(body.clone().map_or_else(Body::empty, Body::from)).map_err(|error| error.to_string())?;
     let answer = sender.send_request(request).await.map_err(|error| error.to_string())?;
     Ok(answer.map(Body::new))
 }

@@ -2,3 +2,4 @@
 
 pub mod cities;
 pub mod treaty;
+pub mod vault;

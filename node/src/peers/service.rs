@@ -32,6 +32,7 @@ use crate::{
     reboot,
     second_server::{Listens, SecondServers},
     server_checks::ServerChecks,
+    vault::Vaults,
     vm_capture,
     volume_backups::folders,
     wire::{self, Opening, PeerRequest},
@@ -50,6 +51,8 @@ pub struct Parts {
     pub server_checks: ServerChecks,
     pub audit: Option<Arc<Archive>>,
     pub custody: Option<Arc<Custody>>,
+    /// Set when the links with other cities are.
+    pub vaults: ArcSwapOption<Vaults>,
 }
 
 /// The node's [`Service`]. The mesh holds it, and its parts hold the mesh: it is open only while the node
@@ -85,6 +88,13 @@ impl NodeService {
     /// Serves other cities from now on.
     pub fn open_to_cities(&self, cities: Arc<Cities>) {
         self.cities.store(Some(cities));
+    }
+
+    /// Answers requests about vaults from now on.
+    pub fn open_to_vaults(&self, vaults: Arc<Vaults>) {
+        if let Some(parts) = self.parts.load_full() {
+            parts.vaults.store(Some(vaults));
+        }
     }
 
     /// Lets go of all parts.
@@ -205,6 +215,10 @@ impl Parts {
         self.custody.as_ref().ok_or_else(|| not_found("this server holds no keys"))
     }
 
+    fn vaults(&self) -> Result<Arc<Vaults>, Refusal> {
+        self.vaults.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+    }
+
     async fn forwarded(&self, from: NodeId, request: &[u8]) -> Result<Bytes, Refusal> {
         match wire::unpack(Lane::Forward, request) {
             Ok(request) => self.answer_peer(from, request).await,
@@ -305,6 +319,12 @@ impl Parts {
                 it.reply(&crate::apps::inspect_certificate(&it.chain, &it.key))
             }
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
+            NodeRequest::UseHostedVault(it) => {
+                it.reply(&self.vaults()?.use_hosted(it.city.clone(), it.request.clone()).await)
+            }
+            NodeRequest::AskPartnerVault(it) => it.reply(
+                &self.vaults()?.ask(&it.partner, &it.request).await.map_err(|error| error.to_string()),
+            ),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::CheckAudit(it) => it.reply(
                 &audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())

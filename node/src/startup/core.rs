@@ -154,6 +154,7 @@ impl Core {
             server_checks: server_checks.clone(),
             audit: ports.audit,
             custody: ports.custody,
+            vaults: Default::default(),
         });
         let facts = Facts {
             proposer: proposer.clone(),

@@ -49,6 +49,7 @@ use crate::{
     server::Server,
     server_checks,
     service::NodeService,
+    vault::{VaultExpiry, Vaults, runs::Runner},
     volume_backups::VolumeBackups,
     volumes::{ProcessWatchdog, VolumeProcesses},
 };
@@ -122,7 +123,8 @@ impl Member {
         let options = Options { staging_dir: start.config.data_dir.clone(), ..Options::default() };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
         core.open_to_clients(Native::new(cluster.clone()));
-        cities.open(mesh.clone(), proposer.clone(), api.router_for_cities());
+        let vaults = start_vaults(&start, &core, &cluster, &cities);
+        cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
         core.open_to_cities(cities.clone());
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
@@ -280,6 +282,18 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
         core.start_service(AuditVerifier::new(archive, proposer.clone()));
         core.start_service(Countersigner::new(cluster.clone(), proposer.clone()));
     }
+}
+
+/// Starts the backups in partner cities, and returns the route for theirs.
+fn start_vaults(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, cities: &Arc<Cities>) -> Router {
+    let vaults = Vaults::new(core.proposer.clone(), cities.clone(), &start.config.data_dir);
+    core.service.open_to_vaults(vaults.clone());
+    core.start_service(VaultExpiry(vaults.clone()));
+    let (custody, databases) = (start.server.custody.clone(), start.server.engines.databases.clone());
+    core.start_service(
+        Runner { vaults: vaults.clone(), cluster: cluster.clone(), custody, databases }.into_service(),
+    );
+    vaults.router()
 }
 
 /// The services for networks, databases, applications and volumes, where this server has them.

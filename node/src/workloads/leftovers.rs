@@ -55,7 +55,8 @@ impl Service for Leftovers {
                         return None;
                     }
                     let is_deleted = !state.storage.databases.contains_key(&database);
-                    Check::Backups { database, has_expired: is_deleted && age_ms >= DELETED_BACKUPS_KEPT_MS }
+                    let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS || state.has_outlived_fetched(database);
+                    Check::Backups { database, has_expired: is_deleted && is_old }
                 }
                 CopyContent::AuditEntries { last_index } if age_ms >= AUDIT_FETCHED_MS => {
                     Check::AuditEntries { last_index }

@@ -37,6 +37,8 @@ played! {
     migration: MigrateVm;
     // Not simulated: the table `audit` exchanges these between two real cities.
     partners: CountersignAudit;
+    // Not simulated: a golden script plays these, and the table `vault` between two real cities.
+    vaults: ChangeVault ReportVault;
 }
 
 #[test]

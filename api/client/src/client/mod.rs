@@ -32,6 +32,7 @@ mod tokens;
 mod trash;
 mod tunnels;
 mod upload;
+mod vaults;
 mod vm_snapshots;
 mod watch;
 

@@ -177,6 +177,9 @@ pub struct OutsideCopy {
     pub data_class: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub erasure_confirmed_by: Option<String>,
+    /// Of backups in a partner city: nobody can erase them before then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_until: Option<Time>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -188,6 +191,8 @@ pub enum OutsideReason {
     Transferred,
     /// By a user. Its country is unknown: `ZZ`.
     Exported,
+    /// Encrypted, in the vault of a partner city.
+    PartnerBackup,
 }
 
 /// An administrator's statement that outside copies were erased.

@@ -25,6 +25,8 @@ pub enum Question {
     Projects,
     /// Its catalog of published applications, which may be installed.
     Apps,
+    /// Storing encrypted backups there, if its administrator agrees.
+    Backups,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

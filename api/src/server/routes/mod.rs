@@ -35,6 +35,7 @@ mod totp;
 mod trash;
 mod tunnels;
 mod user;
+mod vault;
 mod vm;
 pub(crate) mod vm_control;
 mod vm_snapshot;
@@ -47,6 +48,7 @@ use super::Server;
 pub(crate) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
         .merge(city())
+        .merge(vaults())
         .merge(tenancy())
         .merge(compute())
         .merge(residency())
@@ -91,6 +93,18 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(node::revoke_join_token))
         .routes(routes!(join_approval::show_join_approval, join_approval::set_join_approval))
         .routes(routes!(join_approval::approve_join))
+}
+
+fn vaults() -> OpenApiRouter<Server> {
+    OpenApiRouter::new()
+        .routes(routes!(vault::list_vaults))
+        .routes(routes!(vault::set_vault, vault::remove_vault))
+        .routes(routes!(vault::run_vault))
+        .routes(routes!(vault::restore_from_vault))
+        .routes(routes!(vault::list_vault_backups))
+        .routes(routes!(vault::host_vault))
+        .routes(routes!(vault::list_hosted_backups))
+        .routes(routes!(vault::export_hosted_state))
 }
 
 fn tenancy() -> OpenApiRouter<Server> {

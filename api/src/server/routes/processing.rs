@@ -70,7 +70,7 @@ fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::Process
         locations: locations.into_iter().collect(),
         outside_copies: outside.collect(),
         partner_cities: partners(state, project, places.answered_at.0),
-        retention: retention(state, project),
+        retention: retention(state, project, places.answered_at.0),
         last_test_restores: test_restores(state, project),
         project: reference,
     }
@@ -91,11 +91,12 @@ fn systems(state: &State, project: &Project) -> Vec<String> {
 
 /// A suspended treaty counts: it can be resumed at any time.
 fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
-    let partners = state.each::<Treaty>().filter(|(_, treaty)| {
-        now < treaty.until
+    let partners = state.each::<Treaty>().filter(|(city, treaty)| {
+        let may_see = now < treaty.until
             && treaty.questions.contains(&Question::Projects)
             && state.class_of_project(project.id) <= treaty.data
-            && state.forbids_project(project.id, treaty.country, now).is_none()
+            && state.forbids_project(project.id, treaty.country, now).is_none();
+        may_see || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
     });
     let phrase = |(city, treaty): (&Resource, &Treaty)| {
         let (basis, until) = (state.law_in(treaty.country).basis.at(now), Day::of(treaty.until));
@@ -114,7 +115,7 @@ fn schedules<'a>(
     resources(state, project, Kind::BackupSchedule).filter_map(|it| Some((it, BackupSchedule::of(&it.spec)?)))
 }
 
-fn retention(state: &State, project: &Project) -> Vec<String> {
+fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     let days = |seconds: u64| count(seconds.div_ceil(DAY_S) as usize, "day");
     let trash = format!("trash: {}", days(state.trash_retention_s(project.id)));
     let databases = resources(state, project, Kind::Database).next();
@@ -127,7 +128,14 @@ fn retention(state: &State, project: &Project) -> Vec<String> {
         };
         format!("backup schedule {}: {}", it.name, count(schedule.keep.into(), unit))
     });
-    std::iter::once(trash).chain(databases).chain(schedules).collect()
+    let vaults = state.residency.vaults.iter();
+    let vaults =
+        vaults.filter(|(city, _)| state.bars_from_vault(city, Subject::Project(project.id), now).is_none());
+    let vaults = vaults.map(|(city, vault)| {
+        let keep_s = vault.settings.keep_s;
+        format!("backups in {city}: {}, at most {}", days(keep_s), days(keep_s + keep_s / 2))
+    });
+    std::iter::once(trash).chain(databases).chain(schedules).chain(vaults).collect()
 }
 
 fn test_restores(state: &State, project: &Project) -> Vec<String> {

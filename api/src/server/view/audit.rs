@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_model::vault::{VaultChange, VaultReport};
 use scp_model::{
     Actor, Command, Rejection, Subject,
     command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
@@ -190,6 +191,20 @@ fn verb(command: &Command) -> &'static str {
         Command::MarkNodeUp(_) => "declare alive",
         Command::RemoveNode(_) => "remove",
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
+        Command::ChangeVault(it) => match it.change {
+            VaultChange::Set(_) => "set up partner backups of",
+            VaultChange::Remove => "stop partner backups of",
+            VaultChange::BackUp => "request a partner backup of",
+            VaultChange::Restore { .. } => "request a restore from partner backups of",
+            VaultChange::Host { .. } => "accept a partner's backups in",
+        },
+        Command::ReportVault(it) => match it.report {
+            VaultReport::Sending { .. } => "send partner backups of",
+            VaultReport::BackedUp { .. } => "end a partner backup of",
+            VaultReport::Removed { .. } => "confirm removal of partner backups of",
+            VaultReport::VolumeRestored { .. } | VaultReport::DatabaseRestored { .. } => "restore from a partner backup",
+            VaultReport::Restored { .. } => "end a restore from partner backups of",
+        },
         Command::SetOvercommit(_) => "set overcommit of",
         Command::CorrectTime(_) => "correct time of",
         Command::SetLegalBasis(_) => "set legal basis in",

@@ -52,6 +52,11 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
         (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
+        (Command::ChangeVault(it), _) => {
+            let details = json(&it.change).as_object().and_then(|it| it.values().next().cloned());
+            let details = details.map(|it| compared(&Value::Null, &it)).unwrap_or_default();
+            std::iter::once(format!("city = {}", it.city)).chain(details).collect()
+        }
         (Command::SetTwoPersonRule(it), _) if !it.approvers.is_empty() => {
             let users = it.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
             vec![format!("approvers = {}", listed(users, ", "))]

@@ -11,6 +11,7 @@ use scp_model::{
     backup::BackupSchedule,
     erasure::{ProjectErasure, STATE_BACKUPS_KEPT},
     holding::Holding,
+    node::Liveness,
     outside::{CopyContent, CopyPlace, OutsideCopy},
     tenancy::City,
 };
@@ -18,6 +19,7 @@ use scp_state::{State, audit::RETENTION_MS};
 
 use super::{
     node_reference,
+    residency::APP_LOGS,
     warnings::{WARNINGS_EACH, Warnings},
 };
 use crate::v1::{self, ErasedData, RemainingData};
@@ -25,6 +27,9 @@ use crate::v1::{self, ErasedData, RemainingData};
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Pruning a large backup folder takes a while.
 const EXPECTED_WITHIN_MS: u64 = 3600 * 1000;
+
+/// Instances drain for 20 seconds, and a server looks for obsolete logs every 30.
+const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
 const LIMITS: [&str; 5] = [
     "Files are removed, and their blocks are not overwritten. Unencrypted data may be recoverable from a disk until they are reused.",
@@ -43,6 +48,7 @@ pub(crate) fn erasure(
 ) -> v1::ProjectErasure {
     let mut left = in_state(state, id, record);
     left.extend(on_servers(state, id, record));
+    left.extend(logs_on_down_servers(state, id, record));
     left.extend(state.outside_copies().filter_map(|(number, copy)| outside(state, id, record, number, copy)));
     left.extend(retained(state, record));
     v1::ProjectErasure {
@@ -184,6 +190,28 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     left.collect()
 }
 
+/// A server that is up removes the logs of a deleted application by itself, before it confirms the removal of the package.
+fn logs_on_down_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
+    let now = state.residency.holdings.iter().map(|((_, holding), held)| (*holding, held));
+    let mut all = now.chain(state.residency.past_holdings.iter().map(|it| (it.holding, &it.held)));
+    if !all.any(|(holding, held)| {
+        matches!(holding, Holding::Unit(Unit::Instance(_))) && held.project == Some(id)
+    }) {
+        return Vec::new();
+    }
+    let removed_by = record.started_at.plus_ms(LOGS_REMOVED_WITHIN_MS);
+    let down = state
+        .nodes
+        .values()
+        .filter(|it| matches!(it.liveness, Liveness::Down { since, .. } if since < removed_by));
+    down.map(|node| {
+        let server = &node.profile.name;
+        let until = format!("until {server}, which is down, returns and removes them");
+        remaining(APP_LOGS, &record.name, format!("on {server}"), until)
+    })
+    .collect()
+}
+
 /// A copy of the project's data, or of the city's records from the project's lifetime.
 fn outside(
     state: &State,
@@ -196,6 +224,15 @@ fn outside(
     let kind = copy.content.word();
     match &copy.place {
         _ if !is_of(copy, id) && !is_of_city => None,
+        // A project that is in the state's backup has an entry of its own.
+        CopyPlace::Vault { .. } if is_of_city => None,
+        CopyPlace::Vault { name, until } => {
+            let text = format!("until {name} removes it at the end of its retention");
+            Some(RemainingData {
+                expected_end: Some((*until).into()),
+                ..remaining(kind, &copy.name, place(copy), text)
+            })
+        }
         CopyPlace::Server { .. } if is_of_city => {
             let until = "until these audit files, which hold user data and secrets, expire";
             Some(remaining(kind, &copy.name, place(copy), until))

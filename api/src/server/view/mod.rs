@@ -27,6 +27,7 @@ mod storage;
 mod tenancy;
 mod trash;
 pub(crate) mod tunnels;
+pub(crate) mod vaults;
 mod vm;
 mod vm_control;
 mod warnings;

@@ -49,11 +49,17 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
             }
             CopyPlace::City { .. } => v1::OutsideReason::Transferred,
             CopyPlace::Export { .. } => v1::OutsideReason::Exported,
+            CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
         },
         place: copy.place.to_string(),
         on_former_server: matches!(copy.place, CopyPlace::FormerServer { .. }),
         data_class: state.class_of_outside(copy).map(|class| class.to_string()),
         erasure_confirmed_by: copy.end.as_ref().and_then(|end| end.confirmed_by.clone()),
+        retained_until: if let CopyPlace::Vault { until, .. } = copy.place {
+            Some(until.into())
+        } else {
+            None
+        },
     };
     v1::Holding {
         kind: copy.content.word().into(),
@@ -79,7 +85,11 @@ pub(crate) fn ending_transfers(
 ) -> Vec<String> {
     let mut affected = BTreeMap::<(&Name, String), u64>::new();
     for (_, copy) in state.outside_copies().filter(|(_, copy)| shows(owner(copy))) {
-        let (CopyPlace::City { name }, Some(country)) = (&copy.place, copy.country) else { continue };
+        let (CopyPlace::City { name } | CopyPlace::Vault { name, .. }, Some(country)) =
+            (&copy.place, copy.country)
+        else {
+            continue;
+        };
         for cause in [treaty_ends(state, copy, name, now), decision_ends(state, copy, country, now)] {
             cause.into_iter().for_each(|cause| *affected.entry((name, cause)).or_default() += 1);
         }

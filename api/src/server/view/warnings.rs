@@ -114,6 +114,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     redundancy::warn(state, seen, &mut out);
     app_notices::warn(state, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
+    super::vaults::warn(state, seen.at, seen.names, &mut out);
     access::warn(state, seen.names, &mut out);
     for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
         out.add(code, message, "See what is where: scpctl where").about(place);

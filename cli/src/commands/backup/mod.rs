@@ -1,5 +1,6 @@
 //! `scpctl backup`, and the backup that `scpctl init --from-backup` reads.
 
+mod vault;
 mod volumes;
 
 use std::{
@@ -72,6 +73,9 @@ pub enum Command {
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
     },
+    /// Backups in a partner city, which cannot read them, and which nobody here can delete early
+    #[command(subcommand)]
+    Vault(vault::Command),
     /// Write the city's users, projects, VMs, networks and all other configuration into an encrypted file
     ///
     /// Not in it: disks, images, and rows of databases.
@@ -111,6 +115,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             resource::run::<BackupSchedule>(&delete, app).await
         }
+        Command::Vault(command) => vault::run(command, app).await,
         Command::City { file, passphrase_file } => of_city(file, passphrase_file.as_deref(), app).await,
     }
 }

@@ -31,6 +31,7 @@ pub use self::{
     vm_snapshot::*,
 };
 pub use crate::migration::MigrateVm;
+pub use crate::vault::{ChangeVault, ReportVault};
 use crate::{
     ApiTokenId, Level, NodeId, RequestId, Timestamp, UserId,
     fact::ReportBatch,
@@ -180,6 +181,8 @@ commands! {
         OpenEmergencyAccess(OpenEmergencyAccess) = 223,
         EraseProject(EraseProject) = 224,
         ConfirmFolderErasure(ConfirmFolderErasure) = 225,
+        ChangeVault(Box<ChangeVault>) = 230,
+        ReportVault(Box<ReportVault>) = 231,
     }
 }
 

@@ -9,16 +9,17 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Actor, Command, EventKind, Kind, ProjectId, Rejection, ResourceKey, Subject, UserId, VmId,
+    Actor, Command, EventKind, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, UserId, VmId,
     backup::BackupSchedule,
     command::{ConfirmFolderErasure, DeleteKeypair, DeleteProject, EraseProject, RetireImage},
+    database::Database,
     erasure::ProjectErasure,
-    resource::Spec,
+    resource::{Of, Resource, Spec},
     tenancy::ProjectRole,
 };
 
 use super::{Change, Effect, Verdict, check::stale};
-use crate::{State, approvals::unamended, audit::created};
+use crate::{State, approvals::unamended, audit::created, vaults::fetched_id};
 
 /// Beyond this number, the oldest certificate can no longer be fetched.
 const ERASURES_MAX: usize = 10_000;
@@ -46,7 +47,7 @@ impl Effect for EraseProject {
             requested_by: change.actor_name(),
             approved_by: Vec::new(),
             managers: managers.map(|it| it.id).take(LISTED_MAX).collect(),
-            databases: databases.map(|it| it.id).take(LISTED_MAX).collect(),
+            databases: databases.flat_map(with_fetched).take(LISTED_MAX).collect(),
             folders: Default::default(),
             removed_at: None,
             had_key: false,
@@ -61,6 +62,12 @@ impl Effect for EraseProject {
         change.advance_erasure(id);
         Ok(())
     }
+}
+
+/// The id of a database, and that of the files from a vault which it started from.
+fn with_fetched(database: &Resource) -> impl Iterator<Item = ResourceId> + use<> {
+    let source = Database::of(&database.spec).and_then(|it| it.from.as_ref()).map(|from| from.of);
+    std::iter::once(database.id).chain(source.filter(|of| *of == fetched_id(database.id)))
 }
 
 impl Effect for ConfirmFolderErasure {
@@ -165,7 +172,7 @@ impl Change<'_> {
     }
 
     /// Deletes all that can be deleted now.
-    fn advance_erasure(&mut self, project: ProjectId) {
+    pub(super) fn advance_erasure(&mut self, project: ProjectId) {
         for id in self.state.vms_of(project).map(|vm| vm.id).collect::<Vec<VmId>>() {
             let vm = self.state.compute.vms.get_mut(&id).expect("the VM was listed above");
             vm.goes_to_trash = false;
@@ -193,7 +200,7 @@ impl Change<'_> {
     }
 
     /// Users first: kinds are listed after those that they use.
-    fn drop_all(&mut self, project: ProjectId, is_due: impl Fn(Kind) -> bool) {
+    pub(super) fn drop_all(&mut self, project: ProjectId, is_due: impl Fn(Kind) -> bool) {
         let own = self.state.resources.values().filter(|it| it.project == Some(project));
         let keys: Vec<ResourceKey> = own.map(|it| it.key()).filter(|key| is_due(key.kind)).collect();
         for key in keys.into_iter().rev() {

@@ -88,6 +88,7 @@ mod time;
 mod trash;
 mod tunnels;
 mod user;
+mod vault;
 mod vm;
 mod vm_devices;
 mod vm_snapshot;
@@ -266,7 +267,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
         boxed:
-        RequestApproval
+        RequestApproval ChangeVault ReportVault
         DealSecret
         RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory

@@ -32,6 +32,12 @@ impl Effect for ConfirmErasure {
         for number in &self.copies {
             let copy = change.state.residency.outside.get(number);
             let copy = copy.ok_or_else(|| invalid("copies", format!("no copy has the number {number}")))?;
+            if let CopyPlace::Vault { until, .. } = copy.place
+                && change.now() < until
+            {
+                let why = format!("copy {number} is {}, and nobody can erase it before then", copy.place);
+                return Err(Rejection::Forbidden { why });
+            }
             let keeper = match &copy.place {
                 CopyPlace::Server { node, name } => Some((*node, name)),
                 _ => None,

@@ -69,6 +69,8 @@ fn speaker(command: &Command) -> Speaker {
         Command::ConfirmErasure(confirm) => confirm.node.map_or(Speaker::Owner, Speaker::Only),
         Command::SetRecoveryKey(_) | Command::SetController(_) => Speaker::Owner,
         Command::SetTunnelEncryption(_) => Speaker::Owner,
+        Command::ChangeVault(_) => Speaker::Owner,
+        Command::ReportVault(report) => Speaker::Only(report.node),
         Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
         Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) => Speaker::Owner,

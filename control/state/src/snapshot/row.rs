@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Answer, CityId, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, NodeId, ProjectId,
+    Answer, CityId, Country, Digest, DiskId, Epoch, Event, ImageId, Kind, Level, Name, NodeId, ProjectId,
     PublicKey, RequestId, ResourceId, Resources, Since, Subject, Timestamp, UserId, VmId,
     annotation::Annotations,
     app::status::AppStatus,
@@ -24,6 +24,7 @@ use scp_model::{
     tenancy::{ApiToken, City, Department, JoinToken, Keypair, Project, User},
     unit::Eviction,
     units::Overcommit,
+    vault::{HostedVault, Vault},
     vm::Vm,
     volume::VolumeStatus,
 };
@@ -92,6 +93,8 @@ pub(super) enum Row {
     Approvers(Option<ProjectId>, BTreeSet<UserId>),
     Approval(u64, Box<Approval>),
     Erasure(ProjectId, Box<ProjectErasure>),
+    Vault(Name, Box<Vault>),
+    HostedVault(Name, HostedVault),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -161,6 +164,8 @@ pub(super) enum RowOf<'a> {
     Approvers(Option<ProjectId>, &'a BTreeSet<UserId>),
     Approval(u64, &'a Approval),
     Erasure(ProjectId, &'a ProjectErasure),
+    Vault(&'a Name, &'a Vault),
+    HostedVault(&'a Name, &'a HostedVault),
 }
 
 /// What is there once.

@@ -222,6 +222,15 @@ impl Catalog {
         Ok(Plan { full, logs, complete_at, otherwise })
     }
 
+    /// The files that restore the last moment after the newest full backup, and that moment.
+    pub(super) fn newest_files(&self) -> Option<(Vec<String>, Timestamp)> {
+        let ((full, done_at), plan) = (self.fulls().next_back()?, self.plan_from_full(None).ok()?);
+        let (done, reach) = (name("done", done_at, time_of(full).0), self.reach(full));
+        let checkpoint = self.checkpoints().rfind(|name| number_of(name) <= reach);
+        let files = [full, done.as_str()].into_iter().chain(plan.logs).chain(checkpoint);
+        Some((files.map(str::to_owned).collect(), self.complete_until(full)))
+    }
+
     /// What no restore within the retention needs.
     pub(super) fn expired(&self, now: Timestamp) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
@@ -277,6 +286,21 @@ mod tests {
     fn planned(catalog: &Catalog, to: Option<u64>) -> Result<(Vec<u64>, Option<u64>), Refusal> {
         let plan = catalog.plan(to.map(minute))?;
         Ok(([plan.full].into_iter().chain(plan.logs).map(number_of).collect(), plan.complete_at))
+    }
+
+    #[test]
+    fn the_newest_files_alone_restore_the_last_moment() {
+        let all = catalog(&[
+            full(1, 2),
+            log(3, 2, 5),
+            full(10, 5),
+            log(12, 5, 8),
+            checkpoint(12, 8),
+            checkpoint(20, 8),
+        ]);
+        let (files, until) = all.newest_files().unwrap();
+        assert_eq!((files.len(), until), (4, minute(20)));
+        assert_eq!(planned(&catalog(&[files]), None), Ok((vec![5, 8], Some(8))));
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::{Json, body::Bytes, extract::State, http::header, response::IntoResponse};
 use scp_api::{
-    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalLost},
+    input::recovery_code::RecoveryCode,
+    local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalLost, VAULT_BACKUP},
     v1,
 };
 use scp_model::{Kind, ProjectId, volume::Volume};
@@ -13,6 +14,7 @@ use super::{Failure, initialised, keys, names, to_its_end};
 use crate::{
     backup::{self, BadBackup},
     daemon::{Daemon, LifeError},
+    vault::crypto,
 };
 
 /// The largest backup that is taken in: root sends it, and the state of the largest city is below it.
@@ -42,7 +44,11 @@ pub(super) async fn begin_again(
     let asked: LocalBeginAgain = serde_json::from_slice(&body[..line])
         .map_err(|error| LifeError::Invalid { field: "first line", why: error.to_string() })?;
     let names = names(asked.node_name.clone(), asked.zone.clone())?;
-    let read = backup::read(body.slice((line + 1).min(body.len())..), asked.passphrase.clone()).await;
+    let read = async {
+        let file = out_of_vault(body.slice((line + 1).min(body.len())..), &asked).await?;
+        backup::read(file, asked.passphrase.clone()).await
+    };
+    let read = read.await;
     let (about, mut state) =
         read.map_err(|bad| LifeError::Backup { why: bad.to_string(), remedy: remedy(&bad) })?;
     state.keys = keys::of_backup(&daemon, &state.keys, &asked)?;
@@ -53,9 +59,22 @@ pub(super) async fn begin_again(
     Ok(Json(LocalBegunAgain { city, backup_of: v1::Time::from(about.made_at).to_string(), lost }))
 }
 
+/// Decrypts a backup that a partner city has stored, and leaves any other as it is.
+async fn out_of_vault(file: Bytes, asked: &LocalBeginAgain) -> Result<Bytes, BadBackup> {
+    if !file.starts_with(VAULT_BACKUP.as_bytes()) {
+        return Ok(file);
+    }
+    let code = asked.recovery_code.as_deref().and_then(|text| text.parse::<RecoveryCode>().ok());
+    let seed = code.ok_or(BadBackup::RecoveryCode)?.seed();
+    let opened =
+        tokio::task::spawn_blocking(move || crypto::open_state(&file[VAULT_BACKUP.len()..], &seed)).await;
+    opened.map_err(|error| BadBackup::Damaged(error.to_string()))?.map(Bytes::from)
+}
+
 fn remedy(bad: &BadBackup) -> String {
     match bad {
         BadBackup::TooNew(software) => format!("Install scpd {software} or a later one, then repeat"),
+        BadBackup::RecoveryCode => "Repeat it with that code: --recovery-code-file FILE".into(),
         BadBackup::Passphrase => "Repeat it with the right passphrase, or take another backup".into(),
         BadBackup::Foreign | BadBackup::Damaged(_) => {
             "Take another backup: each server keeps some in /var/lib/scp/backups".into()

@@ -33,6 +33,7 @@ fn asked(question: v1::Question) -> Question {
         v1::Question::Images => Question::Images,
         v1::Question::Projects => Question::Projects,
         v1::Question::Apps => Question::Apps,
+        v1::Question::Backups => Question::Backups,
     }
 }
 
@@ -43,6 +44,7 @@ fn shown(question: Question) -> v1::Question {
         Question::Images => v1::Question::Images,
         Question::Projects => v1::Question::Projects,
         Question::Apps => v1::Question::Apps,
+        Question::Backups => v1::Question::Backups,
     }
 }
 

@@ -51,6 +51,7 @@ names! { command_name, COMMANDS, Command:
     SetRecoveryKey DealSecret AddProjectKey
     ConfirmErasure SetController SetTunnelEncryption
     RecordAttempt CountersignAudit
+    ChangeVault ReportVault
     SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant

@@ -1,0 +1,82 @@
+//! What a city can request of its vault in a partner city. No request deletes or replaces anything.
+//!
+//! These types are the format between two cities, which may run different releases: new variants go last.
+
+use bytes::Bytes;
+use scp_model::{ResourceId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// The object under which the city's state is stored.
+pub const STATE: ResourceId = ResourceId::from_u128(0);
+/// The plain text of a piece. A change of one byte in a volume costs this much.
+pub const CHUNK_BYTES: usize = 1 << 20;
+/// A chunk that does not compress, with the overhead of zstd and of the encryption.
+pub const PIECE_BYTES_MAX: usize = CHUNK_BYTES + (64 << 10);
+
+/// Names a file of ciphertext.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Piece {
+    /// The end of its retention, which is also its generation.
+    pub until: Timestamp,
+    /// A volume, a database, or [`STATE`].
+    pub object: ResourceId,
+    pub name: String,
+}
+
+/// One backup. Its *record* is in numbered pieces: the state itself, or the list of an object's chunks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    pub until: Timestamp,
+    pub object: ResourceId,
+    /// By the home city's clock.
+    pub at: Timestamp,
+    pub pieces: u32,
+}
+
+impl Record {
+    pub fn piece(&self, number: u32) -> Piece {
+        Piece { until: self.until, object: self.object, name: format!("{}-{number}", self.at.0) }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VaultRequest {
+    /// The newest backup of each object that was stored by then.
+    List {
+        to: Option<Timestamp>,
+    },
+    /// Whether a piece is there and matches its checksum.
+    Has(Piece),
+    /// An intact piece of that name stays as it is.
+    Put(Piece, Bytes),
+    Get(Piece),
+    /// Makes a backup visible, after all of its pieces.
+    Commit(Record),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VaultReply {
+    Listing(Listing),
+    Has(bool),
+    /// It is synced to disk.
+    Stored,
+    Piece(Bytes),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    pub used_bytes: u64,
+    pub quota_bytes: u64,
+    /// Nothing is on the disk whose retention ended before this.
+    pub removed_before: Timestamp,
+    pub newest: Vec<StoredBackup>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredBackup {
+    pub record: Record,
+    /// By the partner's clock, so that an intruder at home cannot date a backup back.
+    pub stored_at: Timestamp,
+    /// How many backups of the object there are, up to this one.
+    pub count: u64,
+}

@@ -1,0 +1,248 @@
+//! `scpctl backup vault`: backups in a partner city.
+
+use std::path::{Path, PathBuf};
+
+use scp_client::v1::{
+    HostedVault, HostedVaultSet, Time, Vault, VaultContents, VaultList, VaultMoment, VaultRun, VaultSet,
+};
+
+use crate::{
+    app::App,
+    error::{CliError, Result},
+    moment::moment,
+    output::{bytes, fields, table},
+    quantity, wait,
+};
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Back up this city in a partner city, or change the settings; a backup starts now
+    Add {
+        /// The partner, whose treaty allows backups
+        city: String,
+        /// The retention: until it ends, nobody in this city can delete a backup [default: 30d]
+        #[arg(long, value_name = "DURATION", value_parser = quantity::seconds)]
+        keep: Option<u64>,
+        /// The interval [default: 24h]
+        #[arg(long, value_name = "DURATION", value_parser = quantity::seconds)]
+        every: Option<u64>,
+        /// Only projects whose most sensitive class is one of these [default: all that the treaty covers]
+        #[arg(long, value_name = "CLASS", value_delimiter = ',')]
+        classes: Option<Vec<String>>,
+    },
+    /// Make a backup now
+    Run {
+        /// The partner
+        city: String,
+    },
+    /// List this city's vaults in other cities, and theirs here
+    #[command(visible_alias = "ls")]
+    List,
+    /// List what a vault stores: the newest backup of each object
+    Show {
+        /// The other city
+        city: String,
+        /// That city's backups here, where both cities store each other's
+        #[arg(long)]
+        hosted: bool,
+        #[command(flatten)]
+        to: Moment,
+    },
+    /// Restore every lost volume, share and database; others are not touched
+    Restore {
+        /// The partner
+        city: String,
+        #[command(flatten)]
+        to: Moment,
+    },
+    /// Stop the backups; the stored ones stay until their retention ends
+    #[command(visible_aliases = ["rm", "delete"])]
+    Remove {
+        /// The partner
+        city: String,
+    },
+    /// Accept a partner city's backups here, or change their limits
+    Host {
+        /// The partner, whose treaty allows backups
+        city: String,
+        /// The most that it may store, for example 500GiB; 0 stops new backups
+        #[arg(long, value_name = "SIZE", value_parser = quantity::mib_limit)]
+        quota: u64,
+        /// The server that stores them [default: the one that answers]
+        #[arg(long, value_name = "NODE")]
+        on: Option<String>,
+        /// The longest retention that it may choose [default: 400d]
+        #[arg(long, value_name = "DURATION", value_parser = quantity::seconds)]
+        max_keep: Option<u64>,
+    },
+    /// Write the encrypted state of a partner city that is lost into a file, for its new server
+    Export {
+        /// The partner
+        city: String,
+        /// Where to write it
+        file: PathBuf,
+        #[command(flatten)]
+        to: Moment,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Moment {
+    /// Only backups that were stored by this moment, for example "yesterday 12:00", in your time zone [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    to: Option<Time>,
+}
+
+impl Moment {
+    fn query(&self) -> VaultMoment {
+        VaultMoment { to: self.to }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    Backup,
+    Restore,
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    match command {
+        Command::Add { city, keep, every, classes } => {
+            let settings = VaultSet { every_s: *every, keep_s: *keep, classes: classes.clone() };
+            finish(client.set_vault(city, &settings).await?, Work::Backup, app).await
+        }
+        Command::Run { city } => finish(client.run_vault(city).await?, Work::Backup, app).await,
+        Command::Restore { city, to } => {
+            finish(client.restore_from_vault(city, to.query()).await?, Work::Restore, app).await
+        }
+        Command::List => {
+            let list = client.list_vaults().await?;
+            if list.vaults.is_empty() && list.hosted.is_empty() {
+                app.out
+                    .talk("There is no vault. For backups in a partner city: scpctl backup vault add CITY");
+            }
+            app.out.data(&list, show_all)
+        }
+        Command::Show { city, hosted, to } => {
+            let list = client.list_vaults().await?;
+            let is_only_hosted = list.hosted.iter().any(|it| it.city == *city)
+                && list.vaults.iter().all(|it| it.partner != *city);
+            let client = app.slow_client().await?;
+            let contents = match *hosted || is_only_hosted {
+                true => client.hosted_vault_contents(city, to.query()).await?,
+                false => client.vault_contents(city, to.query()).await?,
+            };
+            app.out.data(&contents, show_contents)
+        }
+        Command::Remove { city } => {
+            client.remove_vault(city).await?;
+            app.out.talk(format!(
+                "No more backups go to {city}. The stored ones stay until their date: scpctl where"
+            ));
+            Ok(())
+        }
+        Command::Host { city, quota, on, max_keep } => {
+            let quota_bytes = quota.saturating_mul(1 << 20);
+            let settings = HostedVaultSet { quota_bytes, node: on.clone(), max_keep_s: *max_keep };
+            app.out.data(&client.host_vault(city, &settings).await?, show_hosted)
+        }
+        Command::Export { city, file, to } => export(city, file, to.query(), app).await,
+    }
+}
+
+async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Result<()> {
+    let state = app.slow_client().await?.hosted_vault_state(city, moment).await?;
+    super::write(file, &state).map_err(|error| CliError::file(file, &error))?;
+    app.out.talk(format!(
+        "The state of {city} is written: {}, {}. Only its recovery code opens it.\n\
+         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE",
+        file.display(),
+        bytes(state.len() as u64)
+    ));
+    Ok(())
+}
+
+/// Shows a vault whose work was just requested; with `--wait`, when that has ended.
+async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
+    let (client, partner) = (app.client().await?, vault.partner.clone());
+    let (noun, verb) = if work == Work::Backup { ("backup", "run") } else { ("restore", "restore") };
+    if !app.global.wait {
+        app.out.talk(format!("The {noun} has started. See its result: scpctl backup vault list"));
+        return app.out.data(&vault, show);
+    }
+    let done = wait::until(app, &partner, "scpctl backup vault list", async || {
+        let vault = client.list_vaults().await?.vaults.into_iter().find(|it| it.partner == partner);
+        let is_due = |it: &Vault| if work == Work::Backup { it.backup_requested } else { it.restore_due };
+        Ok(if vault.as_ref().is_some_and(is_due) { Err(format!("the {noun} is running")) } else { Ok(vault) })
+    });
+    let done = done.await?.ok_or_else(|| CliError::failed(format!("the vault in {partner} was removed")))?;
+    let last = if work == Work::Backup { &done.last_backup } else { &done.last_restore };
+    let Some(last) = last.as_ref().filter(|it| it.failed > 0) else { return app.out.data(&done, show) };
+    let earlier = if work == Work::Restore { ". An earlier backup may be intact: add --to TIME" } else { "" };
+    Err(CliError::failed(format!("the {noun} is incomplete: {}", result(last)))
+        .because(last.failures.join("; "))
+        .remedy(format!("fix that, then: scpctl backup vault {verb} {partner} --wait{earlier}")))
+}
+
+fn duration(seconds: u64) -> String {
+    let (scale, unit) = [(86_400, "d"), (3600, "h"), (60, "m")]
+        .into_iter()
+        .find(|it| seconds.is_multiple_of(it.0))
+        .unwrap_or((1, "s"));
+    format!("{}{unit}", seconds / scale)
+}
+
+fn result(run: &VaultRun) -> String {
+    format!("{} succeeded, {} failed, {} transferred", run.objects, run.failed, bytes(run.bytes))
+}
+
+fn show(vault: &Vault) -> String {
+    let mut rows = vec![
+        ("partner", vault.partner.clone()),
+        ("every", duration(vault.every_s)),
+        ("keeps", duration(vault.keep_s)),
+        ("classes", vault.classes.join(", ")),
+        ("complete", vault.complete_at.map_or_else(|| "never".into(), |at| at.to_string())),
+    ];
+    rows.extend(vault.left_out.iter().map(|it| ("left out", format!("{}: {}", it.project.name, it.why))));
+    let runs = [
+        ("backup", vault.backup_due, &vault.last_backup),
+        ("restore", vault.restore_due, &vault.last_restore),
+    ];
+    for (noun, is_due, last) in runs {
+        rows.extend(is_due.then(|| (noun, "is running".to_owned())));
+        rows.extend(last.iter().map(|it| (noun, format!("{}: {}", it.ended_at, result(it)))));
+        rows.extend(last.iter().flat_map(|it| &it.failures).map(|why| ("failed", why.clone())));
+    }
+    fields(rows)
+}
+
+fn show_hosted(vault: &HostedVault) -> String {
+    fields([
+        ("hosted for", vault.city.clone()),
+        ("on", vault.node.name.clone()),
+        ("quota", bytes(vault.quota_bytes)),
+        ("keeps at most", duration(vault.max_keep_s)),
+        ("access", if vault.in_force { "open" } else { "closed" }.to_owned()),
+    ])
+}
+
+fn show_all(list: &VaultList) -> String {
+    list.vaults.iter().map(show).chain(list.hosted.iter().map(show_hosted)).collect::<Vec<_>>().join("\n")
+}
+
+fn show_contents(contents: &VaultContents) -> String {
+    let rows = contents.backups.iter().map(|it| {
+        [
+            it.kind.clone(),
+            it.name.clone().unwrap_or_else(|| if it.kind == "state" { String::new() } else { it.id.clone() }),
+            it.project.as_ref().map(|project| project.name.clone()).unwrap_or_default(),
+            it.count.to_string(),
+            it.stored_at.to_string(),
+            it.until.to_string(),
+        ]
+    });
+    let rows = table(["WHAT", "NAME", "PROJECT", "BACKUPS", "NEWEST", "STAYS UNTIL"], rows);
+    format!("{rows}{} of {} are used.\n", bytes(contents.used_bytes), bytes(contents.quota_bytes))
+}

@@ -1,0 +1,328 @@
+//! Commands for [vaults](scp_model::vault), and the state that is sent to one.
+//!
+//! # Guarantees
+//! - An object is listed as an outside copy before it is sent, and only if treaty and policy allow it at that place in the log.
+//! - That entry ends only after its date.
+//! - A restore changes only volumes and databases that are lost.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Actor, Digest, EventKind, ImageId, Kind, Name, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
+    Subject, Timestamp,
+    app::settings::AppSettings,
+    command::{CreateImage, RetireImage},
+    database::{Database, DatabaseStatus, Encryption, Restore},
+    erasure::ProjectErasure,
+    holding::Holding,
+    image::{ImageContent, Visibility},
+    keys::WrappedSecret,
+    outside::{CopyContent, CopyPlace},
+    resource::Spec,
+    vault::{
+        ChangeVault, EVERY_S_MIN, FAILURES_MAX, HostedVault, KEEP_S_MAX, ReportVault, RestoreRequest, Vault,
+        VaultChange, VaultFailure, VaultReport, VaultRun, VaultSettings,
+    },
+    volume::{Flattening, Volume},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    begin_again::NewBeginning,
+    check::{clipped, invalid, stale},
+};
+use crate::{
+    State,
+    limits::MESSAGE_BYTES_MAX,
+    resources::{self, Draft},
+    vaults::fetched_id,
+};
+
+impl Effect for ChangeVault {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (city, index, now) = (&self.city, change.index, change.now());
+        let treaty = change.state.vault_treaty(city, now).map(|(_, treaty)| treaty.city);
+        let treaty = treaty.map_err(|why| invalid("city", why));
+        match &self.change {
+            VaultChange::Set(settings) => {
+                treaty.and_then(|_| settings_are_acceptable(settings))?;
+                let new = || Vault {
+                    settings: settings.clone(),
+                    added_at: now,
+                    backup_request: None,
+                    restore_request: None,
+                    last_backup: None,
+                    last_restore: None,
+                    complete_at: None,
+                };
+                let vault = change.state.residency.vaults.entry(city.clone()).or_insert_with(new);
+                (vault.settings, vault.backup_request) = (settings.clone(), Some(index));
+            }
+            VaultChange::Remove => {
+                change.vault(city)?;
+                change.state.residency.vaults.remove(city);
+            }
+            VaultChange::BackUp => treaty.and_then(|_| change.vault(city))?.backup_request = Some(index),
+            VaultChange::Restore { to } => {
+                treaty.and_then(|_| change.vault(city))?.restore_request =
+                    Some(RestoreRequest { index, to: *to });
+            }
+            &VaultChange::Host { node, quota_bytes, keep_s_max } => {
+                let hosted = HostedVault { city: treaty?, node, quota_bytes, keep_s_max };
+                change.state.may_host(city, &hosted)?;
+                change.state.residency.hosted_vaults.insert(city.clone(), hosted);
+            }
+        }
+        change.event(Subject::City, None, EventKind::SettingsChanged);
+        Ok(())
+    }
+}
+
+fn settings_are_acceptable(settings: &VaultSettings) -> Verdict {
+    if settings.every_s < EVERY_S_MIN {
+        return Err(invalid("every_s", format!("is at least {EVERY_S_MIN} seconds")));
+    }
+    if !(settings.every_s..=KEEP_S_MAX).contains(&settings.keep_s) {
+        return Err(invalid("keep_s", "is at least the interval between backups, and at most ten years"));
+    }
+    if settings.classes.is_empty() { Err(invalid("classes", "names one class at least")) } else { Ok(()) }
+}
+
+impl Effect for ReportVault {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let partner = &self.partner;
+        match &self.report {
+            VaultReport::Sending { subjects, until } => change.list_sent(partner, subjects, *until)?,
+            VaultReport::BackedUp { request, run } => {
+                let vault = change.vault(partner)?;
+                vault.backup_request.take_if(|open| Some(*open) == *request);
+                vault.complete_at = vault.complete_at.max((run.failed == 0).then_some(run.started_at));
+                vault.last_backup = Some(bounded(run));
+            }
+            VaultReport::Removed { before } => {
+                let now = change.now();
+                let removed = change.state.outside_copies().filter(|(_, copy)| {
+                    matches!(&copy.place, CopyPlace::Vault { name, until }
+                        if name == partner && until < before && *until <= now)
+                });
+                for number in removed.map(|(number, _)| number).collect::<Vec<_>>() {
+                    change.state.end_outside(number, Some(format!("the city {partner}")));
+                }
+            }
+            VaultReport::VolumeRestored { volume, image } => {
+                change.whole(|change| change.restore_lost_volume(*volume, image.as_ref(), self.node))?;
+            }
+            VaultReport::DatabaseRestored { database, secret } => {
+                change.restore_lost_database(*database, *secret, self.node)?;
+            }
+            VaultReport::Restored { request, run } => {
+                let vault = change.vault(partner)?;
+                vault.restore_request.take_if(|open| open.index == *request);
+                vault.last_restore = Some(bounded(run));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn bounded(run: &VaultRun) -> VaultRun {
+    let failures = run.failures.iter().take(FAILURES_MAX);
+    let clip =
+        |it: &VaultFailure| VaultFailure { subject: it.subject, why: clipped(&it.why, MESSAGE_BYTES_MAX) };
+    VaultRun { failures: failures.map(clip).collect(), ..*run }
+}
+
+impl Change<'_> {
+    fn vault(&mut self, partner: &Name) -> Result<&mut Vault, Rejection> {
+        let missing = || invalid("city", format!("this city has no vault in {partner}"));
+        self.state.residency.vaults.get_mut(partner).ok_or_else(missing)
+    }
+
+    /// An object has one entry for each partner, with the latest date.
+    fn list_sent(&mut self, partner: &Name, subjects: &[Subject], until: Timestamp) -> Verdict {
+        let (state, now) = (&*self.state, self.now());
+        let country = state.vault_treaty(partner, now).map_err(stale)?.1.country;
+        if let Some(why) = subjects.iter().find_map(|it| state.bars_from_vault(partner, *it, now)) {
+            return Err(Rejection::Forbidden { why });
+        }
+        let listed = state.outside_copies().filter_map(|(number, copy)| match (copy.content, &copy.place) {
+            (CopyContent::Object(subject), CopyPlace::Vault { name, until })
+                if name == partner && copy.country == Some(country) =>
+            {
+                Some((subject, (number, *until, state.class_of_outside(copy))))
+            }
+            _ => None,
+        });
+        let listed: std::collections::BTreeMap<_, _> = listed.collect();
+        let place = |until| CopyPlace::Vault { name: partner.clone(), until };
+        for subject in subjects {
+            let known = listed.get(subject).copied();
+            match known.and_then(|it| Some((it, self.state.residency.outside.get_mut(&it.0)?))) {
+                Some(((_, before, class), copy)) => {
+                    (copy.place, copy.class) = (place(before.max(until)), class)
+                }
+                None => self.state.record_departure(*subject, place(until), Some(country)),
+            }
+        }
+        Ok(())
+    }
+
+    fn restore_lost_volume(
+        &mut self,
+        id: ResourceId,
+        image: Option<&(ImageId, ImageContent)>,
+        node: NodeId,
+    ) -> Verdict {
+        let key = ResourceKey { kind: Kind::Volume, id };
+        let resource = self.state.known_resource(key)?;
+        let is_lost = self.state.storage.volumes.get(&id).is_some_and(|status| status.is_lost());
+        let known = self.state.spec_of::<Volume>(id).copied().zip(resource.project).filter(|_| is_lost);
+        let (before, project) = known.ok_or_else(|| stale("the volume is not lost"))?;
+        let mut volume = Volume { image: None, reverts: before.reverts + 1, ..before };
+        if let Some((image, content)) = image {
+            let name = Name::new(format!("restored-{image}")).expect("a word and an id are a name");
+            let (visibility, content, firmware) = (Visibility::Private, content.clone(), Default::default());
+            volume.size_mib = volume.size_mib.max(content.virtual_size_bytes.div_ceil(1 << 20));
+            CreateImage {
+                id: *image,
+                project,
+                name,
+                visibility,
+                content,
+                held_by: node,
+                firmware,
+                origin: None,
+            }
+            .apply(self)?;
+            self.state.inherit_class(*image, id);
+            volume.image = Some(*image);
+        }
+        let draft =
+            Draft { id, name: &resource.name, project: resource.project, before: Some(&resource.spec) };
+        let spec = resources::complete(self.state, &draft, Spec::Volume(volume))?;
+        self.respec(key, spec);
+        let is_flattened =
+            self.state.spec_of::<Volume>(id).is_some_and(|it| it.flattening != Flattening::Off);
+        match volume.image.filter(|_| is_flattened) {
+            Some(id) => RetireImage { id }.apply(self),
+            None => Ok(()),
+        }
+    }
+
+    /// It starts as a restore of another database does, and keeps its id, addresses, users and bindings.
+    fn restore_lost_database(&mut self, id: ResourceId, secret: WrappedSecret, node: NodeId) -> Verdict {
+        let key = ResourceKey { kind: Kind::Database, id };
+        self.state.known_resource(key)?;
+        let (database, status) = super::database::known(self.state, id)?;
+        if !status.is_lost() {
+            return Err(stale("the database is not lost"));
+        }
+        let (of, encryption) = (fetched_id(id), Encryption::Wrapped(secret));
+        let from = Some(Restore { of, secret: Digest([0; 32]), to: None, aside: None, encryption });
+        let (spec, term) = (Spec::Database(Database { from, ..database.clone() }), status.term);
+        let since = self.now();
+        self.database(id, |status| {
+            *status = DatabaseStatus { term, since, revision: status.revision, ..DatabaseStatus::default() };
+        });
+        self.respec(key, spec);
+        self.state.list_files(Subject::Resource(key), Holding::Backup(of), node);
+        Ok(())
+    }
+
+    /// Removes a project from a state in which nothing is placed, whatever protects it.
+    fn leave_out(&mut self, project: ProjectId) {
+        let Some(name) = self.state.name_of(Subject::Project(project)).cloned() else { return };
+        let own = self.state.compute.images.values().filter(|it| it.project == project);
+        let images: Vec<ImageId> = own.map(|it| it.id).collect();
+        for id in &images {
+            self.state.compute.images.get_mut(id).expect("it was listed above").settings.is_protected = false;
+        }
+        let mut settings = self.state.app_settings().clone();
+        settings.roots.retain(|_, root| !images.contains(&root.archive));
+        if settings != *self.state.app_settings() {
+            self.respec(
+                ResourceKey { kind: Kind::AppSettings, id: AppSettings::ID },
+                Spec::AppSettings(settings),
+            );
+        }
+        let erasure = ProjectErasure {
+            department: name.clone(),
+            name,
+            project_created_at: self.now(),
+            started_at: self.now(),
+            requested_by: String::new(),
+            approved_by: Vec::new(),
+            managers: Default::default(),
+            databases: Default::default(),
+            folders: Default::default(),
+            removed_at: None,
+            had_key: false,
+        };
+        self.state.residency.erasures.insert(project, erasure);
+        self.drop_all(project, |kind| kind == Kind::BackupSchedule);
+        self.advance_erasure(project);
+    }
+}
+
+impl State {
+    fn may_host(&self, city: &Name, hosted: &HostedVault) -> Verdict {
+        let profile = &self.known_node(hosted.node)?.profile;
+        if self.city.as_ref().is_some_and(|own| own.country != profile.country) {
+            let why = format!(
+                "{} is in {}, and the treaty names this city's own country",
+                profile.name, profile.country
+            );
+            return Err(invalid("node", why));
+        }
+        let before = self.residency.hosted_vaults.get(city).and_then(|it| self.nodes.get(&it.node));
+        if let Some(before) = before.filter(|it| it.id != hosted.node) {
+            return Err(invalid("node", format!("the vault is on {}, and cannot move", before.profile.name)));
+        }
+        match (EVERY_S_MIN..=KEEP_S_MAX).contains(&hosted.keep_s_max) {
+            true => Ok(()),
+            false => Err(invalid("max_keep_s", format!("is between {EVERY_S_MIN} seconds and ten years"))),
+        }
+    }
+
+    /// What a vault gets as the city's state: as after the loss of all servers but an empty `node`, without these projects, and
+    /// without the history, which names projects whose policies are no longer known.
+    pub fn without_projects(&self, left_out: &[ProjectId], node: NodeId) -> Result<Self, Rejection> {
+        let city = self.city.clone().ok_or(Rejection::NotInitialised)?;
+        let known = self.known_node(node)?;
+        let (public_key, profile) = (known.public_key, known.profile.clone());
+        let mut state =
+            self.begin_again(&NewBeginning { city, node, public_key, profile, now: self.time })?;
+        let index = state.index;
+        let mut change = Change { state: &mut state, index, actor: Actor::Local(node), events: Vec::new() };
+        left_out.iter().for_each(|project| change.leave_out(*project));
+        let inconsistent = |why: String| invalid("backup", why);
+        if let Some(project) = left_out.iter().find(|it| state.tenancy.projects.contains_key(*it)) {
+            return Err(inconsistent(format!("project {project} cannot be left out")));
+        }
+        let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
+        let gone: Vec<Subject> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();
+        gone.into_iter().for_each(|subject| state.tenancy.forget(subject));
+        let copies = state.residency.outside.iter().filter(|(_, copy)| {
+            copy.project.as_ref().is_none_or(|(project, _)| state.tenancy.projects.contains_key(project))
+        });
+        state.residency.outside = copies.map(|(number, copy)| (*number, copy.clone())).collect();
+        state.residency.holdings_known_from = self.time;
+        state.residency.past_holdings.clear();
+        state.residency.erasures.clear();
+        state.residency.hosted_vaults.clear();
+        let vaults = state.residency.vaults.iter().map(|(partner, it)| {
+            (
+                partner.clone(),
+                Vault { restore_request: None, last_backup: None, last_restore: None, ..it.clone() },
+            )
+        });
+        state.residency.vaults = vaults.collect();
+        state.tenancy.approvals.clear();
+        state.events.clear();
+        state.requests = Default::default();
+        let keys = &mut Arc::make_mut(&mut state.keys).projects;
+        keys.retain(|project, _| state.tenancy.projects.contains_key(project));
+        crate::invariants::check(&state).map_err(inconsistent)?;
+        Ok(state)
+    }
+}

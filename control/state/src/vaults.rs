@@ -1,0 +1,95 @@
+//! Decides what may go to a [vault](scp_model::vault), and which node sends it.
+//!
+//! A project goes as a whole or not at all. Its settings count as its most sensitive data, and without them and its key none of its
+//! volumes could be restored.
+
+use scp_model::{
+    Name, NodeId, ProjectId, ResourceId, Subject, Timestamp,
+    database::Database,
+    node::Node,
+    resource::Resource,
+    treaty::{Question, Treaty},
+};
+
+use crate::{State, apply::derived_id, residency::Part};
+
+/// The id under which a node stores the backup files of a database that it has fetched from a vault.
+pub fn fetched_id(database: ResourceId) -> ResourceId {
+    derived_id(database.0, "backups from a vault")
+}
+
+impl State {
+    /// The treaty with a city, if it allows backups now; otherwise the reason.
+    pub fn vault_treaty(&self, city: &Name, now: Timestamp) -> Result<(&Resource, &Treaty), String> {
+        match self.each::<Treaty>().find(|(resource, _)| resource.name == *city) {
+            None => Err(format!("there is no treaty with {city}")),
+            Some((_, treaty)) if !treaty.questions.contains(&Question::Backups) => {
+                Err(format!("the treaty with {city} does not allow backups"))
+            }
+            Some((_, treaty)) if !treaty.is_in_force(now) => {
+                Err(format!("the treaty with {city} is suspended or has ended"))
+            }
+            Some(found) => Ok(found),
+        }
+    }
+
+    /// Why a volume, a database or the settings of a project may not go to a vault now; none: they may.
+    pub fn bars_from_vault(&self, partner: &Name, subject: Subject, now: Timestamp) -> Option<String> {
+        let Some(vault) = self.residency.vaults.get(partner) else {
+            return Some(format!("there is no vault in {partner}"));
+        };
+        let treaty = match self.vault_treaty(partner, now) {
+            Ok((_, treaty)) => treaty,
+            Err(why) => return Some(why),
+        };
+        if subject == Subject::City {
+            return None;
+        }
+        let Some(project) = self.project_of(subject).filter(|it| !self.is_being_erased(*it)) else {
+            return Some("it is deleted or being erased".into());
+        };
+        let mut parts = self.parts_of_subject(subject);
+        parts.push(Part { project, class: None });
+        let (own, highest) = (self.vault_class(project), self.class_of_parts(&parts).unwrap_or_default());
+        if own.max(highest) > treaty.data {
+            return Some(format!("it has {} data, and the treaty covers {}", own.max(highest), treaty.data));
+        }
+        if !vault.settings.classes.contains(&own) {
+            return Some(format!("it has {own} data, which is not among the vault's classes"));
+        }
+        let forbidden = self.forbids_parts(&parts, self.law_in(treaty.country), now)?;
+        Some(format!("it may not be in {}: {forbidden}", treaty.country))
+    }
+
+    /// The most sensitive class of a project, also under rules that are not in force yet.
+    fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
+        let rules = self.residency.projects.get(&project).into_iter().flat_map(|it| it.all());
+        rules.map(|it| it.class()).max().unwrap_or_default()
+    }
+
+    /// The projects that do not go to a vault, each with the reason.
+    pub fn left_out_of_vault(&self, partner: &Name, now: Timestamp) -> Vec<(ProjectId, String)> {
+        let projects = self.tenancy.projects.keys().copied();
+        projects
+            .filter_map(|it| Some((it, self.bars_from_vault(partner, Subject::Project(it), now)?)))
+            .collect()
+    }
+
+    /// The node that runs backups and restores: the data passes through it, so it is one that the fewest policies forbid. Two
+    /// nodes that disagree for a moment do no harm, because a vault only takes additions.
+    pub fn vault_runner(&self, now: Timestamp) -> Option<NodeId> {
+        let bans = |node: &Node| {
+            let projects = self.residency.projects.keys();
+            projects.filter(|it| self.forbids_project(**it, node.profile.country, now).is_some()).count()
+        };
+        self.nodes_up().min_by_key(|node| (bans(node), node.draining, node.id)).map(|node| node.id)
+    }
+
+    /// Whether these are files from a vault, and the database that started from them has a backup of its own.
+    pub fn has_outlived_fetched(&self, files: ResourceId) -> bool {
+        self.each::<Database>().any(|(resource, database)| {
+            database.from.as_ref().is_some_and(|from| from.of == files && files == fetched_id(resource.id))
+                && self.storage.databases.get(&resource.id).is_some_and(|it| it.backup.full_at.0 > 0)
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! Backups in a partner city: both the city that sends them and the one that stores them.
+//!
+//! ```text
+//!   home                                                      partner
+//!   runs ─▶ backup, restore ─▶ session ── POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
+//!                               └ crypto     over the link      treaty?
+//! ```
+//! # Guarantees
+//! - The partner gets ciphertext, and the ids, sizes and times of objects.
+//! - No request removes or replaces intact data. The partner removes a generation by its own clock.
+//! - A restore gives the bytes that were saved, or fails.
+//!
+//! # Failure paths
+//! - The partner hangs or is cut off: the request times out, and the run ends and is repeated later. Nothing else waits for it.
+//! - The node that runs a backup fails: another one starts over, and sends only the chunks that the partner lacks.
+
+mod backup;
+pub mod crypto;
+mod restore;
+pub mod runs;
+mod session;
+mod store;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::Context;
+use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
+use bytes::Bytes;
+use scp_api::{
+    cluster::CityQuestion,
+    requests::{SLOW, UseHostedVault, VERSION},
+    server::FromCity,
+    vault::{VaultReply, VaultRequest},
+};
+use scp_model::{Kind, Name, ResourceId, ResourceKey};
+
+use self::store::{Limits, Store};
+use crate::{cities::Cities, proposer::Proposer, services::Service, wire};
+
+const PATH: &str = "/vault";
+/// A piece, or the listing of 100,000 objects.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
+/// For a whole request with its reply. The link has a shorter limit for the start of the reply.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Why a request to a partner has no result.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum VaultError {
+    /// Further requests would fail in the same way, and as slowly.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+fn failed(why: impl ToString) -> VaultError {
+    VaultError::Failed(why.to_string())
+}
+
+/// A node's part in all vaults.
+pub struct Vaults {
+    proposer: Proposer,
+    cities: Arc<Cities>,
+    store: Arc<Store>,
+}
+
+impl Vaults {
+    pub fn new(proposer: Proposer, cities: Arc<Cities>, data_dir: &Path) -> Arc<Self> {
+        Arc::new(Self { proposer, cities, store: Arc::new(Store::new(data_dir.join("vaults"))) })
+    }
+
+    /// The route for links with other cities.
+    pub fn router(self: &Arc<Self>) -> Router {
+        let serve =
+            async |State(vaults): State<Arc<Self>>, Extension(from): Extension<FromCity>, body: Bytes| {
+                let reply = vaults.serve(from.0, &body).await;
+                scp_codec::encode(VERSION, &reply).unwrap_or_default()
+            };
+        Router::new().route(PATH, post(serve)).with_state(self.clone())
+    }
+
+    /// Answers a partner city, through the node that has its vault.
+    async fn serve(&self, treaty: ResourceId, body: &[u8]) -> Result<VaultReply, String> {
+        let request =
+            scp_codec::decode(VERSION, body, MESSAGE_BYTES_MAX).map_err(|error| error.to_string())?;
+        self.proposer.raft.linearizable().await.map_err(|error| format!("it has no quorum: {error}"))?;
+        let state = self.proposer.published.state();
+        let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
+        let city = known.ok_or("it has left the treaty")?.name.clone();
+        let id = state.vault_treaty(&city, self.proposer.clock.now())?.1.city;
+        let hosted = state.residency.hosted_vaults.get(&city).filter(|it| it.city == id).ok_or_else(|| {
+            format!("it has no vault for this city. Its administrator runs: scpctl backup vault host {city} --quota SIZE")
+        })?;
+        if hosted.node == self.proposer.me() {
+            return self.use_hosted(city, request).await;
+        }
+        let reply =
+            wire::call(&*self.proposer.transport, hosted.node, UseHostedVault { city, request }, SLOW).await;
+        reply.map_err(|error| format!("the server with the vault does not answer: {error}"))?
+    }
+
+    /// Executes a request on this node's disk.
+    pub async fn use_hosted(&self, city: Name, request: VaultRequest) -> Result<VaultReply, String> {
+        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let hosted = state.residency.hosted_vaults.get(&city).filter(|it| it.node == me);
+        let hosted = hosted.ok_or("the vault is not on this server")?;
+        let country = state.nodes.get(&me).map(|node| node.profile.country);
+        let adds = matches!(request, VaultRequest::Put(..) | VaultRequest::Commit(_));
+        if adds && country != state.city.as_ref().map(|it| it.country) {
+            return Err("the server with the vault is no longer in the country that the treaty names".into());
+        }
+        let now = self.proposer.clock.now();
+        let (limits, store) = (
+            Limits { quota_bytes: hosted.quota_bytes, keep_s_max: hosted.keep_s_max, now },
+            self.store.clone(),
+        );
+        let reply = tokio::task::spawn_blocking(move || store.execute(&city, limits, &request)).await;
+        reply.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+
+    /// Sends a request to this city's vault in a partner city.
+    pub async fn ask(&self, partner: &Name, request: &VaultRequest) -> Result<VaultReply, VaultError> {
+        let state = self.proposer.published.state();
+        let treaty =
+            state.vault_treaty(partner, self.proposer.clock.now()).map_err(VaultError::Unreachable)?.0.id;
+        let question = CityQuestion { treaty, path: PATH.into(), headers: HeaderMap::new() };
+        let body = scp_codec::encode(VERSION, request).map_err(failed)?;
+        let exchange = async {
+            let answer = self.cities.post(question, body.into()).await.map_err(|error| error.to_string())?;
+            if !answer.status().is_success() {
+                return Err(format!(
+                    "{partner} takes no backups ({}); does it run release 0.3?",
+                    answer.status()
+                ));
+            }
+            let body = to_bytes(answer.into_body(), MESSAGE_BYTES_MAX).await;
+            let body = body.map_err(|error| format!("the answer of {partner} broke off: {error}"))?;
+            let reply = scp_codec::decode::<Result<VaultReply, String>>(VERSION, &body, MESSAGE_BYTES_MAX);
+            reply.map_err(|error| format!("the answer of {partner} cannot be read: {error}"))
+        };
+        let reply = tokio::time::timeout(REQUEST_TIMEOUT, exchange).await;
+        let reply = reply.unwrap_or_else(|_| Err(format!("{partner} does not answer in time")));
+        reply.map_err(VaultError::Unreachable)?.map_err(|why| {
+            let why: String =
+                why.chars().filter(|c| !c.is_control()).take(scp_state::limits::MESSAGE_BYTES_MAX).collect();
+            failed(format!("{partner} reports: {why}"))
+        })
+    }
+}
+
+/// Removes the generations on this node whose retention has ended. It goes by the files, so it needs no treaty.
+pub struct VaultExpiry(pub Arc<Vaults>);
+
+impl Service for VaultExpiry {
+    const NAME: &str = "vault-expiry";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let (store, now) = (self.0.store.clone(), self.0.proposer.clock.now());
+        // A server that is alone with a wrong clock must remove nothing.
+        let listed = store.clone();
+        let expired = tokio::task::spawn_blocking(move || listed.expired(now)).await??;
+        if expired.is_empty() || self.0.proposer.raft.linearizable().await.is_err() {
+            return Ok(());
+        }
+        let now = self.0.proposer.clock.now();
+        let removed = tokio::task::spawn_blocking(move || store.remove_expired(now)).await?;
+        removed.context("expired backups of a partner city cannot be removed")
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,114 @@
+//! Restores the volumes and databases that are lost, in place. What has data is not touched, so a restore can be repeated.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, OnceLock},
+};
+
+use futures::TryStreamExt;
+use scp_api::{cluster::ByteStream, vault::Record};
+use scp_model::{
+    ImageId, ResourceId, Subject, Timestamp,
+    database::Database,
+    resource::{Of, Resource},
+    vault::VaultReport,
+    volume::Volume,
+};
+use scp_state::vaults::fetched_id;
+use tokio_util::io::StreamReader;
+
+use super::{
+    VaultError, failed,
+    runs::{Run, key_name},
+    session::{File, Session},
+};
+
+/// The first error of a download, which the reader of its bytes would only report as a broken stream.
+type Cause = Arc<OnceLock<VaultError>>;
+
+fn download(session: &Session, file: File, cause: &Cause) -> ByteStream {
+    let cause = cause.clone();
+    Box::pin(
+        session
+            .contents(file)
+            .map_err(move |error| io::Error::other(cause.get_or_init(|| error).to_string())),
+    )
+}
+
+fn explained(cause: &Cause, error: impl ToString) -> VaultError {
+    cause.get().cloned().unwrap_or_else(|| failed(error))
+}
+
+impl Run {
+    pub(super) async fn restore(&mut self, to: Option<Timestamp>) -> Result<(), VaultError> {
+        let stored = self.link.list(to).await?.newest;
+        let stored: BTreeMap<ResourceId, Record> =
+            stored.iter().map(|it| (it.record.object, it.record)).collect();
+        let state = self.state();
+        let (volumes, databases) = (&state.storage.volumes, &state.storage.databases);
+        // Databases first: they recover while the volumes are fetched.
+        let mut lost: Vec<&Resource> = state.each::<Database>().map(|(it, _)| it).collect();
+        lost.retain(|it| databases.get(&it.id).is_some_and(|status| status.is_lost()));
+        for (resource, _) in state.each::<Volume>() {
+            lost.extend(volumes.get(&resource.id).is_some_and(|status| status.is_lost()).then_some(resource));
+        }
+        for resource in lost {
+            let restored = match stored.get(&resource.id) {
+                Some(record) => self.restore_one(resource, *record).await,
+                None => Err(failed("the vault has no such backup of it")),
+            };
+            self.count(Subject::Resource(resource.key()), restored)?;
+        }
+        Ok(())
+    }
+
+    async fn restore_one(&self, resource: &Resource, record: Record) -> Result<(), VaultError> {
+        let session = self.session(resource.key(), record.until).await?;
+        let files = session.files(record).await?;
+        match Database::of(&resource.spec) {
+            Some(database) => self.restore_database(&session, resource, database, files).await,
+            None => self.restore_volume(&session, files.into_iter().next()).await,
+        }
+    }
+
+    /// No file: nothing was ever written to the volume.
+    async fn restore_volume(&self, session: &Session, disk: Option<File>) -> Result<(), VaultError> {
+        let mut image = None;
+        if let Some(disk) = disk.filter(|it| it.chunks.iter().any(Option::is_some)) {
+            let (id, cause) = (ImageId(uuid::Uuid::now_v7()), Cause::default());
+            let taken = self.runner.cluster.take_disk(id, download(session, disk, &cause)).await;
+            image = Some((id, taken.map_err(|error| explained(&cause, error))?));
+        }
+        self.report(VaultReport::VolumeRestored { volume: session.object, image }).await
+    }
+
+    async fn restore_database(
+        &self,
+        session: &Session,
+        resource: &Resource,
+        spec: &Database,
+        files: Vec<File>,
+    ) -> Result<(), VaultError> {
+        let fetched = self.databases()?.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
+        let (fetched, cause) = (fetched.map_err(failed)?, Cause::default());
+        let mut outcome = Ok(());
+        for file in files {
+            let name = file.name.clone();
+            let stored = fetched.store(&name, StreamReader::new(download(session, file, &cause))).await;
+            outcome = stored.map_err(|error| explained(&cause, error));
+            if outcome.is_err() {
+                break;
+            }
+        }
+        if outcome.is_ok() {
+            // Without an answer the files stay: the database may have started from them.
+            let report = VaultReport::DatabaseRestored { database: resource.id, secret: fetched.secret };
+            outcome = self.propose(report).await?.map_err(failed);
+        }
+        if outcome.is_err() {
+            fetched.discard().map_err(failed)?;
+        }
+        outcome
+    }
+}

@@ -1,0 +1,213 @@
+//! Sends and fetches the files of one object, in chunks.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use scp_api::vault::{CHUNK_BYTES, Listing, Piece, Record, VaultReply, VaultRequest};
+use scp_model::{Digest, Name, ResourceId, Subject, Timestamp};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::{VaultError, Vaults, crypto, failed};
+
+/// So many chunks are in flight. All of them must cross the link within its timeout, which needs about 1 Mbit/s.
+const IN_FLIGHT: usize = 4;
+
+/// The record of a volume or a database is a list of these, as JSON. **This is a stored format.**
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct File {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    /// The names of its chunks; none: zeros.
+    pub(super) chunks: Vec<Option<String>>,
+}
+
+/// One run's connection to a vault.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) vaults: Arc<Vaults>,
+    pub(super) partner: Name,
+    /// Bytes of the pieces that were sent or fetched.
+    pub(super) bytes: Arc<AtomicU64>,
+}
+
+/// An object in one generation.
+#[derive(Clone)]
+pub(super) struct Session {
+    pub(super) link: Link,
+    pub(super) object: ResourceId,
+    pub(super) until: Timestamp,
+    pub(super) key: Digest,
+    /// Sending stops as soon as one of these may not go.
+    pub(super) subjects: Arc<[Subject]>,
+}
+
+fn unexpected() -> VaultError {
+    failed("the partner answered another request")
+}
+
+pub(super) async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Result<T, VaultError> {
+    tokio::task::spawn_blocking(work).await.map_err(failed)?.map_err(failed)
+}
+
+impl Link {
+    pub(super) async fn list(&self, to: Option<Timestamp>) -> Result<Listing, VaultError> {
+        match self.vaults.ask(&self.partner, &VaultRequest::List { to }).await? {
+            VaultReply::Listing(listing) => Ok(listing),
+            VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
+        }
+    }
+
+    async fn get(&self, piece: Piece) -> Result<Bytes, VaultError> {
+        let VaultReply::Piece(bytes) = self.vaults.ask(&self.partner, &VaultRequest::Get(piece)).await?
+        else {
+            return Err(unexpected());
+        };
+        self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        Ok(bytes)
+    }
+}
+
+impl Session {
+    /// Sends a request that discloses something, if treaty and policies still allow that.
+    async fn send(&self, request: VaultRequest) -> Result<VaultReply, VaultError> {
+        let Link { vaults, partner, .. } = &self.link;
+        let (state, now) = (vaults.proposer.published.state(), vaults.proposer.clock.now());
+        match self.subjects.iter().find_map(|it| state.bars_from_vault(partner, *it, now)) {
+            Some(why) => Err(failed(why)),
+            None => vaults.ask(partner, &request).await,
+        }
+    }
+
+    async fn put(&self, piece: Piece, bytes: Bytes) -> Result<(), VaultError> {
+        let length = bytes.len() as u64;
+        let VaultReply::Stored = self.send(VaultRequest::Put(piece, bytes)).await? else {
+            return Err(unexpected());
+        };
+        self.link.bytes.fetch_add(length, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn piece(&self, name: &str) -> Piece {
+        Piece { until: self.until, object: self.object, name: name.into() }
+    }
+
+    /// Stores a chunk unless the partner has it intact, and returns its length and name.
+    async fn put_chunk(self, chunk: Bytes) -> Result<(u64, Option<String>), VaultError> {
+        static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
+        let (length, key, named) = (chunk.len() as u64, self.key, chunk.clone());
+        if chunk[..] == ZEROS[..chunk.len()] {
+            return Ok((length, None));
+        }
+        let name = blocking(move || io::Result::Ok(crypto::chunk_name(&key, &named))).await?;
+        let piece = self.piece(&name);
+        if self.send(VaultRequest::Has(piece.clone())).await? != VaultReply::Has(true) {
+            let sealed_as = name.clone();
+            let sealed = blocking(move || crypto::seal(&key, &sealed_as, &chunk)).await?;
+            self.put(piece, sealed.into()).await?;
+        }
+        Ok((length, Some(name)))
+    }
+
+    pub(super) async fn put_file(
+        &self,
+        name: &str,
+        from: impl AsyncRead + Unpin,
+    ) -> Result<File, VaultError> {
+        let (mut from, mut in_flight) = (Some(from), stream::FuturesOrdered::new());
+        let mut file = File { name: name.into(), bytes: 0, chunks: Vec::new() };
+        loop {
+            if let Some(reader) = from.as_mut().filter(|_| in_flight.len() < IN_FLIGHT) {
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                let read = reader.take(CHUNK_BYTES as u64).read_to_end(&mut chunk).await;
+                match read.map_err(|error| failed(format!("it cannot be read: {error}")))? {
+                    0 => from = None,
+                    _ => in_flight.push_back(spawn(self.clone().put_chunk(chunk.into()))),
+                }
+                continue;
+            }
+            let Some(stored) = in_flight.next().await else { return Ok(file) };
+            let (length, name) = stored.map_err(failed)??;
+            file.bytes += length;
+            file.chunks.push(name);
+        }
+    }
+
+    /// Stores a backup's record, and so completes the backup.
+    pub(super) async fn commit(&self, at: Timestamp, sealed: Bytes) -> Result<(), VaultError> {
+        let pieces = u32::try_from(sealed.len().div_ceil(CHUNK_BYTES)).map_err(failed)?;
+        let record = Record { until: self.until, object: self.object, at, pieces };
+        for (number, piece) in (0..).zip(sealed.chunks(CHUNK_BYTES)) {
+            self.put(record.piece(number), sealed.slice_ref(piece)).await?;
+        }
+        let VaultReply::Stored = self.send(VaultRequest::Commit(record)).await? else {
+            return Err(unexpected());
+        };
+        Ok(())
+    }
+
+    pub(super) async fn commit_files(&self, at: Timestamp, files: Vec<File>) -> Result<(), VaultError> {
+        let key = self.key;
+        let sealed =
+            blocking(move || crypto::seal(&key, &record_name(at), &serde_json::to_vec(&files)?)).await?;
+        self.commit(at, sealed.into()).await
+    }
+
+    pub(super) async fn files(&self, record: Record) -> Result<Vec<File>, VaultError> {
+        let (mut sealed, key) = (Vec::new(), self.key);
+        for number in 0..record.pieces {
+            sealed.extend_from_slice(&self.link.get(record.piece(number)).await?);
+        }
+        blocking(move || {
+            io::Result::Ok(serde_json::from_slice(&crypto::open(&key, &record_name(record.at), &sealed)?)?)
+        })
+        .await
+    }
+
+    async fn get_chunk(self, name: Option<String>, length: usize) -> Result<Bytes, VaultError> {
+        let Some(name) = name else { return Ok(vec![0; length].into()) };
+        let (sealed, key) = (self.link.get(self.piece(&name)).await?, self.key);
+        let chunk = blocking(move || crypto::open(&key, &name, &sealed)).await?;
+        if chunk.len() == length {
+            Ok(chunk.into())
+        } else {
+            Err(failed("a chunk has another length than was saved"))
+        }
+    }
+
+    /// The bytes of a file. The stream ends with an error unless all of them are authentic.
+    pub(super) fn contents(
+        &self,
+        file: File,
+    ) -> impl Stream<Item = Result<Bytes, VaultError>> + Send + use<> {
+        let (session, bytes) = (self.clone(), file.bytes);
+        let fetches = file.chunks.into_iter().enumerate().map(move |(number, name)| {
+            let left = bytes.saturating_sub(number as u64 * CHUNK_BYTES as u64);
+            spawn(
+                session.clone().get_chunk(name, usize::try_from(left).unwrap_or(usize::MAX).min(CHUNK_BYTES)),
+            )
+        });
+        stream::iter(fetches).buffered(IN_FLIGHT).map_err(failed).and_then(std::future::ready)
+    }
+}
+
+/// A request makes progress, and its timeout is fair, while the caller waits for a disk.
+fn spawn<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> tokio_util::task::AbortOnDropHandle<T> {
+    tokio_util::task::AbortOnDropHandle::new(tokio::spawn(work))
+}
+
+/// The time is authenticated with the record, so the partner cannot pass an old backup off as a new one.
+fn record_name(at: Timestamp) -> String {
+    format!("record {}", at.0)
+}

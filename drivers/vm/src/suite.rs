@@ -172,7 +172,7 @@ async fn a_paused_guest_stays_paused_until_it_is_resumed(world: &mut dyn World, 
     let order = world.order(vm, EPOCH, Guest::Obedient);
     let first = start(driver, &order).await;
     let pause = Op::EnsureVm(Box::new(EnsureVm { generation: 2, is_paused: true, ..order.clone() }));
-    let paused = VmFact { generation: 2, run: RunState::Paused, ..first };
+    let paused = VmFact { generation: 2, run: RunState::Paused, is_held: true, ..first };
     assert_eq!(done(driver, &pause).await, paused);
     assert_eq!(done(driver, &pause).await, paused, "pausing twice is pausing once");
     let resumed = done(driver, &Op::EnsureVm(Box::new(EnsureVm { generation: 3, ..order }))).await;

@@ -223,7 +223,8 @@ fn files_that_libvirt_does_not_know_fence_and_are_listed_until_removed() {
         let vm = VmId::from_u128(0x202);
         fs::create_dir_all(world.vms().join(vm.to_string()).join("7")).expect("makes a directory");
         let facts = driver.observe().await.expect("libvirtd runs");
-        assert!(matches!(facts.as_slice(), [Fact::Orphan(orphan)] if orphan.name.contains(&vm.to_string())));
+        let [Fact::Orphan(orphan), Fact::Processor(_)] = facts.as_slice() else { panic!("{facts:?}") };
+        assert!(orphan.name.contains(&vm.to_string()));
         let order = world.order(vm, Epoch(6), Guest::Obedient);
         let refused = driver.carry_out(&Op::EnsureVm(Box::new(order))).await;
         assert!(matches!(refused, Err(DriverError::Fenced { got: 6, granted: 7, .. })), "{refused:?}");

@@ -42,6 +42,11 @@ pub(super) async fn freeze(config: &HypervisorConfig, vm: VmId) -> Option<Frozen
         .await
 }
 
+/// Whether a guest that [`freeze`] has frozen may still be so.
+pub(super) fn is_frozen(config: &HypervisorConfig, vm: VmId) -> bool {
+    config.run_dir.join(vm.to_string()).with_extension(MARKER).exists()
+}
+
 /// Thaws the guests whose freezing process was killed.
 pub(super) fn thaw_abandoned(config: &HypervisorConfig) {
     let paths = fs::read_dir(&config.run_dir).into_iter().flatten().flatten().map(|entry| entry.path());

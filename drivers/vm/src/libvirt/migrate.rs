@@ -5,6 +5,7 @@
 //! Send      once for each migration ─▶ send.rs, in the background ─▶ a fact
 //! EnsureVm  of an arrival: resume ─▶ restore its tracked connections ─▶ withdraw the offer
 //! ```
+//! A guest is never both frozen for a snapshot and sent: only the server that froze it would thaw it.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +22,11 @@ use scp_model::{
 };
 use tokio::sync::{oneshot, watch};
 
-use super::{Libvirt, domain, send::Sender};
+use super::{Libvirt, domain, guest_agent, send::Sender};
 use crate::{
     DriverError,
     disk::disk_error,
+    freeze::FrozenGuest,
     relay::{Directory, Offer, Peer, Places},
 };
 
@@ -143,6 +145,13 @@ impl Libvirt {
         resumed.and(connected).map(|()| dir.remove())
     }
 
+    pub(super) async fn freeze_unless_sent(&self, vm: VmId) -> Option<FrozenGuest> {
+        let _freezing = self.freezing.read().await;
+        let is_sent =
+            self.senders.lock().get(&vm).is_some_and(|it| *it.run.borrow() == MigrationRun::Sending);
+        if is_sent { None } else { guest_agent::freeze(&self.config, vm).await }
+    }
+
     async fn send(&self, order: SendVm) -> Result<MigrationRun, DriverError> {
         let (vm, epoch, doing) = (order.vm, order.epoch, format!("sending VM {}", order.vm));
         let known =
@@ -159,11 +168,16 @@ impl Libvirt {
         if !found.is_some_and(|(record, state)| record.epoch == order.instance && state.has_a_guest()) {
             return Ok(MigrationRun::Failed("the guest is not running".into()));
         }
+        let _nothing_freezes = self.freezing.write().await;
+        if guest_agent::is_frozen(&self.config, vm) {
+            return Err(DriverError::retryable(doing, "its file systems are frozen for a snapshot"));
+        }
         // Not synced: a power cut also ends the guest.
         fs::write(&marker, epoch.0.to_string()).map_err(|error| disk_error(&doing, &error))?;
         let identity = self.config.dir.with_file_name("identity");
         let sender = Sender {
             order,
+            accelerator: self.server.accelerator,
             uri: self.config.uri.clone(),
             peer: Peer { identity, node: order.to, address: order.address, epoch },
             places: self.places(vm, order.instance),

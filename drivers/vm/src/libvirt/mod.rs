@@ -81,6 +81,8 @@ pub struct Libvirt {
     server: Server,
     consoles: Consoles,
     senders: migrate::Senders,
+    /// Shared by freezes that are starting, and may have no marker yet.
+    freezing: tokio::sync::RwLock<()>,
     processor: tokio::sync::OnceCell<Processor>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
@@ -115,6 +117,7 @@ impl Libvirt {
             server: Server { accelerator, cache },
             consoles: Consoles::default(),
             senders: migrate::Senders::default(),
+            freezing: tokio::sync::RwLock::default(),
             processor: tokio::sync::OnceCell::new(),
             facts,
             events: Mutex::new(Some(events)),
@@ -298,7 +301,7 @@ impl Hypervisor for Libvirt {
     }
 
     async fn freeze(&self, vm: VmId) -> Option<FrozenGuest> {
-        guest_agent::freeze(&self.config, vm).await
+        self.freeze_unless_sent(vm).await
     }
 
     async fn stats(&self, vm: VmId) -> Result<VmStats, DriverError> {

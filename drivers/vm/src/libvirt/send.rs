@@ -36,6 +36,7 @@ use virt_sys as sys;
 use crate::{
     Connections,
     domain_xml::domain_name,
+    probe::Accelerator,
     record::MIGRATED,
     relay::{self, Directory, Offer, Peer, Places},
 };
@@ -46,6 +47,9 @@ const DOWNTIME_MS: u64 = 50;
 const START_WITHIN: Duration = Duration::from_secs(60);
 /// The longest time without a byte. The guest may be paused for so long.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
+/// What an emulated guest gets in addition. Its [odd memory size](crate::domain_xml) makes QEMU collect changed pages one by one,
+/// and send nothing meanwhile: from 1 to more than 5 s for each GiB were measured.
+const EMULATED_SILENCE_MS_PER_MIB: u64 = 15;
 /// QEMU slows a busy guest down by a tenth in every other pass, so it is at its slowest before this many.
 const PASSES_MAX: u64 = 30;
 /// How long libvirt has to resume the guest after the relay was cut.
@@ -56,6 +60,7 @@ const CONNECTIONS_WITHIN: Duration = Duration::from_millis(300);
 
 pub(super) struct Sender {
     pub(super) order: SendVm,
+    pub(super) accelerator: Accelerator,
     pub(super) uri: String,
     pub(super) peer: Peer,
     pub(super) places: Places,
@@ -119,7 +124,7 @@ impl Sender {
         };
         let why = tokio::select! {
             outcome = is_sent => return outcome,
-            why = stall(&sent, self.order.memory_mib << 20) => why,
+            why = stall(&sent, self.order.memory_mib, self.accelerator) => why,
             () = abort => "it was cancelled",
             never = relays => never,
         };
@@ -164,16 +169,20 @@ impl Sender {
 }
 
 /// Why the migration is given up.
-async fn stall(sent: &AtomicU64, memory_bytes: u64) -> &'static str {
+async fn stall(sent: &AtomicU64, memory_mib: u64, accelerator: Accelerator) -> &'static str {
+    let silence_max = match accelerator {
+        Accelerator::Kvm => SILENCE_MAX,
+        Accelerator::Tcg => SILENCE_MAX + Duration::from_millis(memory_mib * EMULATED_SILENCE_MS_PER_MIB),
+    };
     let (mut before, mut deadline) = (0, Instant::now() + START_WITHIN);
     loop {
         sleep(Duration::from_millis(250)).await;
         let now = sent.load(Ordering::Relaxed);
-        if now > memory_bytes.saturating_mul(PASSES_MAX) {
+        if now > (memory_mib << 20).saturating_mul(PASSES_MAX) {
             return "the guest changes its memory faster than it can be sent";
         }
         if now != before {
-            (before, deadline) = (now, Instant::now() + SILENCE_MAX);
+            (before, deadline) = (now, Instant::now() + silence_max);
         } else if Instant::now() >= deadline {
             return "the transfer makes no progress";
         }

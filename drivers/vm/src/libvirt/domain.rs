@@ -228,6 +228,13 @@ pub(super) fn suspend(connect: &Connect, vm: VmId) -> Result<(), Error> {
     expect(connect, vm)?.suspend().map(drop)
 }
 
+/// For a guest that has arrived and is to stay paused; it runs for an instant. QEMU activates the disks of an arrival only when
+/// it is resumed, and before version 10 aborts if it is to send a guest whose disks are inactive.
+pub(super) fn activate_disks(connect: &Connect, vm: VmId) -> Result<(), Error> {
+    let domain = expect(connect, vm)?;
+    domain.resume().and_then(|_| domain.suspend()).map(drop)
+}
+
 /// The devices that a running guest has, with everything else.
 pub(super) fn xml(connect: &Connect, vm: VmId) -> Result<String, Error> {
     expect(connect, vm)?.get_xml_desc(0)

@@ -162,6 +162,7 @@ impl Libvirt {
         self.senders.abort(vm).await;
         let marker = self.files.dir(vm, order.instance).join("sent-in");
         if fs::read_to_string(&marker).is_ok_and(|text| text == epoch.0.to_string()) {
+            Directory::of(epoch).remove();
             return Ok(MigrationRun::Failed("scpd was restarted".into()));
         }
         let found = self.find_own(&doing, vm).await?;

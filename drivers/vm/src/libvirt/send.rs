@@ -29,7 +29,7 @@ use tokio::{
 use virt::{
     connect::Connect,
     domain::{Domain, MigrateParameters},
-    error::Error,
+    error::{Error, ErrorNumber},
 };
 use virt_sys as sys;
 
@@ -162,9 +162,17 @@ impl Sender {
                 | sys::VIR_MIGRATE_ABORT_ON_ERROR;
             domain.migrate3(&destination.0, parameters, flags).map(drop)
         };
-        let work = move || drop(done.send(migrate().map_err(|error| error.message().to_owned())));
+        let work = move || drop(done.send(migrate().map_err(|error| explain(&error))));
         let spawned = std::thread::Builder::new().name("libvirt-migrate".into()).spawn(work);
         spawned.map(|_| (destination, migrated)).map_err(|error| error.to_string())
+    }
+}
+
+/// For a broken stream, libvirt names only the symptom in the source's QEMU.
+fn explain(error: &Error) -> String {
+    match error.code() {
+        ErrorNumber::OperationFailed => format!("the transfer was interrupted: {}", error.message()),
+        _ => error.message().to_owned(),
     }
 }
 

@@ -69,8 +69,14 @@ impl Libvirt {
             Some((record, state)) => match state {
                 State::Running | State::Paused if Directory::of(order.epoch).is_published() => {
                     let resume = async {
-                        let is_due = state == State::Paused && !order.is_paused;
-                        if is_due { self.resume(&doing, order.vm).await } else { Ok(()) }
+                        let vm = order.vm;
+                        match (state == State::Paused, order.is_paused) {
+                            (true, false) => self.resume(&doing, vm).await,
+                            (true, true) => {
+                                self.link.run(&doing, move |it| domain::activate_disks(it, vm)).await
+                            }
+                            (false, _) => Ok(()),
+                        }
                     };
                     self.connect_arrival(order, resume).await?;
                     if !order.is_paused {

@@ -138,6 +138,7 @@ export const catalog: Catalog = {
   "API tokens": "Διακριτικά API",
   Application: "Εφαρμογή",
   "Application instance": "Στιγμιότυπο εφαρμογής",
+  "Application logs": "Αρχεία καταγραφής εφαρμογής",
   Applications: "Εφαρμογές",
   Approve: "Έγκριση",
   "As configured": "Σύμφωνα με τις ρυθμίσεις",

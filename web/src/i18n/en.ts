@@ -108,6 +108,7 @@ export const messages = [
   "API tokens",
   "Application",
   "Application instance",
+  "Application logs",
   "Applications",
   "Approve",
   "As configured",

@@ -136,6 +136,7 @@ export const catalog: Catalog = {
   "API tokens": "Tokens de API",
   Application: "Aplicación",
   "Application instance": "Instancia de aplicación",
+  "Application logs": "Registros de aplicación",
   Applications: "Aplicaciones",
   Approve: "Aprobar",
   "As configured": "Según la configuración",

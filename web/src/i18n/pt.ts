@@ -136,6 +136,7 @@ export const catalog: Catalog = {
   "API tokens": "Tokens da API",
   Application: "Aplicação",
   "Application instance": "Instância de aplicação",
+  "Application logs": "Registos de aplicação",
   Applications: "Aplicações",
   Approve: "Aprovar",
   "As configured": "Conforme a configuração",

@@ -95,6 +95,7 @@ const WORDS: Record<string, Label> = {
   database_backup: "Database backup",
   image_copy: "Image replica",
   app_instance: "Application instance",
+  app_logs: "Application logs",
   volume_head: "Volume",
   volume_backup: "Volume backup",
   treaty: "Treaty",

@@ -1,15 +1,18 @@
 //! API views of data residency: permitted and actual data locations.
 
 use scp_model::{
-    Country, NodeId, ProjectId, Timestamp, Unit,
+    Country, Kind, NodeId, ProjectId, Timestamp, Unit,
     holding::{Held, Holding},
     residency::{self, LegalBasis, Location},
     tenancy::Project,
 };
-use scp_state::State;
+use scp_state::{State, feasibility::ban_of_app};
 
 use super::{node_reference, project_reference};
 use crate::{health::count, v1};
+
+/// The kind of the entries for the logs of applications, which are not holdings of the state.
+pub(super) const APP_LOGS: &str = "app_logs";
 
 pub(crate) fn project_data(
     state: &State,
@@ -95,6 +98,7 @@ pub(crate) fn holdings(
     });
     let mut all: Vec<v1::Holding> =
         present.chain(past).chain(super::outside::entries(state, period, &shows)).collect();
+    all.extend(app_logs(state, period, &shows));
     all.sort_by(|a, b| {
         let order = |it: &v1::Holding| {
             let project = it.project.as_ref().map(|project| project.name.clone());
@@ -103,6 +107,26 @@ pub(crate) fn holdings(
         order(a).cmp(&order(b))
     });
     all
+}
+
+/// Any server that may serve an application can have its router's log, and the logs of instances that have ended. The other
+/// servers delete them.
+fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) -> bool) -> Vec<v1::Holding> {
+    let mut entries = Vec::new();
+    for app in state.resources_and_trash_of(Kind::App).filter(|app| shows(app.project)) {
+        for node in state.nodes.values().filter(|node| ban_of_app(state, app.id, node).is_none()) {
+            let since = app.created_at.max(node.joined_at);
+            let held = Held { since, project: app.project, name: app.name.clone() };
+            entries.extend((since <= period.at).then(|| v1::Holding {
+                kind: APP_LOGS.into(),
+                node: node_reference(state, node.id),
+                zone: Some(node.profile.zone.to_string()),
+                in_trash: app.is_trashed(),
+                ..entry(state, Holding::Log, &held, state.location(node), period.at)
+            }));
+        }
+    }
+    entries
 }
 
 fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: Timestamp) -> v1::Holding {

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
-use scp_state::State;
+use scp_state::{State, feasibility::ban_of_app};
 use tokio::{sync::watch, time::Instant};
 
 use super::{Applications, find_support};
@@ -88,8 +88,11 @@ impl Service for Upkeep {
         if self.cleaned_at.replace(Instant::now()).is_none() {
             self.connect_starting(&state).await?;
         }
-        let owners =
-            [Kind::App, Kind::LoadBalancer].into_iter().flat_map(|kind| state.resources_and_trash_of(kind));
+        // Logs are data of the project: they do not stay where its policy forbids the application.
+        let is_banned =
+            |app| state.nodes.get(&self.me).is_some_and(|me| ban_of_app(&state, app, me).is_some());
+        let allowed = state.resources_and_trash_of(Kind::App).filter(|app| !is_banned(app.id));
+        let owners = allowed.chain(state.resources_and_trash_of(Kind::LoadBalancer));
         let (owners, archives) = (owners.map(|owner| owner.id).collect(), self.kept_archives(&state));
         let apps = self.apps.clone();
         let cleaned = tokio::task::spawn_blocking(move || {

@@ -154,13 +154,11 @@ impl TenantNetworks {
         let (compute, follow) = watch::channel(first);
         tokio::spawn(async move {
             loop {
-                let changed = tokio::select! {
-                    changed = without.changed() => changed,
-                    changed = missing.changed() => changed,
+                // The hypervisor drops its sender when its answer is final; the networks can still change.
+                tokio::select! {
+                    Ok(()) = without.changed() => {}
+                    Ok(()) = missing.changed() => {}
                     () = compute.closed() => return,
-                };
-                if changed.is_err() {
-                    return;
                 }
                 let now = together(&without.borrow_and_update(), &missing.borrow_and_update());
                 compute.send_if_modified(|known| std::mem::replace(known, now.clone()) != now);

@@ -227,7 +227,8 @@ fn outside(
         // A project that is in the state's backup has an entry of its own.
         CopyPlace::Vault { .. } if is_of_city => None,
         CopyPlace::Vault { name, until } => {
-            let text = format!("until {name} removes it at the end of its retention");
+            let text =
+                format!("until {name} removes it at the end of its retention; the recovery code opens it");
             Some(RemainingData {
                 expected_end: Some((*until).into()),
                 ..remaining(kind, &copy.name, place(copy), text)

@@ -105,3 +105,60 @@ fn applications_keep_their_releases_and_what_was_in_progress_fails() {
     assert_eq!((status.live, status.next, status.instances.len()), (Some(1), None, 0));
     assert!(status.tasks[&1].has_ended() && state.resources_of(Kind::Port).next().is_none());
 }
+
+/// The states at the ends of all golden scripts, in which every kind of object occurs.
+#[test]
+fn any_project_can_be_left_out_of_the_state_for_a_vault() {
+    let mut left_out = 0;
+    for file in std::fs::read_dir("tests/golden").expect("the scripts are there") {
+        let path = file.expect("it is listed").path();
+        let (text, mut world) =
+            (std::fs::read_to_string(&path).expect("it is read"), crate::support::World::new());
+        for script in text.split("\nrun\n").skip(1) {
+            world.run(script.split("\n----").next().expect("a split has a first part"));
+        }
+        let state = &world.state;
+        let Some(node) = state.nodes_up().find(|it| it.profile.protocol == 3 && state.level == Level::THIRD)
+        else {
+            continue;
+        };
+        for project in state.tenancy.projects.keys() {
+            let sent =
+                state.without_projects(&[*project], node.id).unwrap_or_else(|why| panic!("{path:?}: {why}"));
+            let sent = State::from_bytes(&sent.to_bytes()).expect("it is a snapshot like any other");
+            let restored = sent.begin_again(&beginning()).expect("it begins again");
+            let kept = |id: &scp_model::ProjectId| id != project && !state.is_being_erased(*id);
+            assert!(
+                state
+                    .tenancy
+                    .projects
+                    .keys()
+                    .filter(|it| kept(it))
+                    .all(|it| restored.tenancy.projects.contains_key(it))
+            );
+            // Only an image that another project's disk started from still names its owner.
+            let has_image = sent.compute.images.values().any(|it| it.project == *project && it.is_deleted);
+            assert!(has_image || !format!("{sent:?}").contains(&format!("{project:?}")), "{path:?}");
+            left_out += 1;
+        }
+    }
+    assert!(left_out > 20, "only {left_out} projects were left out");
+}
+
+#[test]
+fn a_vault_restores_what_is_lost_once_and_in_place() {
+    let mut world = crate::support::World::new();
+    world.run(
+        "init protocol=3\n raise-level\n create treaty valladolid questions=backups\n vault-set valladolid
+        create-image debian\n create volume scans\n create database shop",
+    );
+    let node = world.state.nodes.values().next().expect("the city has a node").id;
+    world.state = world.state.without_projects(&[], node).expect("it begins again");
+    for object in ["volume scans", "database shop"] {
+        let [first, second] = [(); 2].map(|()| world.run(&format!("vault-restored valladolid {object}")));
+        assert!(first.starts_with("ok") && second.contains("is not lost"), "{first}{second}");
+    }
+    assert!(world.state.storage.volumes.values().all(|it| !it.is_lost()));
+    assert!(world.state.storage.databases.values().all(|it| !it.is_lost()));
+    assert_eq!(invariants::check(&world.state), Ok(()));
+}

@@ -13,7 +13,8 @@ pub mod resources;
 mod tokens;
 mod trash;
 mod users;
-pub mod vm_control;
+pub mod vaults;
+mod vm_control;
 pub mod words;
 
 use std::collections::BTreeMap;

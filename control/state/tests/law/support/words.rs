@@ -97,6 +97,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| tenancy(world, line).map(|command| (command, root)))
         .or_else(|| tokens::command(world, line).map(|command| (command, root)))
         .or_else(|| super::keys::command(world, line, root))
+        .or_else(|| super::vaults::command(world, line, root))
         .or_else(|| super::approvals::command(world, line, root))
         .or_else(|| super::trash::command(world, line).map(|command| (command, root)))
         .or_else(|| super::images::command(world, line).map(|command| (command, root)))

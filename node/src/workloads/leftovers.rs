@@ -107,9 +107,17 @@ impl Leftovers {
 }
 
 fn is_erased(state: &State, database: ResourceId) -> bool {
+    let erasures = &state.residency.erasures;
+    // An erasure does not list a database that was purged before it.
+    let was_purged = || {
+        state.outside_copies().any(|(_, copy)| {
+            copy.content == CopyContent::Holding(Holding::Backup(database))
+                && copy.project.as_ref().is_some_and(|(project, _)| erasures.contains_key(project))
+        })
+    };
     // Clients choose ids, so a later database may have the same.
     !state.storage.databases.contains_key(&database)
-        && state.residency.erasures.values().any(|erasure| erasure.databases.contains(&database))
+        && (erasures.values().any(|erasure| erasure.databases.contains(&database)) || was_purged())
 }
 
 /// It goes by the files, so it also finds backups that were never reported to the city.

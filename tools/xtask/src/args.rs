@@ -155,6 +155,8 @@ pub enum Part {
     Import,
     /// A VM moves live ten times under load; then the source and the destination fail in the middle of a move
     Migrate,
+    /// Markers in all of a project's data: where they are, an export to another city, backups there, and the erasure
+    Sovereignty,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

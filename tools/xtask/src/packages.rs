@@ -56,6 +56,8 @@ pub enum Step {
     Package,
     /// Deploying the examples that run in VMs.
     Pilots,
+    /// Searching servers for a project's data.
+    Sovereignty,
 }
 
 /// Every package that any step needs: which, for what, and why.
@@ -180,6 +182,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Servers, "xfsprogs", "file systems of database members"),
     (Step::Servers, "zip", "packs applications"),
     (Step::Servers, "zstd", "makes backups of databases small"),
+    (Step::Sovereignty, "jq", "reads scpctl's JSON in the demo's steps"),
+    (Step::Sovereignty, "python3-cryptography", "decrypts the servers' files, independently of the platform"),
     (Step::Verify, "nodejs", "checks the examples' JavaScript"),
     (Step::Verify, "php8.2-cli", "checks the examples' PHP"),
     (Step::Verify, "python3-venv", "holds ruff and mypy, which check the examples' Python"),

@@ -23,6 +23,9 @@ const SOCKET: &str = "/run/scp/scpd.sock";
 /// In the directory of a run: the seeded bug that its programs have.
 const SEEDED_BUG: &str = "seeded-bug";
 
+/// On a server's disks: further flags of its `scpd`, like `SCPD_FLAGS` in `/etc/default/scpd`.
+const FLAGS: &str = "scpd.flags";
+
 /// Servers with the software on them.
 #[derive(Debug)]
 pub struct City {
@@ -58,6 +61,11 @@ impl City {
     /// Whatever is started from now on has this bug.
     pub fn seed_bug(&self, bug: &str) -> Result<()> {
         fs::write(self.servers.run.dir.join(SEEDED_BUG), bug).context("the seeded bug cannot be noted")
+    }
+
+    /// The server's `scpd` has these flags from its next start on.
+    pub fn set_flags(&mut self, name: &str, flags: &str) -> Result<()> {
+        fs::write(self.servers.get(name)?.disks().join(FLAGS), flags).context("the flags cannot be written")
     }
 
     pub fn bin(&self) -> PathBuf {
@@ -195,6 +203,7 @@ fn start_on(server: &mut Server, dir: &Path) -> Result<u32> {
         &zone,
     ];
     let mut command = command_on(server, dir, &words)?;
+    command.args(fs::read_to_string(server.disks().join(FLAGS)).unwrap_or_default().split_whitespace());
     let pid = server.spawn("scpd", command.env("NO_COLOR", "1"))?;
     let socket = server.path(SOCKET)?;
     // The one of a process that was killed would be taken for its own.

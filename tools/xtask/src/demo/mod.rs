@@ -26,6 +26,7 @@ mod network;
 pub mod pilots;
 mod restart;
 pub mod seeded;
+mod sovereignty;
 mod storage;
 mod timeline;
 mod volume;
@@ -72,6 +73,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         args::Part::Console => Some((browser::servers(), browser::play)),
         args::Part::Storage => Some((Options::default(), storage::play)),
         args::Part::Migrate => Some((Options::default(), migrate::play)),
+        args::Part::Sovereignty => Some((sovereignty::servers(), sovereignty::play)),
         args::Part::Import => Some((Options::default(), browser::import)),
         _ => None,
     };
@@ -90,6 +92,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         | args::Part::Console
         | args::Part::Storage
         | args::Part::Migrate
+        | args::Part::Sovereignty
         | args::Part::Import
         | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
         args::Part::City => found(&mut city, &mut timeline, &mut measures),

@@ -65,6 +65,25 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
     super::found(city, timeline, &mut Measures::default())?;
     super::supply(city, timeline)?;
+    create_volumes(city, timeline)?;
+    scrub::play(city, timeline, figures)?;
+    plaintext::play(city, timeline, figures)?;
+    // It would compete for the processors.
+    city.scpctl("n1", &["vm", "stop", VM, "--wait"])?;
+    iscsi::play(city, timeline, figures)
+}
+
+/// Only the scrub, in a city that has the guest image. It fails unless every flipped bit is repaired.
+pub(super) fn flip_bits(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    let mut figures = Figures::new();
+    create_volumes(city, timeline)?;
+    scrub::play(city, timeline, &mut figures)?;
+    city.scpctl("n1", &["vm", "stop", VM, "--wait"])?;
+    let is_repaired = figures["scrub_bad_blocks_left"] == 0 && figures["scrub_repaired"] != 0;
+    is_repaired.then_some(()).with_context(|| format!("the scrub has not repaired the damage: {figures:?}"))
+}
+
+fn create_volumes(city: &City, timeline: &mut Timeline) -> Result<()> {
     city.scpctl(
         "n1",
         &["vm", "create", VM, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--wait"],
@@ -80,11 +99,7 @@ fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Re
     timeline.reached(format!(
         "VM {VM} has the encrypted volume {ENCRYPTED} and the unencrypted volume {UNENCRYPTED}"
     ));
-    scrub::play(city, timeline, figures)?;
-    plaintext::play(city, timeline, figures)?;
-    // It would compete for the processors.
-    city.scpctl("n1", &["vm", "stop", VM, "--wait"])?;
-    iscsi::play(city, timeline, figures)
+    Ok(())
 }
 
 /// Repeats a command in the guest until it succeeds, and returns its output.

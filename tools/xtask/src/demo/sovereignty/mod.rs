@@ -1,0 +1,207 @@
+//! The sovereignty demo: a city proves where a project's data is, the project leaves, and the city erases it.
+//!
+//! ```text
+//!   Águeda: n1, n2, n3, and n4 in Britain  ──treaty──  Manchester: n5
+//!
+//!   plant markers ─ servers fail ─ restore ─ transfer ─ export, import ─ partner backups ─ erase ─ lose the city, restore, erase
+//! ```
+//! After each step `search.py` searches all servers, with the cities' keys. Every hit needs an entry of `scpctl where`, or after an
+//! erasure one of the certificate. What people type is in `steps.sh`.
+
+mod risks;
+mod scenes;
+mod search;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    process::Stdio,
+};
+
+use anyhow::{Result, bail, ensure};
+use scp_servers::Options;
+use serde_json::{Value, json};
+
+use self::{
+    risks::Risks,
+    search::{Hit, Searcher, items, text},
+};
+use super::{City, timeline::Timeline};
+use crate::{
+    args, cargo,
+    packages::{self, Step},
+    progress,
+};
+
+const PROJECT: &str = "health";
+
+/// One of the two cities. Commands run on its first server.
+#[derive(Debug)]
+struct Site {
+    name: &'static str,
+    servers: &'static [&'static str],
+}
+
+const AGUEDA: Site = Site { name: "agueda", servers: &["n1", "n2", "n3", "n4"] };
+const MANCHESTER: Site = Site { name: "manchester", servers: &["n5"] };
+/// Águeda's server outside the EEA.
+const ABROAD: &str = "n4";
+
+/// Figures that must be measured, and 0.
+const ZERO: [&str; 6] = [
+    "markers_not_found",
+    "where_missed_places",
+    "exit_lost_records",
+    "plain_lost_records",
+    "vault_lost_records",
+    "markers_after_erase",
+];
+
+pub fn servers() -> Options {
+    Options { count: AGUEDA.servers.len() + MANCHESTER.servers.len(), libvirt: true }
+}
+
+fn source(file: &str) -> PathBuf {
+    cargo::root().join("tools/xtask/src/demo/sovereignty").join(file)
+}
+
+struct Demo<'a> {
+    city: &'a mut City,
+    timeline: Timeline,
+    figures: BTreeMap<&'static str, u64>,
+    risks: Risks,
+    searcher: Searcher,
+    /// The records that were acknowledged.
+    written: BTreeSet<String>,
+    /// The hits of all searches before the first erasure.
+    seen: BTreeSet<Hit>,
+}
+
+pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
+    packages::install(&[Step::Sovereignty])?;
+    let mut demo = Demo {
+        city,
+        timeline: Timeline::begin(),
+        figures: BTreeMap::new(),
+        risks: Risks::default(),
+        searcher: Searcher::default(),
+        written: BTreeSet::new(),
+        seen: BTreeSet::new(),
+    };
+    let played = demo.scenes();
+    let Demo { mut figures, risks, .. } = demo;
+    figures.insert("risks_passed", risks.passed().count() as u64);
+    figures.iter().for_each(|(name, value)| eprintln!("  {name:<28} {value}"));
+    played?;
+    if options.json {
+        let mut all = json!(figures);
+        all["risks"] = risks.json();
+        println!("{all:#}");
+    }
+    let not_zero = ZERO.into_iter().filter(|name| figures.get(name) != Some(&0)).map(str::to_owned);
+    match &not_zero.chain(risks.not_passed()).collect::<Vec<_>>()[..] {
+        [] => Ok(()),
+        broken => bail!("a promise is broken: {}", broken.join(", ")),
+    }
+}
+
+impl Demo<'_> {
+    /// Runs a function of `steps.sh`, and returns its output.
+    fn step(&self, site: &Site, words: &[&str]) -> Result<String> {
+        let script = source("steps.sh");
+        let mut command = self.city.command(site.servers[0], &["bash", &script.to_string_lossy()])?;
+        let done = command.args(words).stdin(Stdio::null()).output()?;
+        let errors = String::from_utf8_lossy(&done.stderr);
+        ensure!(done.status.success(), "{} in {} failed:\n{errors}", words.join(" "), site.name);
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    fn run(&self, site: &Site, step: &str) -> Result<()> {
+        self.step(site, &[step]).map(drop)
+    }
+
+    /// Adds to a figure, and returns the amount.
+    fn count(&mut self, figure: &'static str, amount: usize) -> usize {
+        *self.figures.entry(figure).or_default() += amount as u64;
+        amount
+    }
+
+    /// Counts the acknowledged records that a step does not print.
+    fn count_lost(&mut self, figure: &'static str, site: &Site, step: &str) -> Result<usize> {
+        let printed = self.step(site, &[step])?;
+        let read: BTreeSet<&str> = printed.lines().collect();
+        let lost = self.written.iter().filter(|record| !read.contains(record.as_str())).count();
+        Ok(self.count(figure, lost))
+    }
+
+    /// The entries of `scpctl where`, with those that have ended since a time.
+    fn holdings(&self, site: &Site, since: &str) -> Result<Value> {
+        Ok(self.city.ask(site.servers[0], &["where", "--since", since])?["holdings"].take())
+    }
+
+    fn search(&mut self) -> Result<Vec<Hit>> {
+        self.count("searches", 1);
+        self.searcher.search(self.city, &[&AGUEDA, &MANCHESTER])
+    }
+
+    /// Counts the places with a marker that `scpctl where` lists at no moment of the search. `erased` is Manchester's
+    /// certificate, once there is one: it accounts for what is left there.
+    fn compare_with_where(&mut self, after: &str, erased: &Value) -> Result<Vec<Hit>> {
+        let start = self.city.ask(AGUEDA.servers[0], &["where"])?["answered_at"].take();
+        let hits = self.search()?;
+        let (home, partner) =
+            (self.holdings(&AGUEDA, text(&start))?, self.holdings(&MANCHESTER, text(&start))?);
+        let missed = hits.iter().filter(|hit| !self.is_listed(hit, &home, &partner) && !hit.is_left(erased));
+        let missed = missed.inspect(|hit| progress!("scpctl where does not list {hit:?}"));
+        let missed: BTreeSet<_> = missed.map(|hit| (&hit.server, hit.place())).collect();
+        self.count("where_missed_places", missed.len());
+        self.timeline.reached(format!(
+            "{after}: {} hits, and {} places that scpctl where misses",
+            hits.len(),
+            missed.len()
+        ));
+        Ok(hits)
+    }
+
+    /// Águeda answers for its servers, and for what it gave to Manchester. Manchester answers for the project that it imported.
+    fn is_listed(&self, hit: &Hit, home: &Value, partner: &Value) -> bool {
+        if !MANCHESTER.servers.contains(&hit.server.as_str()) {
+            return hit.is_listed(home, &self.searcher.names);
+        }
+        let has = |reason: &str| items(home).any(|it| it["outside"]["reason"] == reason);
+        let mut in_vault = items(home).filter(|it| it["outside"]["reason"] == "partner_backup");
+        in_vault.any(|it| hit.is_object_of(it, &self.searcher.names))
+            || (is_pulled_image(hit) && has("transferred"))
+            || (has("exported") && hit.is_listed(partner, &self.searcher.names))
+    }
+
+    /// Counts the files with a marker that no certificate lists.
+    fn compare_with_certificates(&mut self, home: &Value, partner: &Value) -> Result<()> {
+        let hits = self.search()?;
+        let in_partner = |kind: &str| {
+            items(&home["left"]).any(|it| it["kind"] == kind && text(&it["place"]).contains(MANCHESTER.name))
+        };
+        let is_left = |hit: &&Hit| match MANCHESTER.servers.contains(&hit.server.as_str()) {
+            true if hit.place() == "vault" => items(&home["left"])
+                .filter(|it| text(&it["place"]).contains(MANCHESTER.name) && it["expected_end"].is_string())
+                .any(|it| hit.is_object_of(it, &self.searcher.names)),
+            true => hit.is_left(partner) || (is_pulled_image(hit) && in_partner("image")),
+            false => hit.is_left(home),
+        };
+        let (left, unlisted): (Vec<&Hit>, Vec<&Hit>) = hits.iter().partition(is_left);
+        unlisted.iter().for_each(|hit| progress!("no certificate lists {hit:?}"));
+        self.count("markers_after_erase", unlisted.len());
+        self.figures.insert("markers_left_as_certified", left.len() as u64);
+        let places: BTreeSet<&str> = left.iter().map(|hit| hit.place()).collect();
+        self.timeline.reached(format!(
+            "after the erasure: {} hits that no certificate lists, and {} that one does, in {places:?}",
+            unlisted.len(),
+            left.len()
+        ));
+        Ok(())
+    }
+}
+
+fn is_pulled_image(hit: &Hit) -> bool {
+    hit.marker == "shared" && hit.place() == "image_copy"
+}

@@ -1,0 +1,201 @@
+//! Searches all servers for markers with `search.py`, and compares the hits with what the cities state.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    process::Command,
+};
+
+use anyhow::{Context, Result};
+use serde_json::{Value, json};
+
+use super::{City, Site, source};
+
+/// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
+/// the name of the place. Nothing accounts for any other file.
+const PLACES: [(&str, &[&str]); 13] = [
+    ("/var/lib/scp/volumes/unpacked/", &["image_copy"]),
+    ("/var/lib/scp/volumes/", &["volume_copy"]),
+    ("/var/lib/scp/databases/", &["database_member"]),
+    ("/var/lib/scp/backups/", &["database_backup"]),
+    ("/var/lib/scp/images/", &["image_copy"]),
+    ("/var/lib/scp/compute/vms/", &["vm"]),
+    ("/var/lib/scp/apps/unpacked/", &["image_copy"]),
+    ("/var/lib/scp/apps/instances/", &["app_instance"]),
+    ("/run/scp/apps/instances/", &["app_instance"]),
+    ("/var/lib/scp/app-logs/", &["app_logs"]),
+    ("/var/lib/scp/raft/", &["raft_log", "city_log"]),
+    ("/var/lib/scp/vaults/", &["vault"]),
+    (FOLDER, &["volume_backup", "volume_backups"]),
+];
+const FOLDER: &str = "nas/";
+
+/// A file with a marker.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hit {
+    /// Empty for the backup folder, which all servers see.
+    pub server: String,
+    pub path: String,
+    pub marker: String,
+    /// Finding the marker needed a key.
+    pub is_encrypted: bool,
+}
+
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+impl Hit {
+    fn kinds(&self) -> &'static [&'static str] {
+        if self.path.starts_with("/var/lib/scp/backups/") && self.path.ends_with(".backup") {
+            return &["state_backups", "city_log"];
+        }
+        PLACES.iter().find(|(start, _)| self.path.starts_with(start)).map_or(&[], |(_, kinds)| kinds)
+    }
+
+    pub fn place(&self) -> &'static str {
+        self.kinds().first().unwrap_or(&"unknown")
+    }
+
+    /// Whether an entry of `scpctl where` has its kind and its server. `names` has the volumes and databases by their ids: the
+    /// entry must be that of the one in the path.
+    pub fn is_listed(&self, holdings: &Value, names: &BTreeMap<String, String>) -> bool {
+        let name = self.path.split('/').find_map(|part| names.get(part));
+        items(holdings).any(|it| {
+            self.kinds().contains(&text(&it["kind"]))
+                && (self.server.is_empty() || it["node"]["name"] == self.server)
+                && name.is_none_or(|name| it["name"] == *name)
+                && (it["kind"] == "city_log" || it["project"]["name"] == super::PROJECT)
+        })
+    }
+
+    /// Whether an entry of `scpctl where` or of a certificate is that of the object in a vault. The state has the name of
+    /// the project.
+    pub fn is_object_of(&self, entry: &Value, names: &BTreeMap<String, String>) -> bool {
+        let name = self.path.split('/').find_map(|part| names.get(part));
+        self.place() == "vault" && entry["name"] == name.map_or(super::PROJECT, String::as_str)
+    }
+
+    /// Whether a certificate of its server's city lists it as left.
+    pub fn is_left(&self, certificate: &Value) -> bool {
+        items(&certificate["left"]).any(|it| {
+            let mut places = text(&it["place"]).split([' ', ',']);
+            self.kinds().contains(&text(&it["kind"]))
+                && (self.server.is_empty() || places.any(|word| word == self.server))
+        })
+    }
+}
+
+/// What the searches need to know, and retain: a city forgets it with the erasure.
+#[derive(Debug, Default)]
+pub struct Searcher {
+    projects: BTreeSet<String>,
+    node_ids: BTreeMap<String, String>,
+    /// Of volumes and databases, by their ids.
+    pub names: BTreeMap<String, String>,
+}
+
+impl Searcher {
+    fn learn(&mut self, city: &City, site: &Site) -> Result<()> {
+        let list = |words: &[&str]| city.ask(site.servers[0], words);
+        let pair =
+            |it: &Value, key: &str, value: &str| (text(&it[key]).to_owned(), text(&it[value]).to_owned());
+        self.node_ids.extend(items(&list(&["node", "list"])?).map(|it| pair(it, "name", "id")));
+        for project in items(&list(&["project", "list"])?) {
+            let id = text(&project["id"]);
+            self.projects.insert(id.to_owned());
+            for kind in ["volume", "share", "db"] {
+                self.names
+                    .extend(items(&list(&[kind, "list", "--project", id])?).map(|it| pair(it, "id", "name")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Searches the disks and `/run` of all servers, and the backup folder.
+    pub fn search(&mut self, city: &City, sites: &[&Site]) -> Result<Vec<Hit>> {
+        sites.iter().try_for_each(|site| self.learn(city, site))?;
+        let (dir, all) = (&city.servers.run.dir, &city.servers.servers);
+        let mut roots = vec![json!({ "server": "", "dir": dir.join(FOLDER), "as": FOLDER })];
+        for server in all {
+            roots.push(json!({ "server": server.name, "dir": server.disks(), "as": "/" }));
+            roots.extend(
+                server.path("/run").map(|run| json!({ "server": server.name, "dir": run, "as": "/run/" })),
+            );
+        }
+        let servers = all
+            .iter()
+            .filter_map(|it| Some(json!({ "id": self.node_ids.get(&it.name)?, "disks": it.disks() })));
+        let request = json!({
+            "suffix": city.servers.run.id,
+            "passphrase": city.share().join("password"),
+            "projects": self.projects,
+            "servers": servers.collect::<Vec<_>>(),
+            "roots": roots,
+        });
+        let file = dir.join("search-request.json");
+        fs::write(&file, request.to_string())?;
+        // Debian's Python has the package `cryptography`.
+        let mut search = Command::new("unshare");
+        search
+            .args(["--mount", "/usr/bin/python3"])
+            .arg(source("search.py"))
+            .arg(dir.join("search-keys.json"));
+        let done = search.stdin(File::open(file)?).output().context("the search cannot be started")?;
+        anyhow::ensure!(
+            done.status.success(),
+            "the search failed: {}",
+            String::from_utf8_lossy(&done.stderr)
+        );
+        let hit = |it: &Value| Hit {
+            server: text(&it["server"]).into(),
+            path: text(&it["path"]).into(),
+            marker: text(&it["marker"]).into(),
+            is_encrypted: it["encrypted"] == true,
+        };
+        Ok(items(&serde_json::from_slice(&done.stdout)?).map(hit).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hit(server: &str, path: &str) -> Hit {
+        Hit {
+            server: server.into(),
+            path: format!("/var/lib/scp/{path}"),
+            marker: "volume".into(),
+            is_encrypted: true,
+        }
+    }
+
+    #[test]
+    fn only_an_entry_with_its_kind_server_and_name_accounts_for_a_hit() {
+        let entry = json!([{ "kind": "volume_copy", "name": "a", "node": { "name": "n1" }, "project": { "name": "health" } }]);
+        let names = [("1".into(), "a".into()), ("2".into(), "b".into())].into();
+        assert!(hit("n1", "volumes/1/disk.raw").is_listed(&entry, &names));
+        for other in [
+            hit("n2", "volumes/1/disk.raw"),
+            hit("n1", "volumes/2/disk.raw"),
+            hit("n1", "images/1"),
+            hit("n1", "x"),
+        ] {
+            assert!(!other.is_listed(&entry, &names), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_excuses_only_the_kinds_and_servers_that_it_lists() {
+        let left = |kind| json!({ "kind": kind, "place": "on n1, n3" });
+        let certificate = json!({ "left": [left("raft_log"), left("audit_log")] });
+        assert!(hit("n3", "raft/segment").is_left(&certificate));
+        for other in [hit("n2", "raft/segment"), hit("n1", "backups/day.backup"), hit("n1", "audit/1.log")] {
+            assert!(!other.is_left(&certificate), "{other:?}");
+        }
+    }
+}

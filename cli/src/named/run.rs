@@ -55,7 +55,10 @@ fn run_by_table(text: &str) -> Vec<String> {
         });
         // `db WORDS…` runs `scpctl db WORDS…`.
         let of_databases = line.match_indices(" db ").filter_map(|(at, _)| subcommand(&line[at..]));
-        shown.chain(of_databases).chain(named_in(line)).collect::<Vec<_>>()
+        // `by USER WORDS…` and `in_partner WORDS…` run `scpctl WORDS…` as another user and in another city.
+        let of_users = line.split(" by ").skip(1).filter_map(|rest| subcommand(rest.split_once(' ')?.1));
+        let of_partner = line.split(" in_partner ").skip(1).filter_map(subcommand);
+        shown.chain(of_databases).chain(of_users).chain(of_partner).chain(named_in(line)).collect::<Vec<_>>()
     };
     text.lines().filter(|line| !is_expectation(line)).flat_map(run).collect()
 }

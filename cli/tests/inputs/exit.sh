@@ -44,7 +44,7 @@ odd_files() {
     echo 'cd uploads && mkdir -p empty "a b/é" locked && head -c 3000000 /dev/urandom > "a b/é/large" && ln -s photo.bin link &&
         echo x > locked/$(printf "%0200d" 1) && chmod 500 locked && echo y > private && chmod 600 private && touch -d 2020-01-02 private'
 }
-files_of() { scpctl --project "$1" app run shop -- 'cd uploads && find . -mindepth 1 -printf "%p %y %m %l\n" | sort && cat "a b/é/large" | sha256sum && stat -c %y private'; }
+shared_files_of() { scpctl --project "$1" app run shop -- 'cd uploads && find . -mindepth 1 -printf "%p %y %m %l\n" | sort && cat "a b/é/large" | sha256sum && stat -c %y private'; }
 
 # plain_mariadb DUMP SQL, plain_postgres DUMP SQL: load it into an engine that the platform never touched.
 plain_mariadb() {

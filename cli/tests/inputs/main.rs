@@ -202,7 +202,6 @@ fn a_server_without_wireguard_founds_an_unencrypted_city_and_gets_no_vms_in_an_e
 }
 
 #[test]
-#[ignore = "needs WireGuard and Open vSwitch in the kernel: cargo xtask test tunnels"]
 fn a_new_city_with_wireguard_encrypts_its_tunnels() {
     play(&Options { count: 2, libvirt: false }, &["wireguard"]);
 }

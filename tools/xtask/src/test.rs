@@ -246,6 +246,14 @@ fn tests() -> Result<Counts> {
         true => cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]),
         false => cargo(&["test", "--locked", "--workspace", "--all-targets", "--no-fail-fast"]),
     };
+    command.arg("--");
+    for test in crate::tunnels::KERNEL_TESTS {
+        match has_nextest {
+            true => command.args(["--skip", test]),
+            // Our own harnesses would take a separate word for a filter.
+            false => command.arg(format!("--skip={test}")),
+        };
+    }
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
 }
 

@@ -1,4 +1,4 @@
-//! Encryption, seen from the switch between the servers.
+//! Encryption, seen from the switch between the servers. `cargo xtask test tunnels` runs these on a kernel with WireGuard.
 
 use std::path::Path;
 
@@ -17,7 +17,6 @@ fn is_readable(city: &City, a: &Guest, b: &Guest) -> bool {
 }
 
 #[test]
-#[ignore = "needs WireGuard and Open vSwitch in the kernel: cargo xtask test tunnels"]
 fn the_underlay_shows_no_tenant_bytes_while_encryption_is_on() {
     let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
     city.start_ovs(0);
@@ -49,7 +48,6 @@ fn the_underlay_shows_no_tenant_bytes_while_encryption_is_on() {
 }
 
 #[test]
-#[ignore = "needs WireGuard in the kernel: cargo xtask test tunnels"]
 fn damage_to_wireguard_never_leads_to_clear_text_and_is_repaired() {
     let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
     apply(&city, &tenants, Off);
@@ -85,7 +83,6 @@ fn damage_to_wireguard_never_leads_to_clear_text_and_is_repaired() {
 }
 
 #[test]
-#[ignore = "needs WireGuard and Open vSwitch in the kernel: cargo xtask test tunnels"]
 fn tunnels_between_ipv6_servers_are_encrypted_too() {
     let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
     for node in [0, 1] {

@@ -22,8 +22,14 @@ use crate::{
 };
 
 /// Test programs, and their arguments in the guest.
-const TESTS: [(&str, &str); 2] =
-    [("tunnels", "--include-ignored"), ("inputs", "--ignored a_new_city_with_wireguard")];
+const TESTS: [(&str, &str); 2] = [("tunnels", ""), ("inputs", "a_new_city_with_wireguard")];
+/// These need Debian's kernel, so they run here and not in the step `tests`.
+pub const KERNEL_TESTS: [&str; 4] = [
+    "the_underlay_shows_no_tenant_bytes_while_encryption_is_on",
+    "damage_to_wireguard_never_leads_to_clear_text_and_is_repaired",
+    "tunnels_between_ipv6_servers_are_encrypted_too",
+    "a_new_city_with_wireguard_encrypts_its_tunnels",
+];
 /// The guest needs these to mount its root.
 const MODULES: [&str; 4] = ["virtio_pci", "9pnet_virtio", "9p", "overlay"];
 /// Several times what the tests take under emulation.

@@ -166,7 +166,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
 /// Shows a vault whose work was just requested; with `--wait`, when that has ended.
 async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
     let (client, partner) = (app.client().await?, vault.partner.clone());
-    let (noun, verb) = if work == Work::Backup { ("backup", "run") } else { ("restore", "restore") };
+    let noun = if work == Work::Backup { "backup" } else { "restore" };
     if !app.global.wait {
         app.out.talk(format!("The {noun} has started. See its result: scpctl backup vault list"));
         return app.out.data(&vault, show);
@@ -179,10 +179,17 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
     let done = done.await?.ok_or_else(|| CliError::failed(format!("the vault in {partner} was removed")))?;
     let last = if work == Work::Backup { &done.last_backup } else { &done.last_restore };
     let Some(last) = last.as_ref().filter(|it| it.failed > 0) else { return app.out.data(&done, show) };
-    let earlier = if work == Work::Restore { ". An earlier backup may be intact: add --to TIME" } else { "" };
+    let again = match work {
+        Work::Backup => format!("scpctl backup vault run {partner} --wait"),
+        Work::Restore => {
+            format!(
+                "scpctl backup vault restore {partner} --wait. An earlier backup may be intact: add --to TIME"
+            )
+        }
+    };
     Err(CliError::failed(format!("the {noun} is incomplete: {}", result(last)))
         .because(last.failures.join("; "))
-        .remedy(format!("fix that, then: scpctl backup vault {verb} {partner} --wait{earlier}")))
+        .remedy(format!("fix that, then: {again}")))
 }
 
 fn duration(seconds: u64) -> String {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use scp_api::{
-    cluster::CapturedDisk,
+    cluster::{ByteStream, CapturedDisk, ClusterError},
     vault::{CHUNK_BYTES, STATE},
 };
 use scp_database::NewestBackup;
@@ -30,6 +30,8 @@ const ARCHIVE_POLL: Duration = Duration::from_secs(2);
 const ARCHIVE_LAG_MS_MAX: u64 = 10 * 60 * 1000;
 /// After a failed capture, its replicas take a moment until they can be frozen again.
 const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
+/// A replica can have another reader, or be restarting.
+const READ_RETRIES: usize = 5;
 
 impl Run {
     pub(super) async fn back_up(&mut self, until: Timestamp) -> Result<(), VaultError> {
@@ -127,13 +129,27 @@ impl Run {
     ) -> Result<(), VaultError> {
         let (at, (size_bytes, contents)) = match captured {
             Some((at, disk)) => (at, (disk.size_bytes, disk.contents)),
-            None => (self.now(), self.runner.cluster.read_volume(session.object).await.map_err(failed)?),
+            None => self.read_volume(session.object).await.map_err(failed)?,
         };
         let file = session.put_file("disk", StreamReader::new(contents)).await?;
         if file.bytes != size_bytes {
             return Err(failed(format!("reading it broke off after {} of {size_bytes} bytes", file.bytes)));
         }
         session.commit_files(at, vec![file]).await
+    }
+
+    /// Returns the moment that the contents show, their size, and the contents.
+    async fn read_volume(&self, volume: ResourceId) -> Result<(Timestamp, (u64, ByteStream)), ClusterError> {
+        let mut retries = 0..READ_RETRIES;
+        loop {
+            let at = self.now();
+            match self.runner.cluster.read_volume(volume).await {
+                Err(ClusterError::VolumeBusy | ClusterError::NodeUnreachable { .. })
+                    if retries.next().is_some() => {}
+                read => return read.map(|read| (at, read)),
+            }
+            sleep(UNFREEZE_PAUSE).await;
+        }
     }
 
     async fn back_up_database(

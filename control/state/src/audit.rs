@@ -22,10 +22,13 @@ use scp_model::vault::VaultReport;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, Name, ProjectId, Proposal, Rejection, ResourceKey, Since, Subject,
     command::{
-        BindVm, CreateDepartment, CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, DeleteArchive,
-        DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, DrainNode, EndSession,
-        EvacuateVm, MarkNodeDown, MarkNodeUp, RebootVm, RecordApiTokenUse, RemoveDisk, RemoveNode,
-        RetireImage, RevokeApiToken, RevokeJoinToken, SetNodeSchedulable, SetTotp, SetVmPower,
+        AcceptReplica, AddProjectKey, AssignMember, AssignReplica, BindVm, CreateDepartment, CreateFlavor,
+        CreateJoinToken, CreateKeypair, CreateProject, CreateUser, DeleteArchive, DeleteDepartment,
+        DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, DeleteUser, DeleteVm, DrainNode, EndSession,
+        EvacuateVm, MarkNodeDown, MarkNodeUp, MigrateVm, MoveToTrash, PurgeFromTrash, RebootVm,
+        RecordApiTokenUse, RemoveDisk, RemoveNode, ReplacePrimary, RestoreFromTrash, RetireImage, RevertVm,
+        RevokeApiToken, RevokeJoinToken, ServeShare, SetDataClass, SetDormant, SetNodeSchedulable,
+        SetProtection, SetQuota, SetResourceQuota, SetTotp, SetTrashRetention, SetVmPower, UpdateUser,
     },
     resource::Spec,
     tenancy::{CityRole, Quota},
@@ -211,29 +214,20 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
-        Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) => Subject::City,
-        Command::ChangeVault(_) => Subject::City,
-        Command::ReportVault(it) => match &it.report {
-            VaultReport::VolumeRestored { volume, .. } => resource(Kind::Volume, *volume),
-            VaultReport::DatabaseRestored { database, .. } => resource(Kind::Database, *database),
-            VaultReport::Sending { .. } | VaultReport::BackedUp { .. } | VaultReport::Removed { .. }
-            | VaultReport::Restored { .. } => Subject::City,
-        },
+        Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) | Command::ChangeVault(_) => Subject::City,
+        Command::ReportVault(it) => restored_from_vault(&it.report).map_or(Subject::City, Subject::Resource),
         Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::RequestApproval(it) => it.need.project.map_or(Subject::City, Subject::Project),
         Command::DecideApproval(it) => it.project.map_or(Subject::City, Subject::Project),
         Command::OpenEmergencyAccess(it) => Subject::Project(it.project),
         Command::EraseProject(it) => Subject::Project(it.id),
         Command::ConfirmFolderErasure(it) => resource(Kind::BackupSchedule, it.schedule),
-        Command::AddProjectKey(it) => Subject::Project(it.project),
         Command::CreateJoinToken(CreateJoinToken { id, .. }) | Command::RevokeJoinToken(RevokeJoinToken { id, .. }) => Subject::JoinToken(*id),
         Command::RequestJoin(it) => Subject::Node(it.admission.node),
         Command::ApproveJoin(it) => Subject::Node(it.node),
         Command::ChangeEgress(it) => Subject::Project(it.project),
         Command::RecordVmSnapshot(it) => Subject::Vm(it.vm),
-        Command::RevertVm(it) => Subject::Vm(it.vm),
-        Command::MigrateVm(it) => Subject::Vm(it.vm),
-        Command::AcceptReplica(it) => resource(Kind::Volume, it.volume),
+        Command::RevertVm(RevertVm { vm, .. }) | Command::DeleteVm(DeleteVm { vm, .. }) | Command::MigrateVm(MigrateVm { vm, .. }) => Subject::Vm(*vm),
         Command::AdmitNode(it) => Subject::Node(it.node),
         Command::UpdateNode(it) => Subject::Node(it.node),
         Command::SetNodeSchedulable(SetNodeSchedulable { node, .. }) | Command::DrainNode(DrainNode { node, .. }) => Subject::Node(*node),
@@ -242,12 +236,9 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::Report(it) => Subject::Node(it.node),
         Command::CreateDepartment(CreateDepartment { id, .. }) | Command::DeleteDepartment(DeleteDepartment { id, .. }) => Subject::Department(*id),
         Command::CreateProject(CreateProject { id, .. }) | Command::DeleteProject(DeleteProject { id, .. }) => Subject::Project(*id),
-        Command::SetQuota(it) => Subject::Project(it.project),
-        Command::SetResourceQuota(it) => Subject::Project(it.project),
+        Command::SetQuota(SetQuota { project, .. }) | Command::SetResourceQuota(SetResourceQuota { project, .. }) => Subject::Project(*project),
         Command::SetDataRules(it) => Subject::Project(it.project),
-        Command::CreateUser(it) => Subject::User(it.id),
-        Command::UpdateUser(it) => Subject::User(it.id),
-        Command::DeleteUser(it) => Subject::User(it.id),
+        Command::CreateUser(CreateUser { id, .. }) | Command::UpdateUser(UpdateUser { id, .. }) | Command::DeleteUser(DeleteUser { id, .. }) => Subject::User(*id),
         Command::EndSession(EndSession { user, .. }) | Command::SetTotp(SetTotp { user, .. }) => Subject::User(*user),
         Command::CreateApiToken(it) => Subject::ApiToken(it.id),
         Command::RevokeApiToken(RevokeApiToken { id, .. }) | Command::RecordApiTokenUse(RecordApiTokenUse { id, .. }) => Subject::ApiToken(*id),
@@ -265,30 +256,38 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::BindVm(BindVm { vm, .. }) | Command::EvacuateVm(EvacuateVm { vm, .. }) => Subject::Vm(*vm),
         Command::SetVmPower(SetVmPower { vm, .. }) | Command::RebootVm(RebootVm { vm, .. }) => Subject::Vm(*vm),
         Command::ControlVm(it) => Subject::Vm(it.vm),
-        Command::DeleteVm(it) => Subject::Vm(it.vm),
         Command::ChangeVm(it) => Subject::Vm(it.vm),
         Command::CreateResource(it) => resource(it.spec.kind(), it.id),
         Command::ChangeResource(it) => resource(it.spec.kind(), it.id),
         Command::DeleteResource(it) => Subject::Resource(it.key),
-        Command::AssignReplica(it) => resource(Kind::Volume, it.volume),
-        Command::AssignMember(it) => resource(Kind::Database, it.database),
-        Command::ReplacePrimary(it) => resource(Kind::Database, it.database),
-        Command::SetDataClass(it) => it.subject,
+        Command::AssignReplica(AssignReplica { volume, .. }) | Command::AcceptReplica(AcceptReplica { volume, .. })
+        | Command::ServeShare(ServeShare { volume, .. }) => resource(Kind::Volume, *volume),
+        Command::AssignMember(AssignMember { database, .. }) | Command::ReplacePrimary(ReplacePrimary { database, .. })
+        | Command::SetDormant(SetDormant { database, .. }) => resource(Kind::Database, *database),
+        Command::SetDataClass(SetDataClass { subject, .. }) | Command::MoveToTrash(MoveToTrash { subject, .. }) | Command::RestoreFromTrash(RestoreFromTrash { subject, .. })
+        | Command::PurgeFromTrash(PurgeFromTrash { subject, .. }) | Command::SetProtection(SetProtection { subject, .. }) => *subject,
         Command::RecordAccess(it) => it.subject,
         Command::RecordAttempt(it) => it.subject,
         Command::CountersignAudit(it) => resource(Kind::Treaty, it.treaty),
         Command::AddDisk(it) => Subject::Node(it.node),
         Command::Amend(it) => it.subject,
-        Command::MoveToTrash(it) => it.subject,
-        Command::RestoreFromTrash(it) => it.subject,
-        Command::PurgeFromTrash(it) => it.subject,
-        Command::SetTrashRetention(it) => Subject::Project(it.project),
-        Command::SetProtection(it) => it.subject,
+        Command::SetTrashRetention(SetTrashRetention { project, .. }) | Command::AddProjectKey(AddProjectKey { project, .. }) => Subject::Project(*project),
         Command::StepApp(it) => resource(Kind::App, it.app),
         Command::RunTask(it) => resource(Kind::App, it.app),
         Command::CancelTask(it) => resource(Kind::App, it.app),
-        Command::ServeShare(it) => resource(Kind::Volume, it.volume),
-        Command::SetDormant(it) => resource(Kind::Database, it.database),
+    }
+}
+
+fn restored_from_vault(report: &VaultReport) -> Option<ResourceKey> {
+    match report {
+        VaultReport::VolumeRestored { volume, .. } => Some(ResourceKey { kind: Kind::Volume, id: *volume }),
+        VaultReport::DatabaseRestored { database, .. } => {
+            Some(ResourceKey { kind: Kind::Database, id: *database })
+        }
+        VaultReport::Sending { .. }
+        | VaultReport::BackedUp { .. }
+        | VaultReport::Removed { .. }
+        | VaultReport::Restored { .. } => None,
     }
 }
 

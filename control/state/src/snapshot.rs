@@ -345,9 +345,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Keypair(keypair) => state.tenancy.keypairs.insert(keypair.id, keypair).is_none(),
         Row::Flavor(flavor) => state.compute.flavors.insert(flavor.id, flavor).is_none(),
         Row::Image(image) => state.compute.images.insert(image.id, image).is_none(),
-        Row::ImageReplica(id, node, status) => {
-            image_of_replica(state, id)?.replicas.insert(node, status).is_none()
-        }
+        Row::ImageReplica(id, node, it) => image_of_replica(state, id)?.replicas.insert(node, it).is_none(),
         Row::Vm(vm) => state.compute.vms.insert(vm.id, vm).is_none(),
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
         Row::FileDisk(vm) => state.compute.file_disks.insert(vm).is_none(),

@@ -191,34 +191,13 @@ fn verb(command: &Command) -> &'static str {
         Command::MarkNodeUp(_) => "declare alive",
         Command::RemoveNode(_) => "remove",
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
-        Command::ChangeVault(it) => match it.change {
-            VaultChange::Set(_) => "set up partner backups of",
-            VaultChange::Remove => "stop partner backups of",
-            VaultChange::BackUp => "request a partner backup of",
-            VaultChange::Restore { .. } => "request a restore from partner backups of",
-            VaultChange::Host { .. } => "accept a partner's backups in",
-        },
-        Command::ReportVault(it) => match it.report {
-            VaultReport::Sending { .. } => "send partner backups of",
-            VaultReport::BackedUp { .. } => "end a partner backup of",
-            VaultReport::Removed { .. } => "confirm removal of partner backups of",
-            VaultReport::VolumeRestored { .. } | VaultReport::DatabaseRestored { .. } => "restore from a partner backup",
-            VaultReport::Restored { .. } => "end a restore from partner backups of",
-        },
+        Command::ChangeVault(_) | Command::ReportVault(_) | Command::SetLegalBasis(_) | Command::ConfirmErasure(_)
+        | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
+        | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
+        | Command::SetDataClass(_) | Command::CountersignAudit(_) => protection_verb(command),
         Command::SetOvercommit(_) => "set overcommit of",
         Command::CorrectTime(_) => "correct time of",
-        Command::SetLegalBasis(_) => "set legal basis in",
-        Command::ConfirmErasure(_) => "confirm erasure of copies outside",
-        Command::SetController(_) => "set controller of",
-        Command::SetTwoPersonRule(it) => if it.approvers.is_empty() { "switch off two-person rule of" } else { "set two-person rule of" },
-        Command::RequestApproval(_) => "request approval in",
-        Command::DecideApproval(it) => if it.agrees { "approve in" } else { "close in" },
-        Command::OpenEmergencyAccess(_) => "open emergency access to",
-        Command::EraseProject(_) => "erase",
-        Command::ConfirmFolderErasure(_) => "confirm erasure of the backups of",
         Command::SetQuota(_) | Command::SetResourceQuota(_) => "set quota of",
-        Command::SetDataRules(_) => "set data rules of",
-        Command::SetDataClass(_) => "set data class of",
         Command::AssignImage(_) | Command::AssignReplica(_) => "place copy of",
         Command::AssignMember(_) => "place member of",
         Command::ReplacePrimary(_) => "replace primary of",
@@ -244,10 +223,55 @@ fn verb(command: &Command) -> &'static str {
         Command::Report(_) => "report from",
         Command::RecordAccess(_) => "look at",
         Command::RecordAttempt(_) => "attempt",
-        Command::CountersignAudit(_) => "countersign under",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
         Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
+    }
+}
+
+/// Of the commands that serve data protection.
+fn protection_verb(command: &Command) -> &'static str {
+    match command {
+        Command::ChangeVault(it) => match it.change {
+            VaultChange::Set(_) => "set up partner backups of",
+            VaultChange::Remove => "stop partner backups of",
+            VaultChange::BackUp => "request a partner backup of",
+            VaultChange::Restore { .. } => "request a restore from partner backups of",
+            VaultChange::Host { .. } => "accept a partner's backups in",
+        },
+        Command::ReportVault(it) => match it.report {
+            VaultReport::Sending { .. } => "send partner backups of",
+            VaultReport::BackedUp { .. } => "end a partner backup of",
+            VaultReport::Removed { .. } => "confirm removal of partner backups of",
+            VaultReport::VolumeRestored { .. } | VaultReport::DatabaseRestored { .. } => {
+                "restore from a partner backup"
+            }
+            VaultReport::Restored { .. } => "end a restore from partner backups of",
+        },
+        Command::SetLegalBasis(_) => "set legal basis in",
+        Command::ConfirmErasure(_) => "confirm erasure of copies outside",
+        Command::SetController(_) => "set controller of",
+        Command::SetTwoPersonRule(it) => {
+            if it.approvers.is_empty() {
+                "switch off two-person rule of"
+            } else {
+                "set two-person rule of"
+            }
+        }
+        Command::RequestApproval(_) => "request approval in",
+        Command::DecideApproval(it) => {
+            if it.agrees {
+                "approve in"
+            } else {
+                "close in"
+            }
+        }
+        Command::OpenEmergencyAccess(_) => "open emergency access to",
+        Command::EraseProject(_) => "erase",
+        Command::ConfirmFolderErasure(_) => "confirm erasure of the backups of",
+        Command::SetDataRules(_) => "set data rules of",
+        Command::SetDataClass(_) => "set data class of",
+        _ => "countersign under",
     }
 }
 

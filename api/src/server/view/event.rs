@@ -63,9 +63,8 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ApiTokenRevoked => "api_token_revoked",
         EventKind::DepartmentCreated { .. } => "department_created",
         EventKind::DepartmentDeleted => "department_deleted",
-        EventKind::ProjectCreated { .. } => "project_created",
-        EventKind::ProjectQuotaSet => "project_quota_set",
-        EventKind::ProjectDeleted => "project_deleted",
+        EventKind::ProjectCreated { .. } | EventKind::ProjectQuotaSet | EventKind::ProjectErasureStarted
+        | EventKind::ProjectDeleted => project_word(kind),
         EventKind::UserCreated { .. } => "user_created",
         EventKind::UserChanged => "user_changed",
         EventKind::UserDeleted => "user_deleted",
@@ -99,7 +98,6 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::Annotated => "annotated",
         EventKind::Trash(event) => trash::word(event),
         EventKind::Approval(event) => super::access::approval_word(event),
-        EventKind::ProjectErasureStarted => "project_erasure_started",
         EventKind::Vm(event) => super::vm_control::event_word(event),
         EventKind::App(event) => app_notices::word(event),
         EventKind::RouterAddressMoved { .. } => "router_address_moved",
@@ -118,6 +116,15 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
         EventKind::DiskChanged { to, .. } => disk_word(to),
+    }
+}
+
+fn project_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::ProjectCreated { .. } => "project_created",
+        EventKind::ProjectQuotaSet => "project_quota_set",
+        EventKind::ProjectErasureStarted => "project_erasure_started",
+        _ => "project_deleted",
     }
 }
 

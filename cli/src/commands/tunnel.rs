@@ -33,15 +33,17 @@ impl Tunnel {
         }
     }
 
-    /// Carries all connections, for ever.
+    /// Carries all connections, until the future is dropped.
     pub async fn serve<F>(self, connect: impl Fn() -> F)
     where
         F: Future<Output = Answer<Console>> + Send + 'static,
     {
+        let mut connections = tokio::task::JoinSet::new();
         loop {
             let (stream, _) = self.accept().await;
+            while connections.try_join_next().is_some() {}
             let connected = connect();
-            tokio::spawn(async move {
+            connections.spawn(async move {
                 match connected.await {
                     Ok(console) => drop(console.carry(stream).await),
                     Err(error) => eprintln!("not connected: {error}"),

@@ -13,6 +13,25 @@ killed_at_first_disk() {
     PATH=$PWD/dying:$PATH "$@"
 }
 
+# hung_at_mariadb_dump COMMAND…: this server's scpd hangs from the start of a dump until the command has ended.
+hung_at_mariadb_dump() {
+    local pid status
+    pid=$(cat "$HOME/scpd.pid") && mkdir -p hanging &&
+        printf '#!/bin/sh\n[ "$1" = -V ] || kill -STOP %s\nexec /usr/bin/mariadb-dump "$@"\n' "$pid" >hanging/mariadb-dump &&
+        chmod +x hanging/mariadb-dump && PATH=$PWD/hanging:$PATH "$@"
+    status=$? && kill -CONT "$pid" && return $status
+}
+
+# killed_in_mariadb_import COMMAND…: the command dies before it marks a dump as completely imported.
+killed_in_mariadb_import() {
+    mkdir -p importing && cat >importing/mariadb <<'END' && chmod +x importing/mariadb
+#!/bin/sh
+case "$*" in *"DROP TABLE IF EXISTS scp_import_incomplete"*) kill -9 $PPID && exit 1 ;; esac
+exec /usr/bin/mariadb "$@"
+END
+    PATH=$PWD/importing:$PATH "$@"
+}
+
 # settings_of PROJECT: what has to be the same in both cities.
 settings_of() {
     local kind
@@ -42,7 +61,8 @@ forged() {
 # odd_files: a script that fills the directory uploads.
 odd_files() {
     echo 'cd uploads && mkdir -p empty "a b/é" locked && head -c 3000000 /dev/urandom > "a b/é/large" && ln -s photo.bin link &&
-        echo x > locked/$(printf "%0200d" 1) && chmod 500 locked && echo y > private && chmod 600 private && touch -d 2020-01-02 private'
+        echo x > locked/$(printf "%0200d" 1) && chmod 500 locked && echo y > private && chmod 600 private && touch -d 2020-01-02 private &&
+        truncate -s 65M sparse'
 }
 shared_files_of() { scpctl --project "$1" app run shop -- 'cd uploads && find . -mindepth 1 -printf "%p %y %m %l\n" | sort && cat "a b/é/large" | sha256sum && stat -c %y private'; }
 

@@ -1,6 +1,11 @@
 //! Downloads the data of one object into a file.
 
-use std::{fs::File, io, path::Path};
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use data_encoding::HEXLOWER;
 use scp_client::v1::{self, DatabaseChange, DatabaseUser, Resource};
@@ -62,13 +67,29 @@ pub async fn download(item: Item<'_>, scratch: &Path, login: &DatabaseUser, app:
         }
         Item::Dump(it, inner) => {
             add_login(it, login, app).await?;
-            database::dump(it, inner, login, output, app).await
+            let silence_max = Duration::from_secs(app.global.timeout);
+            tokio::select! {
+                dumped = database::dump(it, inner, login, output, app) => dumped,
+                () = until_unchanged(scratch.join(OUTPUT), silence_max) => Err(copies::stalled(silence_max)),
+            }
         }
         Item::Package(it) | Item::Built(it) => {
             let built = matches!(item, Item::Built(_));
             let query = v1::AppPackageQuery { project: None, release: it.spec.release, built };
             let request = app.client().await?.app_package(&it.id, &query);
             application::save_to(request, &output, &scratch.join(OUTPUT)).await
+        }
+    }
+}
+
+/// Returns when a file has kept its size for that long.
+async fn until_unchanged(path: PathBuf, period: Duration) {
+    let size = || path.metadata().map(|it| it.len()).ok();
+    loop {
+        let before = size();
+        tokio::time::sleep(period).await;
+        if size() == before {
+            return;
         }
     }
 }

@@ -85,8 +85,8 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
 }
 
 /// Refuses what no export writes. The archive is unpacked only in a sandbox of the city, which has nothing but the share.
-pub fn check(file: &File, size_bytes_max: u64) -> io::Result<()> {
-    let (mut archive, mut size_bytes) = (tar::Archive::new(file), 0_u64);
+pub fn check(file: &File) -> io::Result<()> {
+    let mut archive = tar::Archive::new(file);
     // The library holds a long name in memory.
     for entry in archive.entries_with_seek()?.raw(true) {
         let entry = entry?;
@@ -106,12 +106,15 @@ pub fn check(file: &File, size_bytes_max: u64) -> io::Result<()> {
         if !path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
             return Err(io::Error::other(format!("{} is outside the share", path.display())));
         }
-        size_bytes = size_bytes.saturating_add(entry.size());
-    }
-    if size_bytes > size_bytes_max {
-        return Err(io::Error::other("its files are larger than the share"));
     }
     Ok(())
+}
+
+/// The size of a share for an archive. Sparse files and hard links are stored in full, so it may exceed the exported size.
+pub fn share_size_mib(archive_bytes: u64, exported_mib: u64) -> u64 {
+    // For the journal, the inodes and partly used blocks.
+    let archive_mib = archive_bytes.div_ceil(1 << 20);
+    exported_mib.max(archive_mib + archive_mib / 4)
 }
 
 pub fn is_empty(path: &Path) -> io::Result<bool> {

@@ -190,7 +190,7 @@ fn check_contents(item: Item<'_>, file: &File, path: &Path) -> io::Result<()> {
         Item::Image(it) if it.is_iso => Ok(()),
         Item::Image(_) => check_qcow2(file, IMAGE_BYTES_MAX),
         Item::Volume(it) => check_qcow2(file, it.spec.size_mib.saturating_mul(1 << 20).min(IMAGE_BYTES_MAX)),
-        Item::Share(it) => share_tar::check(file, it.spec.size_mib.saturating_mul(1 << 20)),
+        Item::Share(_) => share_tar::check(file),
         Item::Dump(it, _) => {
             let engine = if it.spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres };
             let options = dump::Options { engine, only: None, is_edited: false };

@@ -6,16 +6,18 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     pin::pin,
+    time::Duration,
 };
 
 use futures::StreamExt;
 use indicatif::ProgressBar;
 use scp_client::{client::Client, v1};
+use tokio::time::timeout;
 
 use crate::{
     app::App,
     commands::image::bar,
-    error::{CliError, Result},
+    error::{CliError, Exit, Result},
     output::bytes,
     wait,
 };
@@ -76,11 +78,14 @@ pub(crate) async fn download(
 ) -> Result<fs::File> {
     let failed = |error: io::Error| CliError::file(path, &error);
     let client = app.client().await?;
-    let (length, contents) = client.read_volume(volume, app.within(volume).as_deref()).await?;
+    let silence_max = Duration::from_secs(app.global.timeout);
+    let within = app.within(volume);
+    let request = timeout(silence_max, client.read_volume(volume, within.as_deref()));
+    let (length, contents) = request.await.map_err(|_| stalled(silence_max))??;
     let bar = if app.out.animated() { bar(length) } else { ProgressBar::hidden() };
     let to = create(path).map_err(failed)?;
     let (mut contents, mut at) = (pin!(contents), 0);
-    while let Some(piece) = contents.next().await {
+    while let Some(piece) = timeout(silence_max, contents.next()).await.map_err(|_| stalled(silence_max))? {
         let piece = piece?;
         write(&to, at, &piece).map_err(failed)?;
         at += piece.len() as u64;
@@ -94,6 +99,16 @@ pub(crate) async fn download(
     }
     to.set_len(length).map_err(failed)?;
     Ok(to)
+}
+
+/// A server that hangs keeps its connections open.
+pub(crate) fn stalled(silence: Duration) -> CliError {
+    CliError::new(
+        Exit::Unavailable,
+        "download_stalled",
+        format!("the download has stalled for {} s", silence.as_secs()),
+    )
+    .remedy("repeat the command when scpctl status is healthy; --timeout sets how long it waits")
 }
 
 /// Leaves holes where the piece has zeros.

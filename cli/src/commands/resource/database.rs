@@ -21,7 +21,7 @@ use scp_package::push::new_password;
 use self::{changes::Changed, programs::Who, users::UserCommand};
 pub use self::{
     export::dump,
-    seed::{Seed, seed},
+    seed::{Interrupted, Seed, seed, seed_settings},
 };
 use super::{Shown, Verb, run as run_verb};
 use crate::{app::App, commands::explain, error::Result, moment::moment, output::fields, quantity, wait};

@@ -11,7 +11,7 @@ use crate::{
     commands::{
         exit::{checksums, description::Item},
         image,
-        resource::database::{Seed, seed},
+        resource::database::{Interrupted, Seed, seed, seed_settings},
     },
     error::Result,
     wait,
@@ -138,7 +138,12 @@ impl Import<'_> {
         let made = wait::database(self.app, client, &made.id).await?;
         for schema in &it.databases {
             let file = self.export.file(Item::Dump(source, schema))?;
-            seed(Seed { database: &made, schema, user: &owner, file: &file }, self.app).await?;
+            let interrupted = Interrupted::Replace;
+            let dump = Seed { database: &made, schema, user: &owner, file: &file, interrupted };
+            seed(dump, self.app).await?;
+            for setting in seed_settings(dump, self.app).await? {
+                self.note(format!("database {name}: {schema} lacks the setting {setting}"));
+            }
         }
         self.finish(source.into(), &made.id).await
     }

@@ -88,6 +88,7 @@ impl Import<'_> {
                     .then(|| "it has a new id, and so a new name in a guest".into()),
                 image.map(|image| format!("it depends on the image {}", image.name)),
                 limit(&before.spec).filter(|_| limit(&now.spec).is_none()).map(|_| "it has no limits".into()),
+                changed("its size in MiB", before.spec.size_mib, now.spec.size_mib),
                 changed("its address", address(&before.spec), address(&now.spec)),
             ]
         };

@@ -67,8 +67,10 @@ async fn read_until(output: &mut ConsoleOutput, word: &str) -> Result<()> {
 
 impl Import<'_> {
     pub(super) async fn share(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        let file = self.export.file(Item::Share(source))?;
+        let archive_bytes = file.metadata().map_err(|error| CliError::file(&file, &error))?.len();
         let request = v1::VolumeCreate {
-            size_mib: Some(source.spec.size_mib),
+            size_mib: Some(share_tar::share_size_mib(archive_bytes, source.spec.size_mib)),
             replicas: Some(source.spec.wanted_replicas),
             share: true,
             network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
@@ -76,7 +78,6 @@ impl Import<'_> {
         };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.app.out.talk(format!("Importing share {}.", source.name));
-        let file = self.export.file(Item::Share(source))?;
         if !share_tar::is_empty(&file).map_err(|error| CliError::file(&file, &error))? {
             let unpacker =
                 self.unpacker(&self.temporary_name(Item::Share(source)), &made, request.network).await?;

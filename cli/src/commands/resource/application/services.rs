@@ -7,7 +7,7 @@ use scp_model::database::Engine;
 use scp_package::push::{Binding, Owner, ShareStep, WantedDatabase};
 
 use super::super::{
-    database::{Seed, seed},
+    database::{Interrupted, Seed, seed},
     find_if_any,
 };
 use crate::{
@@ -82,7 +82,8 @@ pub async fn bind(owner: &Owner<'_>, spec: &BindingSpec<'_>, app: &App) -> Resul
         wait::database(app, client, &database.id).await?;
     }
     if let Some((file, user)) = spec.dump.zip(user.as_ref()) {
-        let seeded = seed(Seed { database: &database, schema: &schema, user, file }, app).await;
+        let interrupted = Interrupted::Refuse;
+        let seeded = seed(Seed { database: &database, schema: &schema, user, file, interrupted }, app).await;
         if bind.user.is_none() {
             let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
             client.change_resource::<Database>(&database.id, None, &change).await?;

@@ -199,6 +199,10 @@ async fn a_certificate_calls_erased_only_what_a_server_has_confirmed() {
     for kind in ["city_log", "state_backups", "raft_log", "audit_log"] {
         assert!(ended.left.iter().any(|it| it.kind == kind), "{kind}: {ended:?}");
     }
+    let end_of = |kind: &str| ended.left.iter().find(|it| it.kind == kind).and_then(|it| it.expected_end);
+    assert_eq!(end_of("state_backups"), None, "a quiet city writes no backups that would replace them");
+    let kept_ms = end_of("audit_log").zip(ended.removed_at).map(|(end, removed)| end.0.since_ms(removed.0));
+    assert_eq!(kept_ms, Some(430 * 24 * HOUR_MS), "a file is removed with its last entry");
     city.get("member", "/v1/erasures/default").await.problem("not_found");
     city.get("admin", "/v1/projects/default").await.problem("not_found");
 }

@@ -25,6 +25,8 @@ use super::{
 use crate::v1::{self, ErasedData, RemainingData};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
+/// An audit file covers up to 30 days, and is removed when its last entry has expired.
+const AUDIT_KEPT_MS: u64 = RETENTION_MS + 30 * DAY_MS;
 /// Pruning a large backup folder takes a while.
 const EXPECTED_WITHIN_MS: u64 = 3600 * 1000;
 
@@ -262,16 +264,24 @@ fn retained(state: &State, record: &ProjectErasure) -> [RemainingData; 3] {
     } else {
         "settings, user data, variables"
     };
-    let replaced = format!("until {STATE_BACKUPS_KEPT} newer daily backups replace them");
+    // No date holds for a quiet city, or for a server that is down.
+    let replaced = format!(
+        "until {STATE_BACKUPS_KEPT} newer backups replace them: one on each day on which the server runs and the city changes"
+    );
     [
-        entry("state_backups", contents, replaced, Some((STATE_BACKUPS_KEPT as u64 + 1) * DAY_MS)),
+        entry("state_backups", contents, replaced, None),
         entry(
             "raft_log",
             contents,
             "until the log and its snapshot are compacted, which depends on the city's activity".into(),
             None,
         ),
-        entry("audit_log", "names, settings, actions", "until its entries expire".into(), Some(RETENTION_MS)),
+        entry(
+            "audit_log",
+            "names, settings, actions",
+            "until its entries expire".into(),
+            Some(AUDIT_KEPT_MS),
+        ),
     ]
 }
 

@@ -152,11 +152,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 }
 
 async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Result<()> {
+    let to = moment.to.map(|to| format!(" --to {to}")).unwrap_or_default();
     let state = app.slow_client().await?.hosted_vault_state(city, moment).await?;
     super::write(file, &state).map_err(|error| CliError::file(file, &error))?;
     app.out.talk(format!(
         "The state of {city} is written: {}, {}. Only its recovery code opens it.\n\
-         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE",
+         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE\n\
+         Then, under a new treaty: scpctl backup vault restore CITY{to} --wait",
         file.display(),
         bytes(state.len() as u64)
     ));

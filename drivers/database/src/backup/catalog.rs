@@ -38,6 +38,11 @@ pub(super) fn number_of(name: &str) -> u64 {
     name.split('-').nth(2).and_then(|number| number.parse().ok()).unwrap_or_default()
 }
 
+/// Whether a file is empty, so that its name says all.
+pub(super) fn is_empty(name: &str) -> bool {
+    name.starts_with("done-") || name.starts_with("good-")
+}
+
 /// What the engine calls an archived log.
 pub(super) fn file_of(name: &str) -> &str {
     name.splitn(4, '-').nth(3).unwrap_or_default()
@@ -301,6 +306,17 @@ mod tests {
         let (files, until) = all.newest_files().unwrap();
         assert_eq!((files.len(), until), (4, minute(20)));
         assert_eq!(planned(&catalog(&[files]), None), Ok((vec![5, 8], Some(8))));
+    }
+
+    #[test]
+    fn those_of_the_newest_files_that_expire_while_they_are_sent_are_empty() {
+        let before = [full(10, 5), log(12, 5, 8), checkpoint(12, 8)].concat();
+        let (files, _) = catalog(std::slice::from_ref(&before)).newest_files().unwrap();
+        let later = catalog(&[before, log(13, 8, 9), checkpoint(13, 9)]);
+        let expired = later.expired(minute(13));
+        let gone: Vec<&String> = files.iter().filter(|it| expired.contains(it.as_str())).collect();
+        assert!(!gone.is_empty() && gone.iter().all(|it| is_empty(it)));
+        assert!(!later.with_content().any(is_empty));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use scp_model::{
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
-    Vaults,
+    Vaults, catalog,
     remote::{Kept, union},
 };
 use crate::secrets::{BackupKeys, Secrets};
@@ -52,6 +52,10 @@ impl NewestBackup {
 
     /// Writes the plain text of one copy of a file. What was written counts only if this succeeds.
     pub async fn read(&self, file: &str, copy: usize, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+        // A checkpoint is removed a minute later, often before the files in front of it are sent.
+        if catalog::is_empty(file) {
+            return Ok(());
+        }
         let server = self.servers.iter().filter(|server| server.names.contains(file)).nth(copy);
         let place = server.ok_or_else(|| io::Error::other(format!("no server has {file}")))?.place;
         self.vaults.get(place, self.database, self.keys, file, &mut to).await

@@ -44,12 +44,17 @@ impl Run {
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<ResourceId>>::new();
         let mut empty = Vec::new();
         for (resource, volume) in state.each::<Volume>().filter(|(it, _)| is_sent(it)) {
-            let is_untouched =
-                state.storage.volumes.get(&resource.id).is_some_and(|it| it.contents == Contents::Untouched);
-            if is_untouched && volume.image.is_none() {
+            let status = state.storage.volumes.get(&resource.id);
+            if status.is_some_and(|it| it.contents == Contents::Untouched) && volume.image.is_none() {
                 empty.push(resource.key());
             } else if state.is_written(resource.id) {
                 by_vm.entry(volume.vm).or_default().push(resource.id);
+            } else {
+                let why = match status.is_some_and(|it| it.is_lost()) {
+                    true => self.lost(),
+                    false => failed("it has no replica yet"),
+                };
+                self.count(Subject::Resource(resource.key()), Err(why))?;
             }
         }
         for key in empty {
@@ -61,15 +66,22 @@ impl Run {
             self.back_up_volumes(vm, &volumes, until).await?;
         }
         for (resource, database) in state.each::<Database>().filter(|(it, _)| is_sent(it)) {
-            // One that is lost, or has never started, has no data here.
-            if state.storage.databases.get(&resource.id).is_some_and(|it| it.generation > 0 && !it.is_lost())
-            {
-                let saved = self.back_up_database(resource, database, until).await;
-                self.count(Subject::Resource(resource.key()), saved)?;
-            }
+            let saved = match state.storage.databases.get(&resource.id) {
+                Some(status) if status.is_lost() => Err(self.lost()),
+                Some(_) | None => self.back_up_database(resource, database, until).await,
+            };
+            self.count(Subject::Resource(resource.key()), saved)?;
         }
         let saved = self.back_up_state(until).await;
         self.count(Subject::City, saved)
+    }
+
+    /// A backup without a lost object is not complete: that object's last backups expire meanwhile.
+    fn lost(&self) -> VaultError {
+        failed(format!(
+            "it is lost. Delete it, or restore it before its backups expire: scpctl backup vault restore {} --wait",
+            self.link.partner
+        ))
     }
 
     /// Sorted by id.
@@ -192,7 +204,8 @@ impl Run {
         .await?;
         // The state has a key of its own.
         let (link, key) = (self.link.clone(), Digest::default());
-        Session { link, object: STATE, until, key, subjects: subjects.into() }.commit(at, sealed.into()).await
+        let session = Session { link, object: STATE, until, key, salt: key, subjects: subjects.into() };
+        session.commit(at, sealed.into()).await
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! chunk, record:  zstd, then [`sealed`] with the object's key, under the piece's name
-//! chunk's name:   SHA-256 of the object's key and the chunk's SHA-256, so equal chunks are sent once
+//! chunk's name:   SHA-256 of the object's key, the city's salt and the chunk's SHA-256, so equal chunks are sent once
 //! state:          a text line | a random key, sealed to the recovery code | the city's backup, encrypted with it as above
 //! ```
 //! The partner never learns the public key of the recovery code, so it cannot forge a state either.
@@ -22,9 +22,15 @@ use crate::backup::{self, BadBackup};
 const ZSTD_LEVEL: i32 = 1;
 const STATE_NAME: &str = "city in a vault";
 
-pub(super) fn chunk_name(key: &Digest, chunk: &[u8]) -> String {
-    let name = Sha256::new().chain_update("chunk").chain_update(key.0).chain_update(Sha256::digest(chunk));
-    Digest(name.finalize().into()).to_string()
+/// A restored city has the lost one's keys, but another CA. With this salt it relies on none of the lost city's pieces: an
+/// intruder there could have stored rubbish under their names, also in generations that are yet to come.
+pub(super) fn salt(state: &State) -> Digest {
+    Digest(Sha256::digest(state.city.as_ref().map_or("", |city| &city.ca_certificate)).into())
+}
+
+pub(super) fn chunk_name(key: &Digest, salt: &Digest, chunk: &[u8]) -> String {
+    let name = Sha256::new().chain_update("chunk").chain_update(key.0).chain_update(salt.0);
+    Digest(name.chain_update(Sha256::digest(chunk)).finalize().into()).to_string()
 }
 
 pub(super) fn seal(key: &Digest, name: &str, plain: &[u8]) -> io::Result<Vec<u8>> {
@@ -73,6 +79,7 @@ mod tests {
             changed[at] ^= 1;
             assert!(open(&key, "a", &changed).is_err() && open(&key, "a", &piece[..at]).is_err(), "{at}");
         }
-        assert_ne!(chunk_name(&key, text), chunk_name(&other, text));
+        assert_ne!(chunk_name(&key, &key, text), chunk_name(&other, &key, text));
+        assert_ne!(chunk_name(&key, &key, text), chunk_name(&key, &other, text));
     }
 }

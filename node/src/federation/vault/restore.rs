@@ -7,15 +7,19 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use scp_api::{cluster::ByteStream, vault::Record};
+use scp_api::{
+    cluster::ByteStream,
+    v1::Time,
+    vault::{Record, StoredBackup},
+};
 use scp_model::{
-    ImageId, ResourceId, Subject, Timestamp,
+    EventKind, ImageId, ResourceId, Subject, Timestamp,
     database::Database,
     resource::{Of, Resource},
     vault::VaultReport,
     volume::Volume,
 };
-use scp_state::vaults::fetched_id;
+use scp_state::{State, vaults::fetched_id};
 use tokio_util::io::StreamReader;
 
 use super::{
@@ -40,11 +44,33 @@ fn explained(cause: &Cause, error: impl ToString) -> VaultError {
     cause.get().cloned().unwrap_or_else(|| failed(error))
 }
 
+/// The clocks of two cities differ by less as a rule. If not, the administrator has to pass `--to`.
+const CLOCKS_MS: u64 = 60 * 1000;
+
+/// Refuses a backup that the lost city made after the state from which this one was restored. Whoever chose that state may have
+/// gone back to before an attack, and a restore cannot be repeated.
+fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), VaultError> {
+    let restored = state.events.iter().rev().find_map(|event| match event.kind {
+        EventKind::CityBegunAgain { backup_of } => Some((backup_of, event.time)),
+        _ => None,
+    });
+    let Some((backup_of, restored_at)) = restored else { return Ok(()) };
+    if backup.stored_at.since_ms(backup_of) <= CLOCKS_MS || backup.stored_at > restored_at {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "its newest backup, of {}, is later than this city's restored state, of {}. Pass the --to of the export, or --to now \
+         for the newest",
+        Time(backup.stored_at),
+        Time(backup_of)
+    )))
+}
+
 impl Run {
     pub(super) async fn restore(&mut self, to: Option<Timestamp>) -> Result<(), VaultError> {
         let stored = self.link.list(to).await?.newest;
-        let stored: BTreeMap<ResourceId, Record> =
-            stored.iter().map(|it| (it.record.object, it.record)).collect();
+        let stored: BTreeMap<ResourceId, StoredBackup> =
+            stored.iter().map(|it| (it.record.object, *it)).collect();
         let state = self.state();
         let (volumes, databases) = (&state.storage.volumes, &state.storage.databases);
         // Databases first: they recover while the volumes are fetched.
@@ -54,10 +80,15 @@ impl Run {
             lost.extend(volumes.get(&resource.id).is_some_and(|status| status.is_lost()).then_some(resource));
         }
         for resource in lost {
-            let restored = match stored.get(&resource.id) {
-                Some(record) => self.restore_one(resource, *record).await,
-                None => Err(failed("the vault has no such backup of it")),
+            let restored = async {
+                let missing = || failed("the vault has no backup of it from that time or before");
+                let backup = stored.get(&resource.id).ok_or_else(missing)?;
+                if to.is_none() {
+                    fits_restored_state(&state, backup)?;
+                }
+                self.restore_one(resource, backup.record).await
             };
+            let restored = restored.await;
             self.count(Subject::Resource(resource.key()), restored)?;
         }
         Ok(())
@@ -90,6 +121,13 @@ impl Run {
         spec: &Database,
         files: Vec<File>,
     ) -> Result<(), VaultError> {
+        // The restored database would take those for its own history, and neither archive its log nor make a full backup.
+        if self.databases()?.newest_backup(key_name(resource), spec).await.map_err(failed)?.is_some() {
+            return Err(failed(format!(
+                "this city still has its backups, which are at least as new. Restore those: scpctl db restore {} --as NAME --wait",
+                resource.name
+            )));
+        }
         let fetched = self.databases()?.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
         let (fetched, cause) = (fetched.map_err(failed)?, Cause::default());
         let mut outcome = Ok(());

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    VaultError, Vaults, failed,
+    VaultError, Vaults, crypto, failed,
     session::{Link, Session},
 };
 use crate::{encryption, proposer::Proposer, services::Service};
@@ -213,6 +213,7 @@ impl Run {
             object: key.id,
             until,
             key: secret,
+            salt: crypto::salt(&state),
             subjects: [subject].into(),
         })
     }

@@ -45,6 +45,8 @@ pub(super) struct Session {
     pub(super) object: ResourceId,
     pub(super) until: Timestamp,
     pub(super) key: Digest,
+    /// See [`crypto::salt`].
+    pub(super) salt: Digest,
     /// Sending stops as soon as one of these may not go.
     pub(super) subjects: Arc<[Subject]>,
 }
@@ -104,11 +106,11 @@ impl Session {
     /// Stores a chunk unless the partner has it intact, and returns its length and name.
     async fn put_chunk(self, chunk: Bytes) -> Result<(u64, Option<String>), VaultError> {
         static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
-        let (length, key, named) = (chunk.len() as u64, self.key, chunk.clone());
+        let (length, key, salt, named) = (chunk.len() as u64, self.key, self.salt, chunk.clone());
         if chunk[..] == ZEROS[..chunk.len()] {
             return Ok((length, None));
         }
-        let name = blocking(move || io::Result::Ok(crypto::chunk_name(&key, &named))).await?;
+        let name = blocking(move || io::Result::Ok(crypto::chunk_name(&key, &salt, &named))).await?;
         let piece = self.piece(&name);
         if self.send(VaultRequest::Has(piece.clone())).await? != VaultReply::Has(true) {
             let sealed_as = name.clone();

@@ -9,6 +9,7 @@
 //!
 //! # Guarantees
 //! - Flows are lost when Open vSwitch restarts, and the bridge then drops everything. [`TunnelLayer::prepare`] notices that.
+//! - While Open vSwitch hangs, a round of the driver waits for it once, and still applies the routers' rules.
 //! - A port's flows are removed before the port, so none leads to a later port with the same number.
 //!
 //! # Caveats
@@ -41,6 +42,8 @@ const BRIDGE: &str = "scp-tunnels";
 const VXLAN: &str = "scp-vxlan";
 /// The tools would wait for a hung daemon forever.
 const TIMEOUT: &str = "--timeout=30";
+/// For requests that cost the daemons no work. Changes of security groups wait this long while one hangs.
+const PROBE_TIMEOUT: &str = "--timeout=10";
 /// Before that, Open vSwitch 3.1.0 starts no threads for the kernel's datapath.
 const UPTIME_S_MIN: u64 = 10;
 /// sFlow samples one frame in so many, as Open vSwitch does by default.
@@ -63,6 +66,8 @@ pub struct Ovs {
     back_end: OnceLock<TunnelBackEnd>,
     /// What the bridge was set up for, and how it was listed afterwards.
     prepared: Mutex<Option<(Underlay, String)>>,
+    /// Why the last [`TunnelLayer::prepare`] got no answer.
+    outage: Mutex<Option<Missing>>,
 }
 
 /// `commands` are separated by `--`, and contain no text with blanks.
@@ -87,10 +92,12 @@ fn list_flows(matching: &str) -> Result<String, NetworkError> {
     tools::run("ovs-ofctl", &words, "")
 }
 
-/// Fails immediately where `ovs-vsctl` would wait.
+/// Whether `ovs-vswitchd` and its database answer.
 fn check_running() -> Result<(), Missing> {
-    tools::run("ovs-appctl", &[TIMEOUT, "version"], "").map(drop).map_err(|_| Missing {
-        what: "a running Open vSwitch".into(),
+    let answer = tools::run("ovs-appctl", &[PROBE_TIMEOUT, "version"], "")
+        .and_then(|_| tools::run("ovs-vsctl", &[PROBE_TIMEOUT, "list-br"], ""));
+    answer.map(drop).map_err(|_| Missing {
+        what: "an Open vSwitch that runs and answers".into(),
         command: "apt-get install openvswitch-switch && systemctl restart openvswitch-switch".into(),
     })
 }
@@ -164,7 +171,19 @@ fn check_mirror(name: &str) -> Result<(), NetworkError> {
 impl Ovs {
     /// `local` is this node's mesh address. Touches nothing.
     pub fn new(local: IpAddr, options: OvsOptions) -> Self {
-        Self { local, options, back_end: OnceLock::new(), prepared: Mutex::default() }
+        Self {
+            local,
+            options,
+            back_end: OnceLock::new(),
+            prepared: Mutex::default(),
+            outage: Mutex::default(),
+        }
+    }
+
+    /// Each call of a tool would wait for a hung daemon again, for each router.
+    fn check_outage(&self) -> Result<(), NetworkError> {
+        let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        outage.map(NetworkError::Lacks).map_or(Ok(()), Err)
     }
 
     fn datapath(&self) -> Result<TunnelBackEnd, Missing> {
@@ -193,7 +212,6 @@ impl Ovs {
     }
 
     fn set_up(&self, underlay: &Underlay) -> Result<(), NetworkError> {
-        check_running().map_err(NetworkError::Lacks)?;
         let (local, number, is_userspace) = (self.local, flows::VXLAN_PORT, self.is_userspace()?);
         if !is_userspace && !seen::devices()?.keys().any(|name| names::ovs_port_of(name).is_some()) {
             close_early_datapath()?;
@@ -272,6 +290,9 @@ impl TunnelLayer for Ovs {
     }
 
     fn prepare(&self, underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
+        let outage = check_running().err();
+        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = outage;
+        self.check_outage()?;
         let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
         let last = prepared.take().map(|(last, listed)| (listed != listing(), last, listed));
         let is_touched = last.as_ref().is_some_and(|(is_touched, _, _)| *is_touched);
@@ -295,6 +316,7 @@ impl TunnelLayer for Ovs {
         if tunnels.is_empty() {
             return Ok(());
         }
+        self.check_outage()?;
         // A link that somebody deleted has left its port behind.
         remove_ports(&tunnels.values().map(|tunnel| tunnel.id).collect::<Vec<_>>())?;
         let devices = seen::devices()?;
@@ -321,6 +343,7 @@ impl TunnelLayer for Ovs {
         if links.is_empty() {
             return Ok(());
         }
+        self.check_outage()?;
         let ends = ends()?.into_iter().filter(|(row, _)| links.iter().any(|link| link == row.name()));
         remove_ports(&ends.map(|(_, id)| id).collect::<Vec<_>>())?;
         tools::batch("ip", &links.iter().map(|name| format!("link del dev {name}")).collect::<Vec<_>>())
@@ -332,6 +355,7 @@ impl TunnelLayer for Ovs {
         if changed.is_empty() {
             return Ok(());
         }
+        self.check_outage()?;
         for (remote, node) in wanted {
             changed.get_mut(remote).into_iter().for_each(|nodes| nodes.push(*node));
         }
@@ -347,6 +371,7 @@ impl TunnelLayer for Ovs {
     fn observe(&self, router: NetNumber) -> Result<(Tunnels, Destinations), NetworkError> {
         let (mut tunnels, mut destinations) = (Tunnels::new(), Destinations::new());
         for (row, id) in ends()? {
+            self.check_outage()?;
             let seen = flows::parse(&list_flows(&flows::of_tunnel(id))?, &names::ovs_port(id));
             let is_other_end_down = row.has_flag("UP") && !row.has_flag("LOWER_UP");
             let Some(local) = seen.local.filter(|_| !is_other_end_down) else { continue };

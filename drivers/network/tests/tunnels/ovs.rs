@@ -1,6 +1,9 @@
 //! The whole driver with Open vSwitch on the first server, and the kernel's VXLAN on the second.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use scp_model::network::tunnel::TunnelEncryption::Off;
 use scp_network::OvsOptions;
@@ -48,6 +51,21 @@ fn ovs_works_with_kernel_vxlan_and_repairs_its_flows_after_a_restart() {
         until(damage, || works(&guests));
     }
     assert_eq!(apply(&city, &tenants, Off), "");
+}
+
+#[test]
+fn a_round_waits_only_once_for_a_hung_ovs() {
+    let (city, tenants, guests) = start();
+    let pid = city.on_server(0, "cat /run/openvswitch/ovs-vswitchd.pid");
+    city.on_server(0, &format!("kill -STOP {}", pid.trim()));
+    let started = Instant::now();
+    let outcome = apply_order(&city, 0, order(&city, 0, &tenants, Off));
+    let waited = started.elapsed();
+    city.on_server(0, &format!("kill -CONT {}", pid.trim()));
+    assert!(outcome.expect_err("it hangs").contains("lacks an Open vSwitch that runs and answers"));
+    assert!(waited < Duration::from_secs(30), "{waited:?}");
+    apply(&city, &tenants, Off);
+    until("traffic passes again", || works(&guests));
 }
 
 #[test]

@@ -170,6 +170,11 @@ impl Call {
                  volume's VM, then: scpctl volume snapshot {name} {name}-base && scpctl volume revert {name} {name}-base"
             ));
         }
+        if let Some(vm) = seen.iter().find(|vm| vm.spec.base_image() != Some(image)) {
+            let name = &vm.spec.name;
+            let reason = format!("it is in the CD drive of {name}");
+            return problem.reason(reason).remedy(format!("Eject it first: scpctl vm eject {name}"));
+        }
         let mut names: Vec<String> = seen.iter().take(NAMED_MAX).map(|vm| vm.spec.name.to_string()).collect();
         let more = seen.len() + hidden.len() - names.len();
         if more > 0 {

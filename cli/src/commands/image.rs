@@ -327,7 +327,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
 const UNFINISHED: [&str; 6] = ["part", "partial", "crdownload", "download", "filepart", "aria2"];
 
 /// That nobody is still writing the file: half an image may look like a whole one.
-fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
+pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     let shown = file.display();
     if !meta.is_file() {
         return Err(CliError::usage(format!("{shown} is not a file")));

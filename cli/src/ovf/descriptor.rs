@@ -34,6 +34,8 @@ pub struct Machine {
     pub cards: Vec<Card>,
     /// It expects settings in an OVF environment.
     pub has_properties: bool,
+    /// Disks that the export names and that the VM does not get.
+    pub omitted_disks: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -93,6 +95,7 @@ impl Machine {
             cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
             cards: cards(&of(&[ETHERNET]), vbox)?,
             has_properties: system.within("ProductSection", "Property").next().is_some(),
+            omitted_disks: omitted_disks(&envelope, &of(&[DISK, LOGICAL_DISK])),
         })
     }
 }
@@ -214,6 +217,19 @@ fn disks(envelope: &Element, system: &Element, items: &[&Element]) -> Result<Vec
         return Err("its VM has no disk".into());
     }
     Ok(disks.into_iter().map(|disk| disk.1).collect())
+}
+
+/// Drives without a disk in the export, and disks with data that are in no drive, such as VMware's NVDIMMs.
+fn omitted_disks(envelope: &Element, drives: &[&Element]) -> Vec<String> {
+    let empty = drives.iter().filter(|drive| drive.field("HostResource").is_none());
+    let empty = empty.map(|drive| drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
+    let used: Vec<_> = drives.iter().filter_map(|it| it.field("HostResource")?.rsplit('/').next()).collect();
+    let unused = envelope.within("DiskSection", "Disk").filter_map(|disk| {
+        let (id, file_id) = (disk.attribute("diskId")?, disk.attribute("fileRef")?);
+        let is_used = used.contains(&id) || used.contains(&file_id);
+        file(envelope, file_id).ok().filter(|_| !is_used).map(|file| file.name)
+    });
+    empty.chain(unused).collect()
 }
 
 fn disk(envelope: &Element, disk: &Element, id: &str) -> Result<Disk, String> {

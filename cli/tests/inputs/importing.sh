@@ -45,3 +45,21 @@ converter() {
     "${runc[@]}" ps "$("${runc[@]}" list -q)" | awk '/qemu-img convert/ { print $2; found = 1; exit } END { exit !found }'
 }
 no_conversion_remains() { [ -z "$(ls /var/lib/scp/images/converting)$(runc --root /run/scp/conversions/runc list -q)" ]; }
+
+# upload_with_converter SIGNAL: adds long.vmdk, and sends the signal to its converter.
+upload_with_converter() {
+    scpctl image add long.vmdk &
+    local pid
+    until pid=$(converter 2>/dev/null); do :; done
+    kill "-$1" "$pid" && wait $!
+}
+
+# upload_to_hung_server: succeeds if the upload fails while scpd is stopped.
+upload_to_hung_server() {
+    scpctl image add long.vmdk --name hung &
+    local daemon=$(cat "$HOME/scpd.pid")
+    until converter >/dev/null 2>&1; do :; done
+    kill -STOP "$daemon" && ! wait $!
+    local status=$?
+    kill -CONT "$daemon" && return $status
+}

@@ -5,7 +5,11 @@ use std::{
     io::{self, SeekFrom},
     ops::Range,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,7 +19,7 @@ use scp_model::{ImageId, RequestId};
 use serde::de::DeserializeOwned;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::io::ReaderStream;
 use uuid::Uuid;
@@ -28,6 +32,10 @@ use crate::v1::{self, Image, ImageUpload};
 
 /// Bytes read from the file at once.
 const READ_BYTES: usize = 256 << 10;
+/// An upload has no deadline. Its node hangs if it takes no bytes and answers no probe this many times in a row.
+const SILENT_PROBES_MAX: u32 = 6;
+/// The time between probes, and the time to answer one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An image on its way up.
 #[derive(Debug, Clone)]
@@ -242,23 +250,43 @@ impl Client {
         }
         let total = ranges.iter().map(|it| it.1.end - it.1.start).sum();
         let last = same.clone();
-        let mut sent = 0u64;
+        let counter = Arc::new(AtomicU64::new(0));
+        let counted = counter.clone();
         progress(0, total);
         let bytes = stream::iter(ranges).then(|it| it.0.read(it.1)).try_flatten().and_then(move |chunk| {
-            sent += chunk.len() as u64;
+            let sent = counted.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
             progress(sent, total);
             // Without its last bytes the node takes in nothing.
             let checked = if sent < total { Ok(()) } else { last.iter().try_for_each(Unchanged::check) };
             std::future::ready(checked.map(|()| chunk))
         });
         let address = self.address(round);
-        let taken = self.put(to, key, &address, Body::wrap_stream(bytes), total).await;
+        let taken = tokio::select! {
+            taken = self.put(to, key, &address, Body::wrap_stream(bytes), total) => taken,
+            hung = self.until_hung(&address, &counter, key) => hung.and_then(Err),
+        };
         match taken {
             Err(ClientError::Lost { .. } | ClientError::Unreachable { .. }) => {
                 same.iter().try_for_each(|it| it.check().map_err(|error| io(&it.file, error))).and(taken)
             }
             taken => taken,
         }
+    }
+
+    /// Returns when the node hangs. A node that checks or converts an upload still answers other requests.
+    async fn until_hung(&self, address: &str, sent: &AtomicU64, key: RequestId) -> Result<ClientError> {
+        let (url, mut silent) = (self.url(address, &["healthz"])?, 0);
+        while silent < SILENT_PROBES_MAX {
+            let before = sent.load(Ordering::Relaxed);
+            sleep(PROBE_INTERVAL).await;
+            let probe = async || timeout(PROBE_INTERVAL, self.shared.http.get(url.clone()).send()).await;
+            let is_alive = sent.load(Ordering::Relaxed) != before || matches!(probe().await, Ok(Ok(_)));
+            silent = if is_alive { 0 } else { silent + 1 };
+        }
+        Ok(ClientError::Lost {
+            why: format!("{address} stopped answering during the upload"),
+            request: Some(key),
+        })
     }
 
     async fn put<T: DeserializeOwned>(

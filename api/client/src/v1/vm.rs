@@ -156,7 +156,7 @@ pub struct VmCreate {
     /// Id or name; `small`, or the smallest that the image fits, when absent.
     #[serde(default)]
     pub flavor: String,
-    /// Id or name. Empty with `boot_volume`, or for a blank disk and an installer in `hardware.cdrom`.
+    /// Id or name. Empty with `boot_volume`, or for a blank disk: with `hardware.cdrom`, or stopped and with `disk_mib`.
     pub image: String,
     #[serde(default, skip_serializing_if = "HardwareChange::is_empty")]
     pub hardware: HardwareChange,

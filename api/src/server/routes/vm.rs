@@ -158,7 +158,8 @@ fn base_image(
     invalid: &mut Invalid,
 ) -> Option<ImageId> {
     let has_cd = body.hardware.cdrom.as_ref().is_some_and(|image| !image.is_empty());
-    if body.boot_volume.is_some() || (body.image.is_empty() && has_cd) {
+    let is_filled_later = body.power == v1::Power::Stopped && body.disk_mib.is_some();
+    if body.boot_volume.is_some() || (body.image.is_empty() && (has_cd || is_filled_later)) {
         // A flattened volume outlives its image.
         return boot?.image.filter(|id| state.compute.images.contains_key(id));
     }

@@ -21,14 +21,14 @@ use std::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU8, AtomicU32, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use scp_host::file::make_dir;
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
-use scp_sandbox::{IDS, Root, Sandbox, Sandboxes, USER};
+use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
@@ -46,6 +46,8 @@ const ID_RANGES: u32 = 1024;
 const MEMORY_MIB: u64 = 1024;
 /// A conversion may take this long, and a second more for each MiB of its source.
 const TIME_BASE: Duration = Duration::from_secs(600);
+/// A converter that has used no processor time for this long hangs.
+const IDLE_MAX: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 1 << 20;
 /// Longer than a line of `qemu-img map`, and than all of `qemu-img info`.
 const RECORD_BYTES_MAX: u64 = 64 << 10;
@@ -102,9 +104,11 @@ impl Converter {
             percents.insert(image, Arc::downgrade(&percent));
         }
         let limit = TIME_BASE + Duration::from_secs(source_bytes >> 20);
-        let late =
-            |_| Refusal::new("image_corrupt", format!("the conversion did not end in {} s", limit.as_secs()));
-        tokio::time::timeout(limit, job.run(source_bytes, percent.clone())).await.map_err(late)??;
+        tokio::select! {
+            done = job.run(source_bytes, percent.clone()) => done?,
+            () = job.hangs() => return Err(interrupted(&format!("did nothing for {} s", IDLE_MAX.as_secs()))),
+            () = tokio::time::sleep(limit) => return Err(interrupted(&format!("did not end in {} s", limit.as_secs()))),
+        }
         let target = job.finish().await.map_err(|error| job.failed(&error))?;
         let total = target.metadata().await.map_err(|error| job.failed(&error))?.len();
         Ok((read(target, total, percent.clone()), percent))
@@ -117,6 +121,15 @@ impl Converter {
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 1, root, data };
         Job { sandboxes: self.sandboxes.clone(), sandbox, source }
     }
+}
+
+/// A failure that says nothing about the file.
+fn interrupted(what: &str) -> TakeError {
+    let why = format!(
+        "the converter (qemu-img) {what}; the file may be intact. Repeat the upload. If that fails too, an \
+         administrator should check the server's disk and memory: journalctl -k"
+    );
+    Refusal::new("image_conversion_interrupted", why).into()
 }
 
 async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()> {
@@ -236,6 +249,19 @@ impl Job {
         self.write_target(&source, percent).await
     }
 
+    /// Returns when the sandbox is idle. The percentage of a large disk changes too rarely to show that.
+    async fn hangs(&self) {
+        let cpu_time = || Group::of(self.sandboxes.find(&self.sandbox.name)?).ok()?.cpu_time();
+        let (mut used, mut since) = (None, Instant::now());
+        while since.elapsed() < IDLE_MAX {
+            tokio::time::sleep(IDLE_MAX / 12).await;
+            let now = cpu_time();
+            if now.is_none() || now != used {
+                (used, since) = (now, Instant::now());
+            }
+        }
+    }
+
     async fn check_info(&self, source: &str) -> Result<(), TakeError> {
         let info = ["qemu-img", "info", "--output=json", "--image-opts", source];
         let info =
@@ -305,7 +331,13 @@ impl Job {
         let message = message.rsplit_once("': ").map_or(&*message, |(_, cause)| cause);
         let (name, message) = (self.source.name(), message.trim_start_matches("qemu-img: "));
         let refusal = match self.source {
+            _ if message.contains("said nothing") => return interrupted("was killed"),
             _ if message.contains("truncated") => self.source.truncated(),
+            Source::Vhdx if message.contains("check -r all") => Refusal::new(
+                "image_corrupt",
+                "this VHDX was in use when it was copied, and its log has not been replayed: shut its VM down and \
+                 copy it again, or run `qemu-img check -r all FILE`",
+            ),
             Source::Vhdx if message.contains("not supported") => Refusal::new(
                 "image_backing_file",
                 "this VHDX holds only the changes to a parent disk in another file, or has sectors of 4096 bytes: \

@@ -2,8 +2,14 @@
 //!
 //! ```text
 //! read the descriptor ─▶ check names ─▶ check digests ─▶ flavor ─▶ an image a disk ─▶ a volume a further disk ─▶ VM
+//!   ─▶ fill its boot disk ─▶ flatten the encrypted volumes, and delete their images ─▶ start
 //! ```
+//! Images are not encrypted, and a VM keeps the image that it was created from. So the VM is created with a blank disk, which is
+//! then reverted to the image.
+//!
 //! Uploads take long, so a failed import leaves its images. Their label names their source, and a repeated import uses them.
+
+mod storage;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -100,6 +106,10 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
+    for name in &machine.omitted_disks {
+        app.out
+            .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
+    }
     if order.dry_run {
         return app.out.data(&machine, describe);
     }
@@ -107,11 +117,14 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
         return Err(CliError::usage("the VM's boot disk is blank, and it has no CD")
             .remedy("choose another disk with --boot-disk NUMBER, or an ISO image with --cdrom IMAGE"));
     }
-    let client = app.client().await?;
     check_names(order, &machine.name, app).await?;
     let without_network = request.ports.split_off(order.network.len().max(1));
     super::create_addresses::assign(&mut request.ports, &order.address, app).await?;
     request.ports.extend(without_network);
+    for member in media.iter().flatten().chain(&cd).flat_map(|medium| &medium.data) {
+        let meta = std::fs::metadata(&member.file).map_err(|error| CliError::file(&member.file, &error))?;
+        image::is_whole(&member.file, &meta)?;
+    }
     package.verify(media.iter().flatten().chain(&cd), app.out)?;
     request.flavor = flavor(order, &machine, app).await?;
     let mut disks = Vec::new();
@@ -125,6 +138,9 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
                     "warning: the first disk may not boot: {why}. --boot-disk selects another."
                 ));
             }
+            if number == 1 && request.hardware.secure_boot != Some(true) {
+                request.hardware.firmware.get_or_insert(image.firmware);
+            }
             new.size_mib = new.size_mib.max(image.virtual_size_bytes.div_ceil(1 << 20));
             new.image = Some(image.id);
         }
@@ -133,14 +149,24 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     if let Some(cd) = &cd {
         request.hardware.cdrom = Some(upload(cd, &format!("{}-cd", machine.name), app).await?.id);
     }
-    let mut vm = create(request, &disks, app).await?;
+    let vm = create(request, &disks, app).await?;
+    let volumes = storage::fill_boot_disk(&vm, disks[0].image.as_deref(), app).await?;
     app.out.talk(format!("VM {} is imported ({}).", vm.name, vm.id));
+    storage::release_images(&volumes, app).await;
     remark(order, &machine, &vm, app);
+    app.out.data(&start(order, vm, app).await?, show)
+}
+
+async fn start(order: &Import, mut vm: v1::Vm, app: &App) -> Result<v1::Vm> {
+    let client = app.client().await?;
+    if !order.stopped {
+        vm = client.start_vm(&vm.id, None).await?;
+    }
     if app.global.wait {
         let goal = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
         vm = wait::vm(app, client, &vm.id, goal).await?.expect("a VM that reached its phase is there");
     }
-    app.out.data(&vm, show)
+    Ok(vm)
 }
 
 /// The descriptor's VM with its name here, and with the chosen disk first.
@@ -235,7 +261,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate>
         name: machine.name.clone(),
         project: app.project(),
         zone: order.zone.clone(),
-        power: if order.stopped { v1::Power::Stopped } else { v1::Power::Running },
+        power: v1::Power::Stopped,
         ports: (0..cards).map(port).collect(),
         allow: rules(&order.allow, None),
         public: order.public,
@@ -369,7 +395,7 @@ async fn create(mut request: v1::VmCreate, disks: &[Disk], app: &App) -> Result<
 
 async fn create_parts(request: &mut v1::VmCreate, disks: &[Disk], client: &Client) -> Result<v1::Vm> {
     let (boot, further) = disks.split_first().expect("a machine has a disk");
-    (request.image, request.disk_mib) = (boot.image.clone().unwrap_or_default(), Some(boot.size_mib));
+    request.disk_mib = Some(boot.size_mib);
     for disk in further {
         let volume = v1::VolumeCreate {
             name: disk.name.clone(),

@@ -100,7 +100,9 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     let key = ResourceKey { kind: Kind::Volume, id: draft.id };
     let is_running =
         |user: &&Resource| state.apps.statuses.get(&user.id).is_some_and(|it| !it.instances.is_empty());
-    if before.is_some_and(|before| asked.is_reverted_from(before))
+    // No instance can have mounted a share that is lost.
+    let is_lost = state.storage.volumes.get(&draft.id).is_some_and(|status| status.is_lost());
+    if before.is_some_and(|before| asked.is_reverted_from(before) && !is_lost)
         && let Some(Resource { name, .. }) = state.users_of(key).find(is_running)
     {
         let by = format!("app {name}, which runs: scpctl app stop {name} --wait");

@@ -162,3 +162,19 @@ fn a_vault_restores_what_is_lost_once_and_in_place() {
     assert!(world.state.storage.databases.values().all(|it| !it.is_lost()));
     assert_eq!(invariants::check(&world.state), Ok(()));
 }
+
+#[test]
+fn a_lost_share_is_restored_although_its_application_has_an_instance() {
+    let mut world = crate::support::World::new();
+    world.run(
+        "init protocol=3\n raise-level\n create treaty valladolid questions=backups\n vault-set valladolid
+        report a runtimes\n upload v1\n create volume files share=yes\n create app shop share=files
+        place shop 1 web.0 a\n report a instance shop 1 web.0 healthy\n promote shop",
+    );
+    let node = world.state.nodes.values().next().expect("the city has a node").id;
+    world.state = world.state.without_projects(&[], node).expect("it begins again");
+    world.run("report a runtimes\n place shop 1 web.0 a");
+    assert_eq!(world.state.apps().next().expect("the application is there").status.instances.len(), 1);
+    let restored = world.run("vault-restored valladolid volume files");
+    assert!(restored.starts_with("ok"), "{restored}");
+}

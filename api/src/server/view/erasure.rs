@@ -182,6 +182,15 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
                     ..it
                 })
             }
+            // A server removes no image while it has an instance that the city does not know.
+            Holding::Image(_)
+                if state.nodes.get(node).is_some_and(|it| it.is_up() && !it.orphans.is_empty()) =>
+            {
+                let server = node_reference(state, *node).name;
+                let until =
+                    format!("until the orphans that may use it are removed: scpctl node show {server}");
+                Some(RemainingData { until, ..it })
+            }
             Holding::Unit(_)
             | Holding::Image(_)
             | Holding::Backup(_)

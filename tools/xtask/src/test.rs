@@ -36,9 +36,7 @@ const STEPS: &[TestStep] = &[
     ("openapi", || crate::openapi::check().map(|()| ONE_PASSED)),
     ("chaos", || crate::chaos::smoke().map(|()| ONE_PASSED)),
     ("interruptions", || interruptions::check(Extent::Sample).map(|()| ONE_PASSED)),
-    ("cities", || {
-        demo::demo(args::Demo { part: args::Part::Cities, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
+    ("cities", || demo_part(args::Part::Cities)),
     ("apps", || with_apps(&["wordpress"])),
     ("openstack", || crate::openstack::client().map(|()| ONE_PASSED)),
     ("demo", || demo::demo(args::Demo { keep: true, ..args::Demo::default() }).map(|()| ONE_PASSED)),
@@ -70,27 +68,14 @@ const NIGHTLY: &[TestStep] = &[
     ("openstack-tools", || crate::openstack::tools().map(|()| ONE_PASSED)),
     ("openstack-list", || crate::openstack::list().map(|()| ONE_PASSED)),
     ("openstack-cloud-init", || crate::openstack::cloud_init().map(|()| ONE_PASSED)),
-    ("whole-demo", || {
-        demo::demo(args::Demo { part: args::Part::All, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("pilots", || {
-        demo::demo(args::Demo { part: args::Part::Pilots, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("storage", || {
-        demo::demo(args::Demo { part: args::Part::Storage, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("migrate", || {
-        demo::demo(args::Demo { part: args::Part::Migrate, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("import", || {
-        demo::demo(args::Demo { part: args::Part::Import, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("whole-console", || {
-        demo::demo(args::Demo { part: args::Part::Console, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
-    ("restart", || {
-        demo::demo(args::Demo { part: args::Part::Restart, ..args::Demo::default() }).map(|()| ONE_PASSED)
-    }),
+    ("whole-demo", || demo_part(args::Part::All)),
+    ("pilots", || demo_part(args::Part::Pilots)),
+    ("storage", || demo_part(args::Part::Storage)),
+    ("migrate", || demo_part(args::Part::Migrate)),
+    ("import", || demo_part(args::Part::Import)),
+    ("sovereignty", || demo_part(args::Part::Sovereignty)),
+    ("whole-console", || demo_part(args::Part::Console)),
+    ("restart", || demo_part(args::Part::Restart)),
 ];
 
 /// So many of the slowest tests and steps are told at the end.
@@ -255,6 +240,10 @@ fn tests() -> Result<Counts> {
         };
     }
     run_counted(command.env("SCP_GUEST_IMAGE", guest))
+}
+
+fn demo_part(part: args::Part) -> Result<Counts> {
+    demo::demo(args::Demo { part, ..args::Demo::default() }).map(|()| ONE_PASSED)
 }
 
 /// `demo app`, and then third-party applications on its city.

@@ -214,7 +214,7 @@ impl Demo<'_> {
         for name in AGUEDA.servers {
             let server = self.city.servers.get(name)?;
             server.kill_everything()?;
-            fs::remove_dir_all(server.disks().join("var"))?;
+            ["var", "etc"].into_iter().try_for_each(|dir| fs::remove_dir_all(server.disks().join(dir)))?;
             let _ = fs::remove_file(server.disks().join("scpctl.toml"));
         }
         self.timeline.reached("all servers of Águeda are destroyed, with their disks");

@@ -1,9 +1,6 @@
 //! The whole driver with Open vSwitch on the first server, and the kernel's VXLAN on the second.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use scp_model::network::tunnel::TunnelEncryption::Off;
 use scp_network::OvsOptions;
@@ -58,7 +55,7 @@ fn a_round_waits_only_once_for_a_hung_ovs() {
     let (city, tenants, guests) = start();
     let pid = city.on_server(0, "cat /run/openvswitch/ovs-vswitchd.pid");
     city.on_server(0, &format!("kill -STOP {}", pid.trim()));
-    let started = Instant::now();
+    let started = scp_servers::now();
     let outcome = apply_order(&city, 0, order(&city, 0, &tenants, Off));
     let waited = started.elapsed();
     city.on_server(0, &format!("kill -CONT {}", pid.trim()));

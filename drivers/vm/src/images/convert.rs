@@ -21,7 +21,7 @@ use std::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicU8, AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -29,7 +29,10 @@ use futures::{Stream, StreamExt, stream};
 use scp_host::file::make_dir;
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::Instant,
+};
 
 use super::{
     TakeError, foreign::Source, qcow2::VIRTUAL_BYTES_MAX, refusal::Refusal, second_opinion::installed,

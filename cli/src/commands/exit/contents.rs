@@ -67,7 +67,7 @@ pub async fn download(item: Item<'_>, scratch: &Path, login: &DatabaseUser, app:
         }
         Item::Dump(it, inner) => {
             add_login(it, login, app).await?;
-            let silence_max = Duration::from_secs(app.global.timeout);
+            let silence_max = copies::silence_max(app);
             tokio::select! {
                 dumped = database::dump(it, inner, login, output, app) => dumped,
                 () = until_unchanged(scratch.join(OUTPUT), silence_max) => Err(copies::stalled(silence_max)),

@@ -78,7 +78,7 @@ pub(crate) async fn download(
 ) -> Result<fs::File> {
     let failed = |error: io::Error| CliError::file(path, &error);
     let client = app.client().await?;
-    let silence_max = Duration::from_secs(app.global.timeout);
+    let silence_max = silence_max(app);
     let within = app.within(volume);
     let request = timeout(silence_max, client.read_volume(volume, within.as_deref()));
     let (length, contents) = request.await.map_err(|_| stalled(silence_max))??;
@@ -99,6 +99,12 @@ pub(crate) async fn download(
     }
     to.set_len(length).map_err(failed)?;
     Ok(to)
+}
+
+/// How long a download may receive nothing. A shorter `--timeout` must not break a download from a busy server.
+pub(crate) fn silence_max(app: &App) -> Duration {
+    const SECONDS_MIN: u64 = 30;
+    Duration::from_secs(app.global.timeout.max(SECONDS_MIN))
 }
 
 /// A server that hangs keeps its connections open.

@@ -15,7 +15,9 @@ ln -s /proc/self/fd /new/dev/fd
 ln -s fd/0 /new/dev/stdin
 mount -t tmpfs -o mode=755 tmpfs /new/run
 mount -t tmpfs tmpfs /new/tmp
-mkdir -p /new/usr/lib/modules
+mkdir -p /new/usr/lib/modules /new/var/tmp/scp-servers
+# The tests would take the host's running servers for leftovers of their own.
+mount -t tmpfs tmpfs /new/var/tmp/scp-servers
 # shellcheck disable=SC2154 # The kernel passes its unknown parameters as variables.
 mount --bind "/new$modules" /new/usr/lib/modules
 export PATH=/usr/sbin:/usr/bin

@@ -75,6 +75,33 @@ fn servers_of(city: &City, asked: &str, name: &str) -> Option<Vec<String>> {
     Some(healthy.map(|instance| text(&instance["node"]["name"])).collect())
 }
 
+/// What the city, its servers and the customers' machine show about the router's address. CI keeps only the end of a log.
+fn diagnosis(city: &City, witness: &str, browser: &Browser) -> String {
+    let shown = |command: Result<Command>| {
+        command.and_then(|mut it| scp_servers::output(&mut it)).unwrap_or_else(|error| format!("{error:#}"))
+    };
+    let on = |server: &str, line: &str| shown(city.command(server, &["sh", "-c", line]));
+    let mut neighbours = browser.client.command("ip");
+    neighbours.args(["neighbour", "show", &browser.address]);
+    let overview = "cat /proc/loadavg; scpctl status | head -n 12; scpctl events | tail -n 25";
+    let own = format!(
+        "ip -brief link show eth0; ip route show table local {}; ss -Hltn sport 443",
+        browser.address
+    );
+    let server = |name: &str| {
+        let log = city.servers.run.dir.join(name).join("scpd.log");
+        format!(
+            "{name}: {}",
+            on(name, &format!("{own}; grep -E 'WARN|ERROR' {} | tail -n 6 | cut -c -250", log.display()))
+        )
+    };
+    [on(witness, overview), shown(Ok(neighbours))]
+        .into_iter()
+        .chain(SERVERS.map(server))
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
 /// Puts a version of the shop into the servers' directory, as a ZIP with a top folder.
 fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Result<()> {
     let (from, dir) = (cargo::root().join("examples"), city.share().join(name));
@@ -219,7 +246,12 @@ impl Shop {
         let outage = ledger.longest_gap(killed_at, end);
         measures.app.outage_s = Some(seconds(outage));
         measures.app.acked_orders = Some(ledger.orders.len() as u64);
-        recovered.with_context(|| format!("the shop does not recover: {:?}", ledger.failures.last()))?;
+        recovered.with_context(|| {
+            let since = |all: &[(Instant, u64)]| all.iter().filter(|(at, _)| *at > killed_at).count();
+            let (orders, uploads, last) = (since(&ledger.orders), since(&ledger.uploads), ledger.failures.last());
+            let seen = diagnosis(city, witness, &self.browser);
+            format!("the shop does not recover from the loss of {lost}: {orders} orders and {uploads} uploads since; {last:?}\n{seen}")
+        })?;
         timeline.reached_at(killed_at + outage, "the shop takes orders and uploads again");
         let on = until(|| servers_of(city, witness, "shop")).context("the lost instance is not replaced")?;
         timeline.reached(format!("its instances are on {}", on.join(" and ")));

@@ -1,7 +1,7 @@
 // The city under test. tools/xtask/src/demo/browser.rs starts this program, and serves its requests.
 import { createInterface } from "node:readline";
 
-/** `mode`, `url`, `user`, `password` and `screenshots`. */
+/** `mode`, `url`, `user`, `password`, and the directories `screenshots` and `share`. */
 export const settings = JSON.parse(process.env.SCP_CONSOLE);
 export const PASSWORD = "correct horse battery staple";
 

@@ -1,7 +1,9 @@
-// `cargo xtask demo import`: an imported guest is operated through noVNC, before and after the loss of its server.
+// `cargo xtask demo import`: a guest is imported in the console and operated through noVNC, before and after the loss of its server.
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { chromium } from "playwright-core";
-import { power, scpctl, shell, until } from "./city.mjs";
+import { power, scpctl, settings, shell, until } from "./city.mjs";
+import { chooseFiles } from "./ova.mjs";
 import { clickAt, openScreen, operate } from "./screen.mjs";
 import { findings, Visitor } from "./visitor.mjs";
 
@@ -9,9 +11,15 @@ const VM = "registry";
 const logShows = (pattern) =>
   until(`the guest prints ${pattern}`, async () => (await shell(`scpctl vm log ${VM} || true`)).match(pattern));
 
-async function importOva() {
+async function importOva(admin) {
   // The browser talks to n1, so the VM has to be elsewhere when its server dies.
-  await shell("scpctl node cordon n1; scpctl vm import registry.ova --wait; scpctl node uncordon n1");
+  await shell("scpctl node cordon n1");
+  await admin.go("#/vms/import");
+  await chooseFiles(admin, join(settings.share, "registry.ova"));
+  await admin.submit("Import");
+  await admin.dialog.getByRole("button", { name: "Close" }).click();
+  await admin.badge("Running");
+  await shell("scpctl node uncordon n1");
   await logShows(/scp-guest: ready/);
   const [, address] = await logShows(/scp-guest: address (\S+) 00:50:56:12:34:56/);
   assert.ok((await scpctl(`vm show ${VM}`)).addresses.includes(address));
@@ -44,8 +52,8 @@ const browser = await chromium.launch({
 });
 try {
   const admin = await Visitor.open(browser, "import");
-  await admin.step("imported an OVA; its guest has its MAC address and a lease", importOva);
   await admin.expecting(["401"], () => admin.logIn());
+  await admin.step("imported an OVA; its guest has its MAC address and a lease", importOva);
   await admin.step("wrote a file through the screen, and moved the pointer", writeNote);
   admin.expected = ["503", "WebSocket", "Failed when connecting"];
   await admin.step("lost the server, and found the file on another one", loseServer);

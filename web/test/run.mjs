@@ -5,6 +5,7 @@ import { log, settings, shell } from "./city.mjs";
 import { crawl } from "./crawl.mjs";
 import { addAndRemoveDisk, drain, everyday, longerPlots, repeatAfterLostAnswer, secondFactor } from "./everyday.mjs";
 import * as journey from "./journey.mjs";
+import { importVm } from "./ova.mjs";
 import { asNeighbour, asReader } from "./roles.mjs";
 import { useScreen } from "./screen.mjs";
 import * as sweep from "./sweep.mjs";
@@ -24,6 +25,7 @@ async function work(admin) {
   await admin.step("typed in the VM's console", journey.typeInConsole);
   const awaitBoot = await admin.step("operated the VM's screen", useScreen);
   await admin.step("added a project and two users", journey.addPeople);
+  await admin.step("imported a VM, after a damaged disk was refused", importVm);
   await admin.step("restored the database with its row", () => journey.finishRestore(admin, password));
   await admin.step("saw the VM boot after Ctrl+Alt+Del", awaitBoot);
   if (isDemo) await admin.step("created one of every other kind", sweep.furnish);

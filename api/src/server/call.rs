@@ -376,6 +376,16 @@ impl Call {
         Ok(())
     }
 
+    /// Applies a command to a copy of the state, to find out whether it would be refused.
+    pub(crate) fn try_out(&self, command: Command) -> Result<(), Problem> {
+        let (name, project) = (Asked::of(&self.state, &command), self.state.project_concerned(&command));
+        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
+        let (request, time) = (Key::fresh().request(self.state.level), self.cluster().now());
+        let proposal = Proposal { request, actor: self.actor(), time, command };
+        let applied = State::clone(&self.state).apply(self.state.index + 1, &proposal);
+        applied.answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))
+    }
+
     /// What a committed creation made. Not there: the key was another request's, or it is gone again.
     pub(crate) fn made<T>(&self, value: Option<T>) -> Result<T, Problem> {
         value.ok_or_else(|| {

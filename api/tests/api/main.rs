@@ -51,4 +51,5 @@ mod tokens;
 mod totp;
 mod trash;
 mod two_people;
+mod vm_import;
 mod wire;

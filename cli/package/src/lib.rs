@@ -7,7 +7,7 @@
 //!                                       stated over detected ──▶ Program, and the other Settings
 //! ```
 //! [`prepare`] does all of this for a push, and [`prepare_upload`] for an archive that a node has received. [`push`] decides
-//! what is then asked of the API. [`advisor`] builds on the same detection.
+//! what is then asked of the API. [`advisor`] builds on the same detection. [`ovf`] reads the texts of an exported VM.
 //!
 //! Guarantees:
 //! - None of the package's code runs, and nothing is unpacked under its own name: an archive's bytes go to one
@@ -23,6 +23,7 @@ pub mod advisor;
 mod config;
 mod detect;
 mod error;
+pub mod ovf;
 mod package;
 pub mod path;
 mod prepare;

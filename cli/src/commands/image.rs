@@ -180,6 +180,7 @@ fn about(app: &App, name: String, public: bool, firmware: Option<Firmware>) -> v
         volume: None,
         from: None,
         backup: None,
+        checksum: None,
         firmware: firmware.map(|firmware| match firmware {
             Firmware::Bios => v1::Firmware::Bios,
             Firmware::Uefi => v1::Firmware::Uefi,
@@ -310,6 +311,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
         volume: None,
         from: Some(from.into()),
         backup: None,
+        checksum: None,
         firmware: None,
     };
     let client = app.client().await?;

@@ -9,11 +9,12 @@ use std::{
 };
 
 use indicatif::ProgressBar;
-use scp_client::client::FilePart;
+use scp_client::{client::FilePart, v1::ExportedFile};
 use scp_model::image::IMAGE_BYTES_MAX;
+use scp_package::ovf::manifest;
 use tempfile::NamedTempFile;
 
-use super::{descriptor::File, manifest, vmdk};
+use super::vmdk;
 use crate::{
     error::{CliError, Result},
     output::{Out, quoted},
@@ -210,7 +211,7 @@ impl Package {
         Ok(Self { descriptor, folder: Folder::Archive(by_name) })
     }
 
-    pub fn medium(&self, file: &File) -> Result<Medium> {
+    pub fn medium(&self, file: &ExportedFile) -> Result<Medium> {
         let chunk = |number: usize| format!("{}.{number:09}", file.name);
         let mut files = vec![self.folder.get(&if file.is_chunked { chunk(0) } else { file.name.clone() })?];
         while file.is_chunked

@@ -1,4 +1,4 @@
-//! An application's package and its configuration files, as a user pushes them.
+//! An application's package and its configuration files, as a user pushes them, and the texts of an exported VM.
 #![no_main]
 
 use std::io::Write;
@@ -11,6 +11,8 @@ fuzz_target!(|bytes: &[u8]| {
         let _ = scp_package::parse_toml("scp.toml", text);
         let _ = scp_package::parse_manifest("manifest.yml", text, &ManifestQuery::default());
         let _ = scp_package::parse_procfile(text);
+        let _ = scp_package::ovf::descriptor::read(text, None);
+        let _ = scp_package::ovf::manifest::read(text);
     }
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file is created");
     file.write_all(bytes).expect("the input is written");

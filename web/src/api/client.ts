@@ -62,7 +62,7 @@ export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Prom
 type Method = "POST" | "PUT" | "PATCH" | "DELETE";
 
 /** Version 7. The id of a new object follows from the key, and the API lists by id. */
-function orderedUuid(): string {
+export function orderedUuid(): string {
   const time = Date.now().toString(16).padStart(12, "0");
   return `${time.slice(0, 8)}-${time.slice(8)}-7${crypto.randomUUID().slice(15)}`;
 }

@@ -20,6 +20,9 @@ export function option(name: string, value: string | null | undefined): Words {
   return value.startsWith("-") ? [`${name}=${value}`] : [name, value];
 }
 
+/** A file whose name begins with a dash would be taken for an option. */
+export const fileArgument = (name: string) => name.replace(/^-/, "./-");
+
 export const inProject = (id: string | undefined) => option("--project", id && projectName(id));
 
 /** `scpctl NOUN VERB NAME MORE... --project P` for an existing object. */

@@ -17,6 +17,7 @@ export const catalog: Catalog = {
   "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
     "Μια νέα βάση είναι κενή και χρειάζεται περίπου ένα λεπτό. Για φόρτωση δεδομένων, εκτελέστε αντί αυτού την παρακάτω εντολή με --import DUMP.",
   "A new release starts without this variable.": "Ξεκινά νέα έκδοση χωρίς αυτή τη μεταβλητή.",
+  "A new size: {size}": "Νέο μέγεθος: {size}",
   "A policy forbids some of the data here.": "Μια πολιτική απαγορεύει εδώ ορισμένα από τα δεδομένα.",
   "A project owns workloads and data, and has its own people and quota.":
     "Ένα έργο κατέχει φόρτους εργασίας και δεδομένα, και έχει δικά του άτομα και όριο.",
@@ -55,6 +56,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Προσθήκη κλειδιού SSH",
   "Add or grow a logical volume": "Προσθήκη ή επέκταση λογικού τόμου",
   Address: "Διεύθυνση",
+  "Address of card {number}": "Διεύθυνση της κάρτας {number}",
   "Address pools": "Ομάδες διευθύνσεων",
   "Address range": "Εύρος διευθύνσεων",
   Addresses: "Διευθύνσεις",
@@ -101,6 +103,7 @@ export const catalog: Catalog = {
   "Mirror port {name}": "Θύρα κατοπτρισμού {name}",
   "Network card": "Κάρτα δικτύου",
   "Network driver": "Οδηγός δικτύου",
+  "Network of card {number}": "Δίκτυο της κάρτας {number}",
   "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
   "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
   "Removing it destroys its keys.": "Η αφαίρεσή του καταστρέφει τα κλειδιά του.",
@@ -122,6 +125,8 @@ export const catalog: Catalog = {
   "The city's settings for applications were changed": "Οι ρυθμίσεις της πόλης για τις εφαρμογές άλλαξαν",
   "The disks of one SAN are one failure domain.": "Οι δίσκοι ενός SAN αποτελούν έναν τομέα αστοχίας.",
   "The drain has ended.": "Η εκκένωση ολοκληρώθηκε.",
+  "The export lacks a card's MAC address, so the card gets a new one.":
+    "Από την εξαγωγή λείπει η διεύθυνση MAC μιας κάρτας, οπότε η κάρτα παίρνει νέα.",
   "The LUN is formatted if it is empty.": "Το LUN διαμορφώνεται αν είναι κενό.",
   "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
     "Η οθόνη δεν ανοίγει. Μια VM που ξεκίνησε πριν από την αναβάθμιση δεν έχει οθόνη μέχρι να τη σταματήσετε και να την ξεκινήσετε.",
@@ -132,6 +137,8 @@ export const catalog: Catalog = {
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Μπορείτε να απενεργοποιήσετε τον διακομιστή. Στο μεταξύ, οι βάσεις δεδομένων και οι τόμοι λειτουργούν χωρίς τα αντίγραφά του.",
   "and {count} more": "και {count} ακόμη",
+  "Another image is named {name}. Delete it, or give the VM another name.":
+    "Υπάρχει άλλη εικόνα με το όνομα {name}. Διαγράψτε την ή δώστε άλλο όνομα στο VM.",
   "Answered by {server}": "Απάντηση από {server}",
   Anywhere: "Οπουδήποτε",
   "API token": "Διακριτικό API",
@@ -157,6 +164,7 @@ export const catalog: Catalog = {
   "Between the two numbers, the number of instances follows the load.":
     "Μεταξύ των δύο αριθμών, το πλήθος των στιγμιοτύπων ακολουθεί το φορτίο.",
   Blocker: "Εμπόδιο",
+  "Boot disk": "Δίσκος εκκίνησης",
   Building: "Δόμηση",
   "Can take it": "Κατάλληλος",
   Cancel: "Ακύρωση",
@@ -170,6 +178,8 @@ export const catalog: Catalog = {
   Changes: "Αλλαγές",
   "Check its integrity": "Έλεγχος ακεραιότητας",
   "Check the downloaded file": "Έλεγχος του ληφθέντος αρχείου",
+  "Choose one OVA, or one .ovf file together with its disks. Upload a single disk under Images.":
+    "Επιλέξτε ένα OVA ή ένα αρχείο .ovf μαζί με τους δίσκους του. Μεταφορτώστε έναν μεμονωμένο δίσκο στις Εικόνες.",
   City: "Πόλη",
   "City log": "Μητρώο της πόλης",
   "Classes of data": "Κατηγορίες δεδομένων",
@@ -248,6 +258,7 @@ export const catalog: Catalog = {
   "Disks for volumes": "Δίσκοι για τόμους",
   "Disks that VMs start from, and snapshots of volumes.":
     "Δίσκοι από τους οποίους ξεκινούν οι VM, και στιγμιότυπα τόμων.",
+  "Do not start it yet": "Να μην ξεκινήσει ακόμη",
   Down: "Εκτός λειτουργίας",
   "Download, signed": "Λήψη με υπογραφή",
   Drain: "Εκκένωση",
@@ -255,6 +266,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Σύρετε ένα ZIP με κώδικα PHP, Python, Node ή Java και αποκτήστε διεύθυνση HTTPS.",
   "Drop an archive here, or choose a file": "Σύρετε εδώ ένα πακέτο ή επιλέξτε αρχείο",
+  "Drop an OVA here, or choose the files of an export": "Αφήστε εδώ ένα OVA ή επιλέξτε τα αρχεία μιας εξαγωγής",
   "Each on another server, with these resources.": "Καθένα σε άλλον διακομιστή, με αυτούς τους πόρους.",
   "Each server compares its audit log with the city's hash chain.":
     "Κάθε διακομιστής συγκρίνει το αρχείο ελέγχου του με την αλυσίδα κατακερματισμού της πόλης.",
@@ -286,8 +298,10 @@ export const catalog: Catalog = {
   "Everything moves to other servers. VMs that restart for this: {count}.":
     "Όλα μεταφέρονται σε άλλους διακομιστές. VM που θα επανεκκινήσουν: {count}.",
   "Everything written to its disks since {time} is lost.": "Χάνεται ό,τι γράφτηκε στους δίσκους της από {time}.",
+  "Existing port": "Υπάρχουσα θύρα",
   "Existing VMs keep their size.": "Οι υπάρχουσες VM κρατούν το μέγεθός τους.",
   "Existing VMs still accept the key.": "Οι υπάρχουσες VM εξακολουθούν να δέχονται το κλειδί.",
+  "Existing volume": "Υπάρχων τόμος",
   Expires: "Λήξη",
   "External network": "Εξωτερικό δίκτυο",
   "External networks": "Εξωτερικά δίκτυα",
@@ -306,6 +320,7 @@ export const catalog: Catalog = {
   "Floating IP": "Κινητή IP",
   "Floating IPs": "Κινητές IP",
   Follow: "Παρακολούθηση",
+  "For a copy that runs beside the original.": "Για ένα αντίγραφο που λειτουργεί παράλληλα με το πρωτότυπο.",
   "For example: {example}": "Για παράδειγμα: {example}",
   "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
     "Για άλλη μνήμη ή vCPU, τα μέλη επανεκκινούν ένα-ένα. Ο δίσκος μπορεί μόνο να μεγαλώσει.",
@@ -313,6 +328,8 @@ export const catalog: Catalog = {
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Ελεύθερες διευθύνσεις του δικτύου των διακομιστών, από τις οποίες προέρχονται οι κινητές IP.",
   From: "Από",
+  "From VMware or VirtualBox: an .ova file, or the .ovf and .mf files with their disks. Nothing is created yet.":
+    "Από VMware ή VirtualBox: ένα αρχείο .ova ή τα αρχεία .ovf και .mf με τους δίσκους τους. Δεν δημιουργείται ακόμη τίποτα.",
   Gateway: "Πύλη",
   "Give each colleague a login, and a role in a project.": "Δώστε σε κάθε συνάδελφο λογαριασμό και ρόλο σε ένα έργο.",
   "Give it a floating IP": "Απόδοση κινητής IP",
@@ -331,6 +348,8 @@ export const catalog: Catalog = {
   Image: "Εικόνα",
   "Image replica": "Αντίγραφο εικόνας",
   Images: "Εικόνες",
+  Import: "Εισαγωγή",
+  "Import a VM": "Εισαγωγή VM",
   "In force": "Σε ισχύ",
   "In sync": "Σε συγχρονισμό",
   "In use": "Σε χρήση",
@@ -344,6 +363,7 @@ export const catalog: Catalog = {
   "It can only grow.": "Μπορεί μόνο να μεγαλώσει.",
   "It is then reachable from outside the city.": "Τότε είναι προσβάσιμη εκτός της πόλης.",
   "It was deleted, or you have no role in its project.": "Διαγράφηκε ή δεν έχετε ρόλο στο έργο του.",
+  "It was in {network}.": "Ήταν στο {network}.",
   "Its address stops answering, and its releases are removed. Its databases and shares stay.":
     "Η διεύθυνσή της παύει να αποκρίνεται και οι εκδόσεις της αφαιρούνται. Οι βάσεις και οι κοινόχρηστοι χώροι παραμένουν.",
   "Its address stops answering. The VMs stay.": "Η διεύθυνσή του παύει να αποκρίνεται. Οι VM παραμένουν.",
@@ -417,6 +437,7 @@ export const catalog: Catalog = {
     "Οι νέες συνδέσεις που επιτρέπει μόνο αυτός ο κανόνας απορρίπτονται.",
   "New database: {engine}": "Νέα βάση δεδομένων: {engine}",
   "New instances start before the old ones stop.": "Τα νέα στιγμιότυπα ξεκινούν πριν σταματήσουν τα παλιά.",
+  "New MAC addresses": "Νέες διευθύνσεις MAC",
   "New password": "Νέος κωδικός πρόσβασης",
   "New primary": "Νέο κύριο μέλος",
   "New release": "Νέα έκδοση",
@@ -426,6 +447,8 @@ export const catalog: Catalog = {
   "No backup yet": "Δεν υπάρχει ακόμη αντίγραφο ασφαλείας",
   "No events yet.": "Δεν υπάρχουν ακόμη συμβάντα.",
   "No floating IP can be taken from it any more.": "Δεν θα δίνονται πλέον κινητές IP από αυτό.",
+  "No manifest (.mf) has a digest of {name}, so it is not checked.":
+    "Κανένα αρχείο .mf δεν έχει άθροισμα ελέγχου του {name}, οπότε δεν ελέγχεται.",
   "No other server has these yet: {names}.": "Κανένας άλλος διακομιστής δεν έχει ακόμη: {names}.",
   "No quorum": "Χωρίς απαρτία",
   "No spare capacity": "Χωρίς εφεδρική χωρητικότητα",
@@ -579,8 +602,11 @@ export const catalog: Catalog = {
   "Shared directories": "Κοινόχρηστοι κατάλογοι",
   Shares: "Κοινόχρηστοι χώροι",
   "Show the values": "Εμφάνιση τιμών",
+  "Shut the original down first, and keep this page open until the disks are uploaded.":
+    "Τερματίστε πρώτα το πρωτότυπο και κρατήστε αυτή τη σελίδα ανοιχτή μέχρι να μεταφορτωθούν οι δίσκοι.",
   Since: "Από",
   Size: "Μέγεθος",
+  "Size of the appliance": "Μέγεθος της εικονικής συσκευής",
   Sizes: "Μεγέθη",
   "Skip to the content": "Μετάβαση στο περιεχόμενο",
   "Snapshot taken": "Λήφθηκε στιγμιότυπο δίσκων",
@@ -614,6 +640,9 @@ export const catalog: Catalog = {
     "Η διεύθυνση αποδεσμεύεται και μπορεί να δοθεί σε άλλο έργο.",
   "The advisor found nothing to change.": "Η ανάλυση δεν βρήκε κάτι που να χρειάζεται αλλαγή.",
   "The advisor's findings": "Ευρήματα της ανάλυσης",
+  "The appliance's OVF properties are not passed to it. Configure it on its screen.":
+    "Οι ιδιότητες OVF της εικονικής συσκευής δεν της μεταβιβάζονται. Ρυθμίστε την από την οθόνη της.",
+  "The boot disk is blank, and the export has no CD.": "Ο δίσκος εκκίνησης είναι κενός και η εξαγωγή δεν έχει CD.",
   "The city has no quorum, so nothing can be changed.": "Η πόλη δεν έχει απαρτία, οπότε τίποτα δεν μπορεί να αλλάξει.",
   "The city needs attention": "Η πόλη χρειάζεται προσοχή",
   "The city survives the loss of any one server.": "Η πόλη αντέχει την απώλεια οποιουδήποτε διακομιστή.",
@@ -631,6 +660,8 @@ export const catalog: Catalog = {
   "The machines of the city. Each one runs workloads and answers any request.":
     "Τα μηχανήματα της πόλης. Καθένα εκτελεί φόρτους εργασίας και απαντά σε κάθε αίτημα.",
   "The network and its address ranges are removed.": "Το δίκτυο και τα εύρη διευθύνσεών του αφαιρούνται.",
+  "The original has {size}. An operator can add that size.":
+    "Το πρωτότυπο έχει {size}. Ένας χειριστής μπορεί να προσθέσει αυτό το μέγεθος.",
   "The password alone is then enough to log in.": "Τότε ο κωδικός πρόσβασης αρκεί για τη σύνδεση.",
   "The platform can run this application": "Η πλατφόρμα μπορεί να εκτελέσει αυτή την εφαρμογή",
   "The records of {name} are missing: it does not answer.": "Λείπουν οι μετρήσεις του {name}: δεν αποκρίνεται.",
@@ -646,6 +677,8 @@ export const catalog: Catalog = {
     "Τα μεγέθη που μπορεί να έχει μια VM. Στο scpctl λέγονται flavors.",
   "The snapshot becomes an image of the project.": "Το στιγμιότυπο γίνεται εικόνα του έργου.",
   "The token admits one server, until {time}.": "Το διακριτικό δέχεται έναν διακομιστή, έως {time}.",
+  "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
+    "Το TPM θα είναι νέο και κενό. Ένας κρυπτογραφημένος δίσκος θα ζητήσει το κλειδί ανάκτησής του.",
   "The trash is empty": "Ο κάδος είναι άδειος",
   "The user loses the access that this role gives.": "Ο χρήστης χάνει την πρόσβαση που δίνει αυτός ο ρόλος.",
   "The user name or the password is wrong.": "Το όνομα χρήστη ή ο κωδικός πρόσβασης είναι λάθος.",
@@ -767,8 +800,18 @@ export const catalog: Catalog = {
     "ZIP, tar, WAR ή JAR. Πρώτα αναλύεται· τίποτα δεν εγκαθίσταται ακόμη.",
   Zone: "Ζώνη",
   "{name} (install on a blank disk)": "{name} (εγκατάσταση σε κενό δίσκο)",
+  "{name} can be imported": "Το {name} μπορεί να εισαχθεί",
   "{name} exists already, and gets a new release under that name.":
     "Η εφαρμογή {name} υπάρχει ήδη και με αυτό το όνομα λαμβάνει νέα έκδοση.",
+  "{name} is compressed, split or too large for the console. Import the VM with: {command}":
+    "Το {name} είναι συμπιεσμένο, τμηματικό ή πολύ μεγάλο για την κονσόλα. Εισαγάγετε το VM με: {command}",
+  "{name} is missing. Choose all files of the export together.":
+    "Λείπει το {name}. Επιλέξτε όλα τα αρχεία της εξαγωγής μαζί.",
+  "{name} is not imported: it is no hard disk with data.":
+    "Το {name} δεν εισάγεται: δεν είναι σκληρός δίσκος με δεδομένα.",
+  "{name} is truncated or damaged. Copy or export it again.":
+    "Το {name} είναι ελλιπές ή κατεστραμμένο. Αντιγράψτε το ή εξαγάγετέ το ξανά.",
   "{name} waits for an administrator's approval.": "Ο διακομιστής {name} αναμένει έγκριση διαχειριστή.",
+  "Needed if the guest has a static address.": "Απαιτείται αν το σύστημα του VM έχει στατική διεύθυνση.",
   "{used} of {total}": "{used} από {total}",
 };

@@ -17,6 +17,7 @@ export const catalog: Catalog = {
   "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
     "Una base de datos nueva está vacía y tarda cerca de un minuto. Para cargar un volcado, ejecute en su lugar el comando de abajo con --import DUMP.",
   "A new release starts without this variable.": "Se inicia una nueva versión sin esta variable.",
+  "A new size: {size}": "Un tamaño nuevo: {size}",
   "A policy forbids some of the data here.": "Una política prohíbe aquí algunos de estos datos.",
   "A project owns workloads and data, and has its own people and quota.":
     "Un proyecto posee cargas de trabajo y datos, y tiene sus propias personas y su cuota.",
@@ -54,6 +55,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Añadir una clave SSH",
   "Add or grow a logical volume": "Añadir o ampliar un volumen lógico",
   Address: "Dirección",
+  "Address of card {number}": "Dirección de la tarjeta {number}",
   "Address pools": "Grupos de direcciones",
   "Address range": "Rango de direcciones",
   Addresses: "Direcciones",
@@ -99,6 +101,7 @@ export const catalog: Catalog = {
   "Mirror port {name}": "Puerto espejo {name}",
   "Network card": "Tarjeta de red",
   "Network driver": "Controlador de red",
+  "Network of card {number}": "Red de la tarjeta {number}",
   "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
   "Removing it destroys its keys.": "Quitarlo destruye sus claves.",
@@ -120,6 +123,8 @@ export const catalog: Catalog = {
   "The city's settings for applications were changed": "Se cambió la configuración de la ciudad para las aplicaciones",
   "The disks of one SAN are one failure domain.": "Los discos de una SAN son un único dominio de fallo.",
   "The drain has ended.": "El vaciado ha terminado.",
+  "The export lacks a card's MAC address, so the card gets a new one.":
+    "A la exportación le falta la dirección MAC de una tarjeta, que recibe una nueva.",
   "The LUN is formatted if it is empty.": "El LUN se formatea si está vacío.",
   "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
     "No se puede abrir la pantalla. Una VM iniciada antes de la actualización no la tiene hasta que se detiene y se inicia.",
@@ -130,6 +135,8 @@ export const catalog: Catalog = {
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Puede apagar el servidor. Mientras tanto, las bases de datos y los volúmenes funcionan sin sus réplicas.",
   "and {count} more": "y {count} más",
+  "Another image is named {name}. Delete it, or give the VM another name.":
+    "Ya hay otra imagen llamada {name}. Elimínela o dé otro nombre a la MV.",
   "Answered by {server}": "Respuesta de {server}",
   Anywhere: "Cualquier lugar",
   "API token": "Token de API",
@@ -155,6 +162,7 @@ export const catalog: Catalog = {
   "Between the two numbers, the number of instances follows the load.":
     "Entre los dos números, el número de instancias sigue a la carga.",
   Blocker: "Impedimento",
+  "Boot disk": "Disco de arranque",
   Building: "Compilándose",
   "Can take it": "Puede alojarlo",
   Cancel: "Cancelar",
@@ -168,6 +176,8 @@ export const catalog: Catalog = {
   Changes: "Cambios",
   "Check its integrity": "Comprobar la integridad",
   "Check the downloaded file": "Comprobar el archivo descargado",
+  "Choose one OVA, or one .ovf file together with its disks. Upload a single disk under Images.":
+    "Elija un OVA, o un archivo .ovf junto con sus discos. Suba un disco suelto en Imágenes.",
   City: "Ciudad",
   "City log": "Registro de la ciudad",
   "Classes of data": "Clases de datos",
@@ -246,6 +256,7 @@ export const catalog: Catalog = {
   "Disks for volumes": "Discos para volúmenes",
   "Disks that VMs start from, and snapshots of volumes.":
     "Discos de los que parten las MV, e instantáneas de volúmenes.",
+  "Do not start it yet": "No iniciarla todavía",
   Down: "Caído",
   "Download, signed": "Descargar con firma",
   Drain: "Vaciar",
@@ -253,6 +264,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Suelte un ZIP con código PHP, Python, Node o Java y obtenga una dirección HTTPS.",
   "Drop an archive here, or choose a file": "Suelte aquí un paquete o elija un archivo",
+  "Drop an OVA here, or choose the files of an export": "Suelte aquí un OVA o elija los archivos de una exportación",
   "Each on another server, with these resources.": "Cada uno en otro servidor, con estos recursos.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara su registro de auditoría con la cadena de hashes de la ciudad.",
@@ -284,8 +296,10 @@ export const catalog: Catalog = {
   "Everything moves to other servers. VMs that restart for this: {count}.":
     "Todo pasa a otros servidores. MV que se reinician por ello: {count}.",
   "Everything written to its disks since {time} is lost.": "Se pierde todo lo escrito en sus discos desde {time}.",
+  "Existing port": "Puerto existente",
   "Existing VMs keep their size.": "Las MV existentes conservan su tamaño.",
   "Existing VMs still accept the key.": "Las MV existentes siguen aceptando la clave.",
+  "Existing volume": "Volumen existente",
   Expires: "Caduca",
   "External network": "Red externa",
   "External networks": "Redes externas",
@@ -304,6 +318,7 @@ export const catalog: Catalog = {
   "Floating IP": "IP flotante",
   "Floating IPs": "IP flotantes",
   Follow: "Seguir",
+  "For a copy that runs beside the original.": "Para una copia que funciona junto al original.",
   "For example: {example}": "Por ejemplo: {example}",
   "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
     "Al cambiar la memoria o las vCPU, los miembros se reinician de uno en uno. El disco solo puede crecer.",
@@ -311,6 +326,8 @@ export const catalog: Catalog = {
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Direcciones libres de la red de los servidores, de las que salen las IP flotantes.",
   From: "Origen",
+  "From VMware or VirtualBox: an .ova file, or the .ovf and .mf files with their disks. Nothing is created yet.":
+    "De VMware o VirtualBox: un archivo .ova, o los archivos .ovf y .mf con sus discos. Todavía no se crea nada.",
   Gateway: "Puerta de enlace",
   "Give each colleague a login, and a role in a project.": "Dé a cada colega una cuenta y un rol en un proyecto.",
   "Give it a floating IP": "Asignarle una IP flotante",
@@ -329,6 +346,8 @@ export const catalog: Catalog = {
   Image: "Imagen",
   "Image replica": "Réplica de imagen",
   Images: "Imágenes",
+  Import: "Importar",
+  "Import a VM": "Importar una MV",
   "In force": "En vigor",
   "In sync": "Sincronizada",
   "In use": "En uso",
@@ -342,6 +361,7 @@ export const catalog: Catalog = {
   "It can only grow.": "Solo puede crecer.",
   "It is then reachable from outside the city.": "Así es accesible desde fuera de la ciudad.",
   "It was deleted, or you have no role in its project.": "Se eliminó, o usted no tiene un rol en su proyecto.",
+  "It was in {network}.": "Estaba en {network}.",
   "Its address stops answering, and its releases are removed. Its databases and shares stay.":
     "Su dirección deja de responder y sus versiones se eliminan. Sus bases de datos y recursos compartidos se conservan.",
   "Its address stops answering. The VMs stay.": "Su dirección deja de responder. Las MV se conservan.",
@@ -416,6 +436,7 @@ export const catalog: Catalog = {
   "New database: {engine}": "Nueva base de datos: {engine}",
   "New instances start before the old ones stop.":
     "Las instancias nuevas se inician antes de que se detengan las antiguas.",
+  "New MAC addresses": "Direcciones MAC nuevas",
   "New password": "Nueva contraseña",
   "New primary": "Nuevo primario",
   "New release": "Nueva versión",
@@ -425,6 +446,8 @@ export const catalog: Catalog = {
   "No backup yet": "Aún no hay copia de seguridad",
   "No events yet.": "Aún no hay eventos.",
   "No floating IP can be taken from it any more.": "Ya no se podrán obtener IP flotantes de esta red.",
+  "No manifest (.mf) has a digest of {name}, so it is not checked.":
+    "Ningún manifiesto (.mf) tiene una suma de verificación de {name}, así que no se comprueba.",
   "No other server has these yet: {names}.": "Ningún otro servidor tiene aún: {names}.",
   "No quorum": "Sin cuórum",
   "No spare capacity": "Sin capacidad de reserva",
@@ -576,8 +599,11 @@ export const catalog: Catalog = {
   "Shared directories": "Directorios compartidos",
   Shares: "Recursos compartidos",
   "Show the values": "Mostrar los valores",
+  "Shut the original down first, and keep this page open until the disks are uploaded.":
+    "Apague primero el original y mantenga esta página abierta hasta que se hayan subido los discos.",
   Since: "Desde",
   Size: "Tamaño",
+  "Size of the appliance": "Tamaño del appliance",
   Sizes: "Tamaños",
   "Skip to the content": "Saltar al contenido",
   "Snapshot taken": "Instantánea creada",
@@ -610,6 +636,9 @@ export const catalog: Catalog = {
   "The address is released, and another project may get it.": "La dirección se libera y otro proyecto puede recibirla.",
   "The advisor found nothing to change.": "El asesor no encontró nada que cambiar.",
   "The advisor's findings": "Hallazgos del asesor",
+  "The appliance's OVF properties are not passed to it. Configure it on its screen.":
+    "Las propiedades OVF del appliance no se le transmiten. Configúrelo en su pantalla.",
+  "The boot disk is blank, and the export has no CD.": "El disco de arranque está vacío y la exportación no tiene CD.",
   "The city has no quorum, so nothing can be changed.": "La ciudad no tiene cuórum, así que no se puede cambiar nada.",
   "The city needs attention": "La ciudad requiere atención",
   "The city survives the loss of any one server.": "La ciudad resiste la pérdida de cualquier servidor.",
@@ -628,6 +657,8 @@ export const catalog: Catalog = {
   "The machines of the city. Each one runs workloads and answers any request.":
     "Las máquinas de la ciudad. Cada una ejecuta cargas de trabajo y responde a cualquier petición.",
   "The network and its address ranges are removed.": "Se eliminan la red y sus rangos de direcciones.",
+  "The original has {size}. An operator can add that size.":
+    "El original tiene {size}. Un operador puede añadir ese tamaño.",
   "The password alone is then enough to log in.": "Entonces basta la contraseña para iniciar sesión.",
   "The platform can run this application": "La plataforma puede ejecutar esta aplicación",
   "The records of {name} are missing: it does not answer.": "Faltan los datos de {name}: no responde.",
@@ -642,6 +673,8 @@ export const catalog: Catalog = {
     "Los tamaños que puede tener una MV. En scpctl se llaman flavors.",
   "The snapshot becomes an image of the project.": "La instantánea pasa a ser una imagen del proyecto.",
   "The token admits one server, until {time}.": "El token admite un servidor, hasta {time}.",
+  "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
+    "El TPM será nuevo y estará vacío. Un disco cifrado pedirá su clave de recuperación.",
   "The trash is empty": "La papelera está vacía",
   "The user loses the access that this role gives.": "El usuario pierde el acceso que da este rol.",
   "The user name or the password is wrong.": "El nombre de usuario o la contraseña son incorrectos.",
@@ -762,8 +795,17 @@ export const catalog: Catalog = {
     "ZIP, tar, WAR o JAR. Primero se analiza; aún no se despliega nada.",
   Zone: "Zona",
   "{name} (install on a blank disk)": "{name} (instalar en un disco vacío)",
+  "{name} can be imported": "{name} se puede importar",
   "{name} exists already, and gets a new release under that name.":
     "{name} ya existe y, con ese nombre, recibe una nueva versión.",
+  "{name} is compressed, split or too large for the console. Import the VM with: {command}":
+    "{name} está comprimido, dividido o es demasiado grande para la consola. Importe la MV con: {command}",
+  "{name} is missing. Choose all files of the export together.":
+    "Falta {name}. Elija todos los archivos de la exportación a la vez.",
+  "{name} is not imported: it is no hard disk with data.": "{name} no se importa: no es un disco duro con datos.",
+  "{name} is truncated or damaged. Copy or export it again.":
+    "{name} está truncado o dañado. Cópielo o expórtelo de nuevo.",
   "{name} waits for an administrator's approval.": "{name} espera la aprobación de un administrador.",
+  "Needed if the guest has a static address.": "Necesaria si el sistema de la MV tiene una dirección estática.",
   "{used} of {total}": "{used} de {total}",
 };

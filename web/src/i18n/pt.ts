@@ -17,6 +17,7 @@ export const catalog: Catalog = {
   "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
     "Uma base de dados nova está vazia e demora cerca de um minuto. Para carregar um dump, execute antes o comando abaixo com --import DUMP.",
   "A new release starts without this variable.": "Arranca uma nova versão sem esta variável.",
+  "A new size: {size}": "Um novo tamanho: {size}",
   "A policy forbids some of the data here.": "Uma política proíbe aqui alguns destes dados.",
   "A project owns workloads and data, and has its own people and quota.":
     "Um projeto detém cargas de trabalho e dados, e tem as suas pessoas e a sua quota.",
@@ -53,6 +54,7 @@ export const catalog: Catalog = {
   "Add an SSH key": "Adicionar uma chave SSH",
   "Add or grow a logical volume": "Adicionar ou aumentar um volume lógico",
   Address: "Endereço",
+  "Address of card {number}": "Endereço da placa {number}",
   "Address pools": "Conjuntos de endereços",
   "Address range": "Intervalo de endereços",
   Addresses: "Endereços",
@@ -99,6 +101,7 @@ export const catalog: Catalog = {
   "Mirror port {name}": "Porta de espelhamento {name}",
   "Network card": "Placa de rede",
   "Network driver": "Controlador de rede",
+  "Network of card {number}": "Rede da placa {number}",
   "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
   "Overwrite data of no known format": "Substituir dados de formato desconhecido",
   "Removing it destroys its keys.": "Removê-lo destrói as suas chaves.",
@@ -120,6 +123,8 @@ export const catalog: Catalog = {
   "The city's settings for applications were changed": "As definições da cidade para aplicações foram alteradas",
   "The disks of one SAN are one failure domain.": "Os discos de uma SAN são um único domínio de falha.",
   "The drain has ended.": "O esvaziamento terminou.",
+  "The export lacks a card's MAC address, so the card gets a new one.":
+    "A exportação não tem o endereço MAC de uma placa, pelo que esta recebe um novo.",
   "The LUN is formatted if it is empty.": "O LUN é formatado se estiver vazio.",
   "The screen cannot be opened. A VM that was started before the upgrade has none until you stop and start it.":
     "Não é possível abrir o ecrã. Uma VM iniciada antes da atualização só tem ecrã depois de ser parada e iniciada.",
@@ -130,6 +135,8 @@ export const catalog: Catalog = {
   "You can switch the server off. Databases and volumes run without its replicas meanwhile.":
     "Pode desligar o servidor. Entretanto, as bases de dados e os volumes funcionam sem as réplicas dele.",
   "and {count} more": "e mais {count}",
+  "Another image is named {name}. Delete it, or give the VM another name.":
+    "Já existe outra imagem chamada {name}. Elimine-a ou dê outro nome à VM.",
   "Answered by {server}": "Resposta de {server}",
   Anywhere: "Qualquer lugar",
   "API token": "Token da API",
@@ -155,6 +162,7 @@ export const catalog: Catalog = {
   "Between the two numbers, the number of instances follows the load.":
     "Entre os dois números, o número de instâncias acompanha a carga.",
   Blocker: "Impedimento",
+  "Boot disk": "Disco de arranque",
   Building: "A compilar",
   "Can take it": "Pode receber",
   Cancel: "Cancelar",
@@ -168,6 +176,8 @@ export const catalog: Catalog = {
   Changes: "Alterações",
   "Check its integrity": "Verificar a integridade",
   "Check the downloaded file": "Verificar o ficheiro transferido",
+  "Choose one OVA, or one .ovf file together with its disks. Upload a single disk under Images.":
+    "Escolha um OVA, ou um ficheiro .ovf juntamente com os seus discos. Carregue um disco isolado em Imagens.",
   City: "Cidade",
   "City log": "Registo da cidade",
   "Classes of data": "Classes de dados",
@@ -245,6 +255,7 @@ export const catalog: Catalog = {
   "Disks for VMs, replicated on several servers.": "Discos para VMs, replicados em vários servidores.",
   "Disks for volumes": "Discos para volumes",
   "Disks that VMs start from, and snapshots of volumes.": "Discos de onde as VMs arrancam, e instantâneos de volumes.",
+  "Do not start it yet": "Não a iniciar ainda",
   Down: "Inativo",
   "Download, signed": "Transferir com assinatura",
   Drain: "Esvaziar",
@@ -252,6 +263,7 @@ export const catalog: Catalog = {
   "Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address.":
     "Largue um ZIP com código PHP, Python, Node ou Java e obtenha um endereço HTTPS.",
   "Drop an archive here, or choose a file": "Largue aqui um arquivo ou escolha um ficheiro",
+  "Drop an OVA here, or choose the files of an export": "Largue aqui um OVA ou escolha os ficheiros de uma exportação",
   "Each on another server, with these resources.": "Cada um noutro servidor, com estes recursos.",
   "Each server compares its audit log with the city's hash chain.":
     "Cada servidor compara o seu registo de auditoria com a cadeia de hashes da cidade.",
@@ -284,8 +296,10 @@ export const catalog: Catalog = {
     "Tudo passa para outros servidores. VMs que reiniciam por isso: {count}.",
   "Everything written to its disks since {time} is lost.":
     "Perde-se tudo o que foi escrito nos seus discos desde {time}.",
+  "Existing port": "Porta existente",
   "Existing VMs keep their size.": "As VMs existentes mantêm o tamanho.",
   "Existing VMs still accept the key.": "As VMs existentes continuam a aceitar a chave.",
+  "Existing volume": "Volume existente",
   Expires: "Expira",
   "External network": "Rede externa",
   "External networks": "Redes externas",
@@ -304,6 +318,7 @@ export const catalog: Catalog = {
   "Floating IP": "IP flutuante",
   "Floating IPs": "IPs flutuantes",
   Follow: "Acompanhar",
+  "For a copy that runs beside the original.": "Para uma cópia que funciona a par do original.",
   "For example: {example}": "Por exemplo: {example}",
   "For other memory or vCPUs the members restart one at a time. The disk can only grow.":
     "Ao mudar a memória ou as vCPUs, os membros reiniciam um de cada vez. O disco só pode crescer.",
@@ -311,6 +326,8 @@ export const catalog: Catalog = {
   "Free addresses of the servers' network, from which floating IPs are taken.":
     "Endereços livres da rede dos servidores, de onde vêm os IPs flutuantes.",
   From: "Origem",
+  "From VMware or VirtualBox: an .ova file, or the .ovf and .mf files with their disks. Nothing is created yet.":
+    "Do VMware ou do VirtualBox: um ficheiro .ova, ou os ficheiros .ovf e .mf com os seus discos. Ainda nada é criado.",
   Gateway: "Gateway",
   "Give each colleague a login, and a role in a project.": "Dê a cada colega uma conta e uma função num projeto.",
   "Give it a floating IP": "Atribuir um IP flutuante",
@@ -329,6 +346,8 @@ export const catalog: Catalog = {
   Image: "Imagem",
   "Image replica": "Réplica de imagem",
   Images: "Imagens",
+  Import: "Importar",
+  "Import a VM": "Importar uma VM",
   "In force": "Em vigor",
   "In sync": "Sincronizada",
   "In use": "Em uso",
@@ -342,6 +361,7 @@ export const catalog: Catalog = {
   "It can only grow.": "Só pode crescer.",
   "It is then reachable from outside the city.": "Fica então acessível de fora da cidade.",
   "It was deleted, or you have no role in its project.": "Foi eliminado, ou não tem função no respetivo projeto.",
+  "It was in {network}.": "Estava em {network}.",
   "Its address stops answering, and its releases are removed. Its databases and shares stay.":
     "O endereço deixa de responder e as versões são removidas. As bases de dados e as partilhas mantêm-se.",
   "Its address stops answering. The VMs stay.": "O endereço deixa de responder. As VMs mantêm-se.",
@@ -415,6 +435,7 @@ export const catalog: Catalog = {
     "As novas ligações que só esta regra permite são recusadas.",
   "New database: {engine}": "Nova base de dados: {engine}",
   "New instances start before the old ones stop.": "As novas instâncias arrancam antes de as antigas pararem.",
+  "New MAC addresses": "Novos endereços MAC",
   "New password": "Nova palavra-passe",
   "New primary": "Novo primário",
   "New release": "Nova versão",
@@ -424,6 +445,8 @@ export const catalog: Catalog = {
   "No backup yet": "Ainda sem cópia de segurança",
   "No events yet.": "Ainda não há eventos.",
   "No floating IP can be taken from it any more.": "Deixa de ser possível obter IPs flutuantes desta rede.",
+  "No manifest (.mf) has a digest of {name}, so it is not checked.":
+    "Nenhum manifesto (.mf) tem uma soma de verificação de {name}, pelo que não é verificado.",
   "No other server has these yet: {names}.": "Ainda nenhum outro servidor tem: {names}.",
   "No quorum": "Sem quórum",
   "No spare capacity": "Sem capacidade de reserva",
@@ -575,8 +598,11 @@ export const catalog: Catalog = {
   "Shared directories": "Pastas partilhadas",
   Shares: "Partilhas",
   "Show the values": "Mostrar os valores",
+  "Shut the original down first, and keep this page open until the disks are uploaded.":
+    "Desligue primeiro o original e mantenha esta página aberta até os discos estarem carregados.",
   Since: "Desde",
   Size: "Tamanho",
+  "Size of the appliance": "Tamanho da appliance",
   Sizes: "Tamanhos",
   "Skip to the content": "Saltar para o conteúdo",
   "Snapshot taken": "Instantâneo criado",
@@ -610,6 +636,9 @@ export const catalog: Catalog = {
     "O endereço é libertado e pode ser atribuído a outro projeto.",
   "The advisor found nothing to change.": "A análise não encontrou nada a alterar.",
   "The advisor's findings": "Conclusões da análise",
+  "The appliance's OVF properties are not passed to it. Configure it on its screen.":
+    "As propriedades OVF da appliance não lhe são passadas. Configure-a no seu ecrã.",
+  "The boot disk is blank, and the export has no CD.": "O disco de arranque está vazio e a exportação não tem CD.",
   "The city has no quorum, so nothing can be changed.": "A cidade não tem quórum, pelo que nada pode ser alterado.",
   "The city needs attention": "A cidade requer atenção",
   "The city survives the loss of any one server.": "A cidade resiste à perda de qualquer servidor.",
@@ -628,6 +657,8 @@ export const catalog: Catalog = {
   "The machines of the city. Each one runs workloads and answers any request.":
     "As máquinas da cidade. Cada uma executa cargas de trabalho e responde a qualquer pedido.",
   "The network and its address ranges are removed.": "A rede e os seus intervalos de endereços são removidos.",
+  "The original has {size}. An operator can add that size.":
+    "O original tem {size}. Um operador pode adicionar esse tamanho.",
   "The password alone is then enough to log in.": "A palavra-passe passa a bastar para iniciar sessão.",
   "The platform can run this application": "A plataforma pode executar esta aplicação",
   "The records of {name} are missing: it does not answer.": "Faltam os dados de {name}: não responde.",
@@ -643,6 +674,8 @@ export const catalog: Catalog = {
     "Os tamanhos que uma VM pode ter. No scpctl chamam-se flavors.",
   "The snapshot becomes an image of the project.": "O instantâneo torna-se uma imagem do projeto.",
   "The token admits one server, until {time}.": "O token admite um servidor, até {time}.",
+  "The TPM will be new and empty. An encrypted disk will ask for its recovery key.":
+    "O TPM será novo e estará vazio. Um disco cifrado pedirá a sua chave de recuperação.",
   "The trash is empty": "A reciclagem está vazia",
   "The user loses the access that this role gives.": "O utilizador perde o acesso que esta função dá.",
   "The user name or the password is wrong.": "O nome de utilizador ou a palavra-passe estão errados.",
@@ -763,8 +796,17 @@ export const catalog: Catalog = {
     "ZIP, tar, WAR ou JAR. Primeiro é analisado; ainda nada é instalado.",
   Zone: "Zona",
   "{name} (install on a blank disk)": "{name} (instalar num disco vazio)",
+  "{name} can be imported": "{name} pode ser importada",
   "{name} exists already, and gets a new release under that name.":
     "{name} já existe e, com esse nome, recebe uma nova versão.",
+  "{name} is compressed, split or too large for the console. Import the VM with: {command}":
+    "{name} está comprimido, dividido ou é demasiado grande para a consola. Importe a VM com: {command}",
+  "{name} is missing. Choose all files of the export together.":
+    "Falta {name}. Escolha todos os ficheiros da exportação em conjunto.",
+  "{name} is not imported: it is no hard disk with data.": "{name} não é importado: não é um disco rígido com dados.",
+  "{name} is truncated or damaged. Copy or export it again.":
+    "{name} está truncado ou danificado. Copie-o ou exporte-o novamente.",
   "{name} waits for an administrator's approval.": "{name} aguarda a aprovação de um administrador.",
+  "Needed if the guest has a static address.": "Necessário se o sistema da VM tiver um endereço estático.",
   "{used} of {total}": "{used} de {total}",
 };

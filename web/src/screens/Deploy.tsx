@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { type ApiError, asApiError, send, upload, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, App } from "../api/types";
-import { inProject, option, readPairs, size } from "../forms/command";
+import { fileArgument, inProject, option, readPairs, size } from "../forms/command";
 import { Input } from "../forms/Input";
 import {
   action,
@@ -18,6 +18,7 @@ import {
 import { type Label, t } from "../i18n";
 import { bytes } from "../i18n/format";
 import { ActionButton } from "../ui/Actions";
+import { DropZone } from "../ui/DropZone";
 import { Problem, Said } from "../ui/notices";
 import { Codes, Facts, PageHeader, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
@@ -95,7 +96,7 @@ const deploy = (staged: Staged) =>
       [
         "app",
         "push",
-        staged.file.replace(/^-/, "./-"),
+        fileArgument(staged.file),
         option("--name", it.name),
         option("--db", it.database),
         option("--instances", it.instances),
@@ -208,33 +209,6 @@ function Advice({ staged }: { staged: Staged }) {
   );
 }
 
-function DropZone({ isCompact, onFile }: { isCompact: boolean; onFile(file: File): void }) {
-  const [isOver, setOver] = useState(false);
-  const drag = (event: DragEvent) => {
-    event.preventDefault();
-    setOver(event.type === "dragover");
-    const file = event.type === "drop" && event.dataTransfer?.files[0];
-    if (file) onFile(file);
-  };
-  const choose = ({ currentTarget }: { currentTarget: HTMLInputElement }) => {
-    const file = currentTarget.files?.[0];
-    if (file) onFile(file);
-    currentTarget.value = "";
-  };
-  return (
-    <label
-      class={`drop ${isOver ? "over" : ""} ${isCompact ? "compact" : ""}`}
-      onDragOver={drag}
-      onDragLeave={drag}
-      onDrop={drag}
-    >
-      <strong>{t("Drop an archive here, or choose a file")}</strong>
-      <span class="muted">{t("ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.")}</span>
-      <input type="file" class="unseen" onChange={choose} />
-    </label>
-  );
-}
-
 export function Deploy({ appId }: { appId?: string }) {
   const app = useGet<App>(appId !== undefined && `/v1/apps/${encodeURIComponent(appId)}`, "once");
   const field = projectField();
@@ -268,7 +242,14 @@ export function Deploy({ appId }: { appId?: string }) {
           <progress value={progress < 1 ? progress : undefined} aria-label={t("Working…")} />
         </div>
       ) : (
-        (!appId || app.data) && <DropZone isCompact={!!staged} onFile={stage} />
+        (!appId || app.data) && (
+          <DropZone
+            title={t("Drop an archive here, or choose a file")}
+            hint={t("ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.")}
+            isCompact={!!staged}
+            onFiles={([file]) => stage(file)}
+          />
+        )
       )}
       {error && <Problem error={error} />}
       {staged && <Advice staged={staged} />}

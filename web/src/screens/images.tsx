@@ -38,6 +38,24 @@ async function showConversion(id: string, project: string, onProgress: (share: n
   if (typeof conversion?.percent === "number") onProgress(conversion.percent / 100);
 }
 
+type About = { name: string; project: string; visibility?: string; checksum?: string };
+
+/** Returns the new image's id. The browser asks before the page is left meanwhile. */
+export async function sendImage(about: About, file: Blob, onProgress: (share: number) => void): Promise<string> {
+  const id = crypto.randomUUID();
+  const end = new AbortController();
+  const report = (share: number) => end.signal.aborted || onProgress(share);
+  const poll = setInterval(() => showConversion(id, about.project, report), CONVERSION_POLL_MS);
+  addEventListener("beforeunload", (event) => event.preventDefault(), { signal: end.signal });
+  try {
+    await upload("PUT", url(`/v1/images/${id}`, about), file, onProgress);
+  } finally {
+    end.abort();
+    clearInterval(poll);
+  }
+  return id;
+}
+
 /** An operator without a role in a project can upload only public images, into any project. */
 export const uploadImage = () =>
   (may.write() || may.operate()) &&
@@ -63,18 +81,8 @@ export const uploadImage = () =>
       inProject(it.project),
     ],
     async run(it, { file, onProgress }) {
-      const id = crypto.randomUUID();
       const query = { name: it.name || nameOfFile(it.file), project: it.project, visibility: it.public && "public" };
-      let isOver = false;
-      const report = (share: number) => isOver || onProgress(share);
-      const poll = setInterval(() => showConversion(id, it.project, report), CONVERSION_POLL_MS);
-      try {
-        await upload("PUT", url(`/v1/images/${id}`, query), file ?? new Blob(), onProgress);
-      } finally {
-        isOver = true;
-        clearInterval(poll);
-      }
-      return thenOpen("images", id);
+      return thenOpen("images", await sendImage(query, file ?? new Blob(), onProgress));
     },
   }));
 

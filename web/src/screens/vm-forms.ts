@@ -1,7 +1,7 @@
 // What can be done with a VM.
 import { may } from "../api/access";
-import { send } from "../api/client";
-import type { Api } from "../api/types";
+import { send, url } from "../api/client";
+import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, on, option, size, splitList } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
 import {
@@ -16,10 +16,11 @@ import {
   projectField,
   sizeField,
   thenOpen,
+  type Values,
 } from "../forms/model";
 import { t } from "../i18n";
 import { dateTime, localInput, mib } from "../i18n/format";
-import { cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
+import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
 
 type Vm = Api["Vm"];
 export const VMS: Place = { path: "vms", noun: "vm" };
@@ -65,9 +66,27 @@ function newVm(values: { image: string } & Parameters<typeof hardwareChange>[0])
   return { image: "", hardware: { ...hardware, cdrom: values.image.slice(ISO.length) } };
 }
 
-function advancedHardware() {
-  const fields = Object.entries(hardwareFields()).map(([key, field]) => [key, advanced(field)]);
-  return Object.fromEntries(fields) as Record<keyof ReturnType<typeof hardwareFields>, Field>;
+export const reachFields = (): Record<"public" | "allow", Field> => ({
+  public: checkboxField(t("Give it a floating IP"), t("It is then reachable from outside the city.")),
+  allow: {
+    label: t("Allowed incoming traffic"),
+    hint: t("For example: {example}", { example: "tcp:22, tcp:443, icmp" }),
+    optional: true,
+  },
+});
+
+/** One of the project's ports or volumes that no VM has. */
+function unattachedField(label: string, path: string): Field {
+  const choice = (it: Api["PortResource"] | Volume) =>
+    !it.vm && !("share" in it && it.share) && { value: it.name, text: it.name };
+  const source = { path: (values: Values) => url(path, { project: values.project }), choice };
+  return advanced(orNone({ label, type: "select", source }));
+}
+
+/** As in scpctl, an existing port comes first. */
+function portsOf({ network, address, port }: Values<"network" | "address" | "port">): Api["VmPort"][] {
+  const created = network || address ? [{ network: network || undefined, addresses: splitList(address) }] : [];
+  return [...(port ? [{ port }] : []), ...created];
 }
 
 export const createVm = () =>
@@ -80,14 +99,11 @@ export const createVm = () =>
       image: imageField("disks and installers"),
       flavor: flavorField("small"),
       keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
-      public: checkboxField(t("Give it a floating IP"), t("It is then reachable from outside the city.")),
-      allow: {
-        label: t("Allowed incoming traffic"),
-        hint: t("For example: {example}", { example: "tcp:22, tcp:443, icmp" }),
-        optional: true,
-      },
+      ...reachFields(),
       network: advanced(orNone(objectField(t("Network"), "/v1/networks"), t("Default"))),
       address: advanced({ label: t("Address"), optional: true }),
+      port: unattachedField(t("Existing port"), "/v1/ports"),
+      volume: unattachedField(t("Existing volume"), "/v1/volumes"),
       disk: advanced({
         ...sizeField(t("Disk"), 0, "disk_mib"),
         initial: "",
@@ -111,6 +127,8 @@ export const createVm = () =>
         option("--allow", splitList(it.allow).join(",")),
         option("--network", it.network),
         option("--address", it.address),
+        option("--port", it.port),
+        option("--volume", it.volume),
       ],
       [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
     ],
@@ -123,10 +141,8 @@ export const createVm = () =>
         keypairs: it.keypair ? [it.keypair] : [],
         public: it.public !== "",
         allow: splitList(it.allow).map((allow) => ({ allow })),
-        ports:
-          it.network || it.address
-            ? [{ network: it.network || undefined, addresses: splitList(it.address) }]
-            : undefined,
+        ports: portsOf(it),
+        volumes: it.volume ? [{ volume: it.volume }] : [],
         disk_mib: it.disk ? gibToMib(it.disk) : undefined,
       } satisfies Api["VmCreate"]);
       return thenOpen("vms", vm.id);

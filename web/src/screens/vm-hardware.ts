@@ -1,7 +1,7 @@
 // The hardware profile of a VM: its fields, its options for scpctl, and its summary.
 import type { Api } from "../api/types";
 import { option, type Words } from "../forms/command";
-import { checkboxField, type Field, orNone, selectField, type Values } from "../forms/model";
+import { advanced, checkboxField, type Field, orNone, selectField, type Values } from "../forms/model";
 import { t } from "../i18n";
 
 type Hardware = Api["Hardware"];
@@ -11,8 +11,11 @@ const NAMES: Record<string, string> = { bios: "BIOS", uefi: "UEFI", virtio: "vir
 const named = (...values: string[]) => values.map((value) => ({ value, text: NAMES[value] ?? value }));
 const checked = (field: Field, isOn?: boolean): Field => ({ ...field, initial: isOn ? "on" : "" });
 
+/** The part of the hardware that forms edit. An empty firmware is that of the image. */
+export type Profile = typeof DEFAULTS;
+
 /** Without `now`, for a new VM. */
-export function hardwareFields(now?: Hardware) {
+export function hardwareFields(now?: Profile) {
   const firmware = selectField(t("Firmware"), named("bios", "uefi"), now?.firmware);
   const withoutDrivers = t("For a guest without virtio drivers: SATA and e1000e.");
   const clocks = [
@@ -20,13 +23,18 @@ export function hardwareFields(now?: Hardware) {
     { value: "local", text: t("Local time") },
   ];
   return {
-    firmware: now ? firmware : orNone(firmware, t("Default")),
+    firmware: now?.firmware ? firmware : orNone(firmware, t("Default")),
     disk_bus: { ...selectField(t("Disk bus"), named("virtio", "sata"), now?.disk_bus), hint: withoutDrivers },
     nic_model: selectField(t("Network card"), named("virtio", "e1000e"), now?.nic_model),
     clock: selectField(t("Hardware clock"), clocks, now?.clock),
     secure_boot: checked(checkboxField("Secure Boot"), now?.secure_boot),
     tpm: checked(checkboxField("TPM 2.0", now?.tpm ? t("Removing it destroys its keys.") : undefined), now?.tpm),
   };
+}
+
+export function advancedHardware(now?: Profile) {
+  const fields = Object.entries(hardwareFields(now)).map(([key, field]) => [key, advanced(field)]);
+  return Object.fromEntries(fields) as Record<keyof Profile, Field>;
 }
 
 const DEFAULTS = {
@@ -39,9 +47,9 @@ const DEFAULTS = {
 };
 
 /** What differs from the hardware that the VM has now, or from the defaults. */
-export function hardwareChange(values: Values<keyof typeof DEFAULTS>, now?: Hardware): Change {
+export function hardwareChange(values: Values<keyof Profile>, now?: Profile): Change {
   const before = now ?? DEFAULTS;
-  const keys = Object.keys(DEFAULTS) as (keyof typeof DEFAULTS)[];
+  const keys = Object.keys(DEFAULTS) as (keyof Profile)[];
   const wanted = keys.map((key) => [key, typeof before[key] === "boolean" ? values[key] !== "" : values[key]] as const);
   return Object.fromEntries(wanted.filter(([key, value]) => value !== before[key]));
 }
@@ -66,7 +74,7 @@ export const cdFields = (project: string, now?: Hardware) => ({
   first: checked(checkboxField(t("Boot from the CD first")), now?.boot === "cdrom"),
 });
 
-export const hardwareSummary = (it: Hardware) =>
+export const hardwareSummary = (it: Profile) =>
   [
     NAMES[it.firmware],
     it.secure_boot && "Secure Boot",

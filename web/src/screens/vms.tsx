@@ -4,15 +4,17 @@ import { may } from "../api/access";
 import { useAll } from "../api/hooks";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
+import { href } from "../route";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
 import { History } from "../ui/History";
-import { screenOf } from "../ui/kind";
+import { type Screen, screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
 import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
+import { ImportVm } from "./ImportVm";
 import { createVm, migrationSummary, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
 import { hardwareSummary } from "./vm-hardware";
 import { ConnectionBadge, VmScreen } from "./vm-screen";
@@ -90,13 +92,13 @@ function Snapshots({ item }: { item: Vm }) {
 const ConsoleLog = ({ item }: { item: Vm }) => <Log path={`/v1/vms/${item.id}/console-log`} format="text" />;
 const placement = placementTab("vms");
 
-export const vms = screenOf<Vm>({
+const Pages = screenOf<Vm>({
   ...VMS,
   title: "VMs",
   about: "Virtual machines. If their server fails, they start again on another one.",
   owner: "project",
   phase: vmPhase,
-  create: createVm,
+  create: () => [createVm(), may.write() && { label: t("Import a VM"), href: href("vms", "import") }],
   actions: vmActions,
   columns: () => [
     [t("Size"), (vm) => resources(vm.resources)],
@@ -132,3 +134,8 @@ export const vms = screenOf<Vm>({
     eventsTab(),
   ],
 });
+
+export const vms: Screen = {
+  ...Pages,
+  View: (props) => (props.rest[0] === "import" && may.write() ? <ImportVm /> : <Pages.View {...props} />),
+};

@@ -343,6 +343,10 @@ impl Client {
         self.create(&["v1", "vms"], &request).await
     }
 
+    pub async fn import_vm(&self, request: &crate::v1::VmImport) -> Result<crate::v1::VmImported> {
+        self.create(&["v1", "vm-imports"], request).await
+    }
+
     /// Changes what is given and leaves the rest.
     pub async fn change_vm(&self, vm: &str, project: Option<&str>, change: &VmChange) -> Result<Vm> {
         let path = ["v1", "vms", vm];

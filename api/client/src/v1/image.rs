@@ -177,4 +177,7 @@ pub struct ImageUpload {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub firmware: Option<Firmware>,
+    /// `sha1:HEX`, `sha256:HEX` or `sha512:HEX`: the upload is refused unless its body has this digest.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
 }

@@ -51,6 +51,7 @@ pub mod user;
 pub mod vault;
 pub mod vm;
 pub mod vm_control;
+pub mod vm_import;
 pub mod vm_snapshot;
 
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ pub use self::{
     history::*, image::*, iscsi::*, join_approval::*, keypair::*, network::*, node::*, overcommit::*,
     package::*, problem::*, processing::*, project_export::*, residency::*, resource::*, router::*,
     session::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*,
-    user::*, vault::*, vm::*, vm_control::*, vm_snapshot::*,
+    user::*, vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -1,7 +1,15 @@
 //! Routes for images. The node that receives an upload validates and stores the data, then commits the image. The image is
 //! replicated from that node.
 
-use std::{io, ops::RangeInclusive, time::Duration};
+use std::{
+    io,
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::{
     body::{Body, BodyDataStream, Bytes},
@@ -19,6 +27,7 @@ use scp_model::{
     resource::Resource,
     volume::Volume,
 };
+use scp_package::ovf::manifest::Digest;
 use scp_state::{NameScope, feasibility};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
@@ -118,12 +127,7 @@ pub(crate) async fn upload(
             call.cluster().take_disk(id, contents).await?
         }
         (None, None, Some(from)) => pull::take(&call, from, id, project).await?,
-        (None, None, None) => {
-            let length = content_length(&request)?;
-            let idle = call.server.shared.options.idle_timeout;
-            let body = measured(request.into_body(), length, idle);
-            call.cluster().take_image(id, Box::pin(body)).await?
-        }
+        (None, None, None) => take_body(&call, id, request, about.checksum.as_deref()).await?,
     };
     let image = command.create(content, call.cluster().node());
     let found = call.cluster().firmware(id).await;
@@ -134,6 +138,37 @@ pub(crate) async fn upload(
     let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
     let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
     call.created(&v1::Image { boot_obstacle, ..made })
+}
+
+/// With a checksum, the last piece of a body that has another digest is replaced by an error, so nothing is stored.
+async fn take_body(
+    call: &Call,
+    id: ImageId,
+    request: Request,
+    checksum: Option<&str>,
+) -> Result<ImageContent, Problem> {
+    let digest = checksum.map(str::parse::<Digest>).transpose();
+    let mut check = digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|it| it.check());
+    let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
+    let found = differs.clone();
+    let body =
+        measured(request.into_body(), left, call.server.shared.options.idle_timeout).map(move |piece| {
+            let piece = piece?;
+            left -= piece.len() as u64;
+            check.iter_mut().for_each(|check| check.update(&piece));
+            if left == 0 && check.as_ref().is_some_and(|check| !check.matches()) {
+                found.store(true, Ordering::Relaxed);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
+            }
+            Ok(piece)
+        });
+    call.cluster().take_image(id, Box::pin(body)).await.map_err(|error| {
+        match differs.load(Ordering::Relaxed) {
+            true => Problem::new(Code::BadContent, "the file does not match its checksum")
+                .remedy("Copy or export it again."),
+            false => error.into(),
+        }
+    })
 }
 
 /// How far the conversion of an upload is. Only the node that receives the upload knows.
@@ -287,6 +322,8 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
     let project = invalid.take("project", project.map_err(Unusable::from));
     let id = invalid.take("id", id.parse::<ImageId>());
     let name = invalid.name("name", &about.name);
+    let has_body = [&about.volume, &about.backup, &about.from].iter().all(|source| source.is_none());
+    invalid.check(has_body || about.checksum.is_none(), "checksum", "applies only to an uploaded file");
     invalid.finish()?;
     Ok(About { id: valid(id), project: valid(project).id, name: valid(name), visibility })
 }

@@ -38,6 +38,7 @@ mod user;
 mod vault;
 mod vm;
 pub(crate) mod vm_control;
+mod vm_import;
 mod vm_snapshot;
 
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -159,6 +160,8 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(image::show, image::upload, image::delete, label::image))
         .routes(routes!(vm::list, vm::create))
         .routes(routes!(vm::show, vm::change, vm::delete))
+        .routes(routes!(vm_import::read_descriptor))
+        .routes(routes!(vm_import::import_vm))
         .routes(routes!(vm::start))
         .routes(routes!(vm::stop))
         .routes(routes!(vm::reboot))

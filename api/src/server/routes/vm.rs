@@ -72,11 +72,7 @@ pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Para
         (status = 201, body = v1::Vm),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> Answer {
-    let mut invalid = Invalid::default();
-    let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-    let labels = labels::changes(&labels, &mut invalid);
-    let mut command = understood(&call, body, invalid)?;
-    call.labels = labels;
+    let mut command = creation(&mut call, body)?;
     let id = command.id;
     // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
     if call.state.level < Level::RESOURCES {
@@ -86,6 +82,16 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
     }
     call.commit(Command::CreateVm(Box::new(command))).await?;
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
+}
+
+/// The command for a request. Its labels go with the call's next commit.
+pub(super) fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, Problem> {
+    let mut invalid = Invalid::default();
+    let labels = body.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+    let labels = labels::changes(&labels, &mut invalid);
+    let command = understood(call, body, invalid)?;
+    call.labels = labels;
+    Ok(command)
 }
 
 /// The request as a command, with everything filled in that is not deterministic.

@@ -71,9 +71,10 @@ impl Shown for FloatingIp {
     const CREATE: &str = "floating-ip create NAME --vm VM";
 
     fn columns(&self) -> [String; 3] {
-        let to = match self.forwards.is_empty() {
-            true => name_of(self.vm.as_ref()),
-            false => forwards(self),
+        let to = match (&self.vm, &self.port) {
+            _ if !self.forwards.is_empty() => forwards(self),
+            (None, Some(port)) => format!("port {}", port.name),
+            (vm, _) => name_of(vm.as_ref()),
         };
         [self.address.clone(), to, self.external_network.name.clone()]
     }

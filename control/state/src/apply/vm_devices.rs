@@ -95,7 +95,9 @@ impl Change<'_> {
     pub(super) fn attach_root(&mut self, vm: VmId, root: AttachedVolume) -> Verdict {
         let spec = self.state.known_vm(vm)?.spec.clone();
         let volume = self.attach_volume(vm, root)?;
-        if volume.image.filter(|id| self.state.compute.images.contains_key(id)) != spec.base_image() {
+        // A VM that names no image does not keep its volume's, which can thus be deleted after a flattening.
+        let image = volume.image.filter(|id| self.state.compute.images.contains_key(id));
+        if !spec.has_blank_disk && image != spec.base_image() {
             return Err(invalid("boot_volume", "did not begin as the VM's image"));
         }
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");

@@ -143,6 +143,7 @@ fn drive(city: &mut City, mode: &str) -> Result<Value> {
     let screenshots = cargo::target_dir()?.join("console");
     let mut settings = open(city)?;
     settings["screenshots"] = json!(screenshots.to_string_lossy());
+    settings["share"] = json!(city.share().to_string_lossy());
     settings["mode"] = json!(mode);
     let mut command = Command::new("node");
     let file = if mode == "import" { "test/import.mjs" } else { "test/run.mjs" };

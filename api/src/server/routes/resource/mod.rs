@@ -18,6 +18,7 @@ mod network_settings;
 mod openapi;
 mod port;
 mod server_group;
+mod steps;
 pub(super) mod trace;
 pub(crate) mod treaty;
 mod volume;
@@ -47,6 +48,7 @@ pub(crate) use self::{
 };
 pub(super) use self::{
     port::vm_network,
+    steps::{change_as_step, create_as_step},
     volume::{contents, vm_disk},
 };
 use crate::{

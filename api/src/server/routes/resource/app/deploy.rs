@@ -23,7 +23,10 @@ use tokio_util::io::ReaderStream;
 use uuid::Uuid;
 
 use super::{
-    super::{Made, Served, certificate, change, create, shown_as},
+    super::{
+        certificate, create, shown_as,
+        steps::{after, change_as_step, change_by, create_as_step, unlabelled},
+    },
     package,
     stage::{find, user_of},
 };
@@ -31,11 +34,10 @@ use crate::{
     cluster::Consistency,
     server::{
         authorize::{Action, Scope},
-        body::{Body, Params},
+        body::Body,
         call::{Answer, Call, derived},
         errors::internal,
         invalid::{Invalid, valid},
-        labels::Labelled,
         problem::{Code, shown},
         routes::image::About,
         staging::{self, Staged},
@@ -208,14 +210,6 @@ fn refused(code: Code) -> impl Fn(Refusal) -> Problem {
     move |refusal| Problem::new(code, refusal.what).remedy(refusal.remedy)
 }
 
-fn unlabelled<T>(rest: T) -> Body<Labelled<T>> {
-    Body(Labelled { labels: v1::LabelsSet::new(), is_alone: false, rest })
-}
-
-async fn change_by<T: Served>(call: Call, id: &str, body: T::Change) -> Answer {
-    change::<T>(call, Path(id.to_owned()), Params(v1::OneQuery::default()), unlabelled(body)).await
-}
-
 /// The requests before and after the change of the application. Each sees the effect of those before it.
 struct Steps {
     call: Call,
@@ -230,22 +224,6 @@ impl Steps {
         Ok(())
     }
 
-    /// A committed request has waited until this node has applied it, so a stale read shows it.
-    async fn after(&mut self, answer: Answer) -> Result<(), Problem> {
-        answer?;
-        self.refresh(Consistency::Stale).await
-    }
-
-    async fn create<T: Made>(&mut self, order: T::Create) -> Result<(), Problem> {
-        let answer = create::<T>(self.call.step(), unlabelled(order)).await;
-        self.after(answer).await
-    }
-
-    async fn change<T: Served>(&mut self, id: &str, body: T::Change) -> Result<(), Problem> {
-        let answer = change_by::<T>(self.call.step(), id, body).await;
-        self.after(answer).await
-    }
-
     fn database(&self, name: &str) -> Result<v1::Resource<v1::Database>, Problem> {
         let state = self.call.state.at(self.call.cluster().now());
         find::<Database>(&state, self.project, name)
@@ -255,11 +233,11 @@ impl Steps {
     async fn bind(&mut self, owner: &Owner<'_>, wanted: &WantedDatabase) -> Result<v1::AppBind, Problem> {
         let found = self.database(&wanted.name).ok().map(|it| it.spec);
         if let Some(order) = owner.database_order(wanted, found.as_ref()).map_err(refused(Code::NameTaken))? {
-            self.create::<Database>(order).await?;
+            create_as_step::<Database>(&mut self.call, order).await?;
         }
         let binding = owner.binding(wanted, &self.database(&wanted.name)?);
         if let Some(change) = binding.change {
-            self.change::<Database>(&binding.bind.database, change).await?;
+            change_as_step::<Database>(&mut self.call, &binding.bind.database, change).await?;
             self.changed.push(binding.bind.database.clone());
         }
         Ok(binding.bind)
@@ -292,8 +270,10 @@ impl Steps {
         let (id, found) =
             find::<Volume>(&self.call.state, self.project, name).map(|it| (it.id, it.spec)).unzip();
         match owner.share_step(name, found.as_ref(), size_mib) {
-            ShareStep::Create(order) => self.create::<Volume>(order).await,
-            ShareStep::Grow(change) => self.change::<Volume>(&id.unwrap_or_default(), change).await,
+            ShareStep::Create(order) => create_as_step::<Volume>(&mut self.call, order).await,
+            ShareStep::Grow(change) => {
+                change_as_step::<Volume>(&mut self.call, &id.unwrap_or_default(), change).await
+            }
             ShareStep::Keep => Ok(()),
         }
     }
@@ -305,7 +285,7 @@ impl Steps {
         packed.rewind().map_err(|error| internal(&error.to_string()))?;
         let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(packed), READ_BYTES);
         let answer = package::store(self.call.step(), about, Box::pin(bytes)).await;
-        self.after(answer).await
+        after(&mut self.call, answer).await
     }
 
     async fn provide_certificate(&mut self, host: &str) -> Result<(), Problem> {
@@ -320,6 +300,6 @@ impl Steps {
         let project = Some(self.project.to_string());
         let order = v1::CertificateCreate { id: None, name: host.into(), project, files: None };
         let answer = certificate::set(self.call.step(), unlabelled(order)).await;
-        self.after(answer).await
+        after(&mut self.call, answer).await
     }
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use scp_client::v1::{Firmware, GuestClock};
-use serde::Serialize;
+use scp_client::v1::{
+    ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
+    IMPORT_NAME_BYTES_MAX,
+};
 
 use super::xml::Element;
 
@@ -17,87 +19,60 @@ const DISK: &str = "17";
 /// OVF 2 also uses "logical disk".
 const LOGICAL_DISK: &str = "31";
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Machine {
-    pub name: String,
-    pub vcpus: u64,
-    pub memory_mib: u64,
-    /// None: the descriptor does not state it.
-    pub firmware: Option<Firmware>,
-    pub secure_boot: bool,
-    pub tpm: bool,
-    pub clock: GuestClock,
-    /// The boot disk is first.
-    pub disks: Vec<Disk>,
-    pub cd_drive: bool,
-    pub cd: Option<File>,
-    pub cards: Vec<Card>,
-    /// It expects settings in an OVF environment.
-    pub has_properties: bool,
-    /// Disks that the export names and that the VM does not get.
-    pub omitted_disks: Vec<String>,
-}
+/// A VM has a few dozen devices. The limit bounds the work that a descriptor can cause.
+pub const DEVICES_MAX: usize = 256;
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Disk {
-    /// 0 if the descriptor leaves it to the file.
-    pub size_mib: u64,
-    /// None: the disk is blank.
-    pub file: Option<File>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct File {
-    pub name: String,
-    pub size_bytes: Option<u64>,
-    pub is_gzip: bool,
-    /// It is stored as `NAME.000000000`, `NAME.000000001` and so on.
-    pub is_chunked: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Card {
-    /// The network's name in the other hypervisor.
-    pub network: String,
-    pub mac: Option<String>,
-}
-
-impl Machine {
-    /// `configuration` selects one of an appliance's sizes.
-    pub fn read(text: &str, configuration: Option<&str>) -> Result<Self, String> {
-        let envelope = Element::parse(text).map_err(|why| format!("it is not valid XML: {why}"))?;
-        let system = system(&envelope)?;
-        let section = system.child("VirtualHardwareSection").ok_or("it has no VirtualHardwareSection")?;
-        let items = items(section, self::configuration(&envelope, configuration)?);
-        let of = |kinds: &[&str]| -> Vec<&Element> {
-            let is_wanted =
-                |item: &&Element| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
-            items.iter().copied().filter(is_wanted).collect()
-        };
-        let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
-        let drives = of(&[CD, DVD]);
-        let cd = drives.iter().find_map(|drive| drive.field("HostResource")?.split_once("/file/"));
-        let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let vbox_type = |name| vbox?.child(name)?.attribute("type");
-        let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
-        Ok(Self {
-            name: system.field("Name").or(system.attribute("id")).unwrap_or_default().to_owned(),
-            vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
-            memory_mib: memory_mib(of(&[MEMORY]).last().ok_or("it states no memory size")?)?,
-            firmware,
-            secure_boot: firmware == Some(Firmware::Uefi)
-                && (is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")),
-            tpm: items.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
-                || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
-            clock: clock(system, vbox),
-            disks: disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?,
-            cd_drive: !drives.is_empty(),
-            cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
-            cards: cards(&of(&[ETHERNET]), vbox)?,
-            has_properties: system.within("ProductSection", "Property").next().is_some(),
-            omitted_disks: omitted_disks(&envelope, &of(&[DISK, LOGICAL_DISK])),
-        })
+/// `configuration` selects one of an appliance's sizes.
+pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, String> {
+    let envelope = Element::parse(text).map_err(|why| format!("it is not valid XML: {why}"))?;
+    let system = system(&envelope)?;
+    let section = system.child("VirtualHardwareSection").ok_or("it has no VirtualHardwareSection")?;
+    let configuration = self::configuration(&envelope, configuration)?;
+    let items = items(section, configuration);
+    if items.len().max(envelope.within("DiskSection", "Disk").count()) > DEVICES_MAX {
+        return Err(format!("it has more than {DEVICES_MAX} devices"));
     }
+    let of = |kinds: &[&str]| -> Vec<&Element> {
+        let is_wanted = |item: &&Element| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
+        items.iter().copied().filter(is_wanted).collect()
+    };
+    let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
+    let drives = of(&[CD, DVD]);
+    let cd = drives.iter().find_map(|drive| drive.field("HostResource")?.split_once("/file/"));
+    let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let vbox_type = |name| vbox?.child(name)?.attribute("type");
+    let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
+    Ok(ExportedVm {
+        name: usable_name(system.field("Name").or(system.attribute("id")).unwrap_or_default()),
+        vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
+        memory_mib: memory_mib(of(&[MEMORY]).last().ok_or("it states no memory size")?)?,
+        firmware,
+        secure_boot: firmware == Some(Firmware::Uefi)
+            && (is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")),
+        tpm: items.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
+            || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
+        clock: clock(system, vbox),
+        disks: disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?,
+        cd_drive: !drives.is_empty(),
+        cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
+        cards: cards(&of(&[ETHERNET]), vbox)?,
+        has_properties: system.within("ProductSection", "Property").next().is_some(),
+        omitted_disks: omitted_disks(&envelope, &of(&[DISK, LOGICAL_DISK])),
+        configurations: configurations(&envelope)
+            .filter_map(|it| Some(it.attribute("id")?.to_owned()))
+            .collect(),
+        configuration: configuration.map(str::to_owned),
+    })
+}
+
+fn usable_name(name: &str) -> String {
+    let words = name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
+    let joined = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    joined[..joined.len().min(IMPORT_NAME_BYTES_MAX)].trim_matches(['-', '_', '.']).to_owned()
+}
+
+fn configurations(envelope: &Element) -> impl Iterator<Item = &Element> {
+    envelope.within("DeploymentOptionSection", "Configuration")
 }
 
 fn system(envelope: &Element) -> Result<&Element, String> {
@@ -110,7 +85,7 @@ fn system(envelope: &Element) -> Result<&Element, String> {
 }
 
 fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<Option<&'a str>, String> {
-    let all = || envelope.within("DeploymentOptionSection", "Configuration");
+    let all = || configurations(envelope);
     let ids: Vec<&str> = all().filter_map(|it| it.attribute("id")).collect();
     let default = all().find(|it| matches!(it.attribute("default"), Some("true" | "1")));
     match wanted {

@@ -1,24 +1,19 @@
 //! `scpctl vm import`: creates a VM from an OVA or OVF export.
 //!
 //! ```text
-//! read the descriptor ─▶ check names ─▶ check digests ─▶ flavor ─▶ an image a disk ─▶ a volume a further disk ─▶ VM
-//!   ─▶ fill its boot disk ─▶ flatten the encrypted volumes, and delete their images ─▶ start
+//! read the descriptor ─▶ flavor ─▶ dry run in the city ─▶ check digests ─▶ an image a disk ─▶ POST /v1/vm-imports
 //! ```
-//! Images are not encrypted, and a VM keeps the image that it was created from. So the VM is created with a blank disk, which is
-//! then reverted to the image.
-//!
 //! Uploads take long, so a failed import leaves its images. Their label names their source, and a repeated import uses them.
-
-mod storage;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use data_encoding::HEXLOWER;
 use scp_client::{
-    client::{Client, collect},
-    v1,
+    client::collect,
+    v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX},
 };
 use scp_model::Name;
+use scp_package::ovf::descriptor;
 use sha2::{Digest, Sha256};
 
 use super::{hardware, image, label, resource::security_group::rules, vm::show};
@@ -26,16 +21,11 @@ use crate::{
     app::App,
     error::{CliError, Exit, Result},
     output::{count, fields, mib, quoted},
-    ovf::{
-        descriptor::Machine,
-        package::{Medium, Package},
-    },
+    ovf::package::{Medium, Package},
     wait,
 };
 
 const SOURCE_LABEL: &str = "import-source";
-/// Leaves room for `-disk16` in the names of images and volumes.
-const NAME_BYTES_MAX: usize = 56;
 
 #[derive(Debug, clap::Args)]
 pub struct Import {
@@ -90,14 +80,6 @@ pub struct Import {
     pub hardware: hardware::Options,
 }
 
-/// A disk of the new VM.
-struct Disk {
-    name: String,
-    size_mib: u64,
-    /// None: it is blank.
-    image: Option<String>,
-}
-
 pub async fn run(order: &Import, app: &App) -> Result<()> {
     let package = Package::open(&order.file)?;
     let machine = machine(order, &package)?;
@@ -117,71 +99,73 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
         return Err(CliError::usage("the VM's boot disk is blank, and it has no CD")
             .remedy("choose another disk with --boot-disk NUMBER, or an ISO image with --cdrom IMAGE"));
     }
-    check_names(order, &machine.name, app).await?;
-    let without_network = request.ports.split_off(order.network.len().max(1));
-    super::create_addresses::assign(&mut request.ports, &order.address, app).await?;
-    request.ports.extend(without_network);
+    let without_network = request.vm.ports.split_off(order.network.len().max(1));
+    super::create_addresses::assign(&mut request.vm.ports, &order.address, app).await?;
+    request.vm.ports.extend(without_network);
     for member in media.iter().flatten().chain(&cd).flat_map(|medium| &medium.data) {
         let meta = std::fs::metadata(&member.file).map_err(|error| CliError::file(&member.file, &error))?;
         image::is_whole(&member.file, &meta)?;
     }
+    request.vm.flavor = flavor(order, &machine, app).await?;
+    submit(order, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
     package.verify(media.iter().flatten().chain(&cd), app.out)?;
-    request.flavor = flavor(order, &machine, app).await?;
-    let mut disks = Vec::new();
-    for ((disk, medium), number) in machine.disks.iter().zip(&media).zip(1..) {
-        let mut new =
-            Disk { name: format!("{}-disk{number}", machine.name), size_mib: disk.size_mib, image: None };
-        if let Some(medium) = medium {
-            let image = upload(medium, &new.name, app).await?;
-            if let Some(why) = image.boot_obstacle.filter(|_| number == 1) {
-                app.out.talk(format!(
-                    "warning: the first disk may not boot: {why}. --boot-disk selects another."
-                ));
-            }
-            if number == 1 && request.hardware.secure_boot != Some(true) {
-                request.hardware.firmware.get_or_insert(image.firmware);
-            }
-            new.size_mib = new.size_mib.max(image.virtual_size_bytes.div_ceil(1 << 20));
-            new.image = Some(image.id);
+    for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
+        let Some(medium) = medium else { continue };
+        let image = upload(medium, &format!("{}-disk{number}", machine.name), app).await?;
+        if let Some(why) = image.boot_obstacle.filter(|_| number == 1) {
+            app.out
+                .talk(format!("warning: the first disk may not boot: {why}. --boot-disk selects another."));
         }
-        disks.push(new);
+        disk.image = Some(image.id);
     }
     if let Some(cd) = &cd {
-        request.hardware.cdrom = Some(upload(cd, &format!("{}-cd", machine.name), app).await?.id);
+        request.vm.hardware.cdrom = Some(upload(cd, &format!("{}-cd", machine.name), app).await?.id);
     }
-    let vm = create(request, &disks, app).await?;
-    let volumes = storage::fill_boot_disk(&vm, disks[0].image.as_deref(), app).await?;
+    let imported = submit(order, &request, app).await.map_err(|error| {
+        error.because("the uploaded images remain, and the same import uses them when it is repeated")
+    })?;
+    let mut vm = imported.vm.ok_or_else(|| CliError::failed("the server's answer names no VM"))?;
     app.out.talk(format!("VM {} is imported ({}).", vm.name, vm.id));
-    storage::release_images(&volumes, app).await;
+    imported.notes.iter().for_each(|note| app.out.talk(note));
     remark(order, &machine, &vm, app);
-    app.out.data(&start(order, vm, app).await?, show)
-}
-
-async fn start(order: &Import, mut vm: v1::Vm, app: &App) -> Result<v1::Vm> {
-    let client = app.client().await?;
-    if !order.stopped {
-        vm = client.start_vm(&vm.id, None).await?;
-    }
     if app.global.wait {
         let goal = if order.stopped { wait::Goal::Stopped } else { wait::Goal::Running };
-        vm = wait::vm(app, client, &vm.id, goal).await?.expect("a VM that reached its phase is there");
+        vm = wait::vm(app, app.client().await?, &vm.id, goal)
+            .await?
+            .expect("a VM that reached its phase is there");
     }
-    Ok(vm)
+    app.out.data(&vm, show)
+}
+
+async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {
+    let (client, name) = (app.client().await?, &request.vm.name);
+    let error = match client.import_vm(request).await {
+        Ok(imported) => return Ok(imported),
+        Err(error) => CliError::from(error),
+    };
+    if &*error.code == "name_taken" && client.get_vm(name, app.project().as_deref()).await.is_ok() {
+        let file = quoted(&order.file.to_string_lossy());
+        return Err(
+            error.remedy(format!("to import a copy: scpctl vm import {file} --name {name}-2 --new-mac"))
+        );
+    }
+    match error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: ")) {
+        true => Err(error.remedy("repeat the import with --new-mac, or with another --network")),
+        false => Err(error),
+    }
 }
 
 /// The descriptor's VM with its name here, and with the chosen disk first.
 fn machine(order: &Import, package: &Package) -> Result<Machine> {
-    let descriptor = &package.descriptor;
-    let mut machine = Machine::read(&descriptor.text()?, order.configuration.as_deref())
-        .map_err(|why| CliError::usage(format!("{} cannot be imported: {why}", descriptor.name)))?;
-    let name = order.name.clone().unwrap_or_else(|| {
-        let words = machine.name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
-        let joined = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
-        joined[..joined.len().min(NAME_BYTES_MAX)].trim_matches(['-', '_', '.']).to_owned()
-    });
+    let file = &package.descriptor;
+    let mut machine = descriptor::read(&file.text()?, order.configuration.as_deref())
+        .map_err(|why| CliError::usage(format!("{} cannot be imported: {why}", file.name)))?;
+    let name = order.name.clone().unwrap_or_else(|| machine.name.clone());
     let unusable = |why: String| CliError::usage(format!("{name:?} cannot be the VM's name: {why}"));
     let checked = match Name::new(&name) {
-        Ok(_) if name.len() > NAME_BYTES_MAX => Err(format!("it has more than {NAME_BYTES_MAX} characters")),
+        Ok(_) if name.len() > IMPORT_NAME_BYTES_MAX => {
+            Err(format!("it has more than {IMPORT_NAME_BYTES_MAX} characters"))
+        }
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),
     };
@@ -228,8 +212,8 @@ fn describe(machine: &Machine) -> String {
     )
 }
 
-/// All but the flavor, the disks and the CD.
-fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate> {
+/// All but the flavor and the images.
+fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport> {
     let cards = machine.cards.len().max(1);
     if order.network.len() > cards {
         let has = count(cards, "network card");
@@ -256,12 +240,11 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate>
         cd_drive: given.cd_drive.or(machine.cd_drive.then_some(true)),
         ..given
     };
-    Ok(v1::VmCreate {
-        id: Some(uuid::Uuid::now_v7().to_string()),
+    let vm = v1::VmCreate {
         name: machine.name.clone(),
         project: app.project(),
         zone: order.zone.clone(),
-        power: v1::Power::Stopped,
+        power: if order.stopped { v1::Power::Stopped } else { v1::Power::Running },
         ports: (0..cards).map(port).collect(),
         allow: rules(&order.allow, None),
         public: order.public,
@@ -269,7 +252,9 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmCreate>
         labels: order.labels.iter().filter_map(|it| Some((it.0.clone(), it.1.clone()?))).collect(),
         hardware,
         ..Default::default()
-    })
+    };
+    let disks = machine.disks.iter().map(|disk| v1::ImportedDisk { size_mib: disk.size_mib, image: None });
+    Ok(v1::VmImport { vm, disks: disks.collect(), dry_run: false })
 }
 
 fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Option<T>> {
@@ -277,20 +262,6 @@ fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Opti
         Err(error) if error.exit == Exit::NotFound => Ok(None),
         other => other.map(Some),
     }
-}
-
-/// Finds common mistakes before gigabytes are read.
-async fn check_names(order: &Import, name: &str, app: &App) -> Result<()> {
-    let client = app.client().await?;
-    if found(client.get_vm(name, app.project().as_deref()).await)?.is_some() {
-        let file = quoted(&order.file.to_string_lossy());
-        return Err(CliError::new(Exit::Refused, "name_taken", format!("there is a VM {name} already"))
-            .remedy(format!("to import a copy: scpctl vm import {file} --name {name}-2 --new-mac")));
-    }
-    if let Some(flavor) = &order.flavor {
-        client.get_flavor(flavor).await?;
-    }
-    Ok(())
 }
 
 async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> {
@@ -367,48 +338,6 @@ async fn upload(medium: &Medium, name: &str, app: &App) -> Result<v1::Image> {
     let labels = BTreeMap::from([(SOURCE_LABEL.to_owned(), Some(source))]);
     client.label::<v1::Image>("images", &image.id, None, &labels).await?;
     Ok(image)
-}
-
-/// Creates the VM and its further volumes. If the city refuses one of them, the volumes are removed again.
-async fn create(mut request: v1::VmCreate, disks: &[Disk], app: &App) -> Result<v1::Vm> {
-    let client = app.client().await?;
-    let mut error = match create_parts(&mut request, disks, client).await {
-        Ok(vm) => return Ok(vm),
-        Err(error) => error,
-    };
-    if error.remedy.is_none() && error.why.iter().any(|why| why.starts_with("mac: ")) {
-        error = error.remedy("repeat the import with --new-mac, or with another --network");
-    }
-    // After any other failure the VM may exist.
-    if matches!(error.exit, Exit::Usage | Exit::NotFound | Exit::Denied | Exit::Refused) {
-        for v1::VmVolume { volume, .. } in &request.volumes {
-            // Not everybody may bypass the trash.
-            if client.delete_for_good("volumes", volume).await.is_err()
-                && client.delete_resource::<v1::Volume>(volume, None).await.is_err()
-            {
-                error = error.because(format!("a new volume remains: scpctl volume delete {volume}"));
-            }
-        }
-    }
-    Err(error.because("the uploaded images remain, and the same import uses them when it is repeated"))
-}
-
-async fn create_parts(request: &mut v1::VmCreate, disks: &[Disk], client: &Client) -> Result<v1::Vm> {
-    let (boot, further) = disks.split_first().expect("a machine has a disk");
-    request.disk_mib = Some(boot.size_mib);
-    for disk in further {
-        let volume = v1::VolumeCreate {
-            name: disk.name.clone(),
-            project: request.project.clone(),
-            size_mib: Some(disk.size_mib),
-            image: disk.image.clone(),
-            replicas: request.disk_replicas,
-            ..Default::default()
-        };
-        let volume = client.create_resource::<v1::Volume>(&volume).await?.id;
-        request.volumes.push(v1::VmVolume { volume, delete_with_vm: true });
-    }
-    Ok(client.create_vm(request).await?)
 }
 
 /// What an export does not carry over, and the next step.

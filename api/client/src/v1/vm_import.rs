@@ -1,0 +1,118 @@
+//! Importing a VM from another hypervisor.
+//!
+//! 1. `POST /v1/vm-imports/descriptor` reads an OVF descriptor, for a client that cannot.
+//! 2. `POST /v1/vm-imports` with `dry_run` finds what would be refused, before gigabytes are sent.
+//! 3. `PUT /v1/images/{id}` uploads each disk.
+//! 4. `POST /v1/vm-imports` creates the VM.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Firmware, GuestClock, Vm, VmCreate};
+
+/// Leaves room for `-disk16` in the names of images and volumes.
+pub const IMPORT_NAME_BYTES_MAX: usize = 56;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OvfRead {
+    /// The descriptor's name in the manifest.
+    pub file_name: String,
+    pub descriptor_base64: String,
+    /// The text of the `.mf` file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<String>,
+    /// One of the sizes that an appliance offers; its default when absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configuration: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OvfContents {
+    pub vm: ExportedVm,
+    /// The manifest's digests by file name, as the `checksum` of an upload takes them.
+    pub checksums: BTreeMap<String, String>,
+}
+
+/// The VM that an OVF descriptor describes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedVm {
+    /// Reduced to the characters and the length that a name can have here. It may be empty.
+    pub name: String,
+    pub vcpus: u64,
+    pub memory_mib: u64,
+    /// Null if the descriptor does not state it.
+    pub firmware: Option<Firmware>,
+    pub secure_boot: bool,
+    pub tpm: bool,
+    pub clock: GuestClock,
+    /// The boot disk is first.
+    pub disks: Vec<ExportedDisk>,
+    pub cd_drive: bool,
+    pub cd: Option<ExportedFile>,
+    pub cards: Vec<ExportedCard>,
+    /// It expects settings in an OVF environment.
+    pub has_properties: bool,
+    /// Disks that the export names and that the VM does not get.
+    pub omitted_disks: Vec<String>,
+    /// The sizes that an appliance offers.
+    pub configurations: Vec<String>,
+    /// The one of them that is described.
+    pub configuration: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedDisk {
+    /// 0 if the descriptor leaves it to the file.
+    pub size_mib: u64,
+    /// Null if the disk is blank.
+    pub file: Option<ExportedFile>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedFile {
+    pub name: String,
+    pub size_bytes: Option<u64>,
+    pub is_gzip: bool,
+    /// It is stored as `NAME.000000000`, `NAME.000000001` and so on.
+    pub is_chunked: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExportedCard {
+    /// The network's name in the other hypervisor.
+    pub network: String,
+    pub mac: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VmImport {
+    /// With an empty `image`, and without volumes or a disk size. Its firmware is by default that of the first disk's image.
+    pub vm: VmCreate,
+    /// The boot disk is first. They become the volumes `NAME`, `NAME-disk2` and so on, which are deleted with the VM.
+    pub disks: Vec<ImportedDisk>,
+    /// Check the request, and create nothing. Images that are not uploaded yet are left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedDisk {
+    /// The volume is at least as large as its image.
+    pub size_mib: u64,
+    /// Id or name; the disk is blank when absent. If the volume is encrypted, it copies the data and the image is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VmImported {
+    /// Null after a dry run.
+    pub vm: Option<Vm>,
+    /// What happens to the images of encrypted volumes, for people.
+    pub notes: Vec<String>,
+}

@@ -1,0 +1,7 @@
+//! The texts of a VM that another hypervisor exported in the Open Virtualization Format (DSP0243, versions 1 and 2).
+//!
+//! `scpctl` reads them itself, and the API reads them for the console. Finding the files that they name is the client's job.
+
+pub mod descriptor;
+pub mod manifest;
+mod xml;

@@ -1,0 +1,53 @@
+// The files of a tar archive, as slices of it. Only the headers are read: tar libraries for browsers read every byte.
+import { t } from "../i18n";
+
+const BLOCK = 512;
+/** As in scpctl. */
+const MEMBERS_MAX = 10_000;
+const EXTENSION_BYTES_MAX = 1 << 20;
+
+const bytesOf = async (blob: Blob) => new Uint8Array(await blob.arrayBuffer());
+const textOf = (bytes: Uint8Array) => new TextDecoder().decode(bytes).split("\0", 1)[0] ?? "";
+
+export const isTar = async (file: Blob) => textOf(await bytesOf(file.slice(257, 262))) === "ustar";
+
+/** Octal, or from 8 GiB on, binary with the first bit set. */
+function numberOf(field: Uint8Array): number {
+  if (field[0] === 0x80) return field.slice(1).reduce((sum, byte) => sum * 256 + byte, 0);
+  return Number(`0o0${textOf(field).trim()}`);
+}
+
+function isIntact(header: Uint8Array): boolean {
+  const sum = header.reduce((total, byte, at) => total + (at >= 148 && at < 156 ? 0x20 : byte), 0);
+  return header.length === BLOCK && sum === numberOf(header.subarray(148, 156));
+}
+
+/** What a GNU long name (`L`) or a pax header (`x`) says about the next member. */
+async function extension(kind: string, data: Blob): Promise<{ path?: string; size?: string }> {
+  const text = textOf(await bytesOf(data.slice(0, EXTENSION_BYTES_MAX)));
+  if (kind === "L") return { path: text };
+  return Object.fromEntries([...text.matchAll(/^\d+ (path|size)=(.*)$/gm)].map((it) => it.slice(1)));
+}
+
+/** The regular files by their names, without directories. */
+export async function tarMembers(archive: File): Promise<Map<string, File>> {
+  const members = new Map<string, File>();
+  const damaged = () =>
+    new Error(t("{name} is truncated or damaged. Copy or export it again.", { name: archive.name }));
+  let next: { path?: string; size?: string } = {};
+  for (let at = 0, count = 0; at < archive.size; count++) {
+    const header = await bytesOf(archive.slice(at, at + BLOCK));
+    if (header.every((byte) => byte === 0)) break;
+    const kind = textOf(header.subarray(156, 157)) || "0";
+    const isExtension = kind === "L" || kind === "x";
+    const size = next.size && !isExtension ? Number(next.size) : numberOf(header.subarray(124, 136));
+    const data = archive.slice(at + BLOCK, at + BLOCK + size);
+    if (!isIntact(header) || data.size !== size || count === MEMBERS_MAX) throw damaged();
+    const name = (next.path ?? textOf(header.subarray(0, 100))).replace(/.*\//s, "");
+    if (kind === "0" && members.has(name)) throw damaged();
+    if (kind === "0") members.set(name, new File([data], name, { lastModified: archive.lastModified }));
+    next = isExtension ? { ...next, ...(await extension(kind, data)) } : {};
+    at += BLOCK + Math.ceil(size / BLOCK) * BLOCK;
+  }
+  return members;
+}

@@ -1,0 +1,78 @@
+// The files of a VM that another hypervisor exported. The server reads the descriptor; the disks stay on this computer.
+import { send } from "../api/client";
+import { isTar, tarMembers } from "../api/tar";
+import type { Api } from "../api/types";
+import { commandLine, fileArgument } from "../forms/command";
+import { t } from "../i18n";
+
+export interface Medium {
+  file: File;
+  /** From the manifest. */
+  checksum?: string;
+}
+
+export interface Export {
+  /** The file that scpctl would be given. */
+  name: string;
+  vm: Api["ExportedVm"];
+  /** For each disk; a blank one has none. */
+  disks: (Medium | undefined)[];
+  cd?: Medium;
+}
+
+/** In base64 and with the manifest, it has to fit into a request of 1 MiB. */
+const DESCRIPTOR_BYTES_MAX = 700 << 10;
+const MANIFEST_BYTES_MAX = 64 << 10;
+
+const needsScpctl = (name: string, given: string) =>
+  new Error(
+    t("{name} is compressed, split or too large for the console. Import the VM with: {command}", {
+      name,
+      command: commandLine(["vm", "import", fileArgument(given)]),
+    }),
+  );
+
+async function base64(file: File): Promise<string> {
+  return btoa(Array.from(new Uint8Array(await file.arrayBuffer()), (byte) => String.fromCharCode(byte)).join(""));
+}
+
+/** Some exporters write a name as a URL, and others as it is. */
+function lookUp(files: Map<string, File>, href: string): File | undefined {
+  const name = href.replace(/^\.\//, "");
+  try {
+    return files.get(name) ?? files.get(decodeURIComponent(name));
+  } catch {
+    return undefined;
+  }
+}
+
+export async function readExport(chosen: [File, ...File[]], configuration?: string): Promise<Export> {
+  const isArchive = chosen.length === 1 && (await isTar(chosen[0]));
+  const files = isArchive ? await tarMembers(chosen[0]) : new Map(chosen.map((file) => [file.name, file]));
+  // macOS adds a file `._NAME` for the attributes of each one.
+  const ending = (pattern: RegExp) =>
+    [...files.values()].filter((it) => pattern.test(it.name) && !/^\._/.test(it.name));
+  const [descriptor, another] = ending(/\.ovf$/i);
+  if (!descriptor || another)
+    throw new Error(t("Choose one OVA, or one .ovf file together with its disks. Upload a single disk under Images."));
+  const name = isArchive ? chosen[0].name : descriptor.name;
+  const manifest = files.get(descriptor.name.replace(/\w+$/, "mf")) ?? ending(/\.mf$/i)[0];
+  if (descriptor.size > DESCRIPTOR_BYTES_MAX) throw needsScpctl(descriptor.name, name);
+  if (manifest && manifest.size > MANIFEST_BYTES_MAX) throw needsScpctl(manifest.name, name);
+  const { vm, checksums } = await send<Api["OvfContents"]>("POST", "/v1/vm-imports/descriptor", {
+    file_name: descriptor.name,
+    descriptor_base64: await base64(descriptor),
+    manifest: await manifest?.text(),
+    configuration,
+  } satisfies Api["OvfRead"]);
+  const medium = (wanted?: Api["ExportedFile"] | null): Medium | undefined => {
+    if (!wanted) return undefined;
+    if (wanted.is_gzip || wanted.is_chunked) throw needsScpctl(wanted.name, name);
+    const file = lookUp(files, wanted.name);
+    if (!file) throw new Error(t("{name} is missing. Choose all files of the export together.", { name: wanted.name }));
+    if (file.size < (wanted.size_bytes ?? 1))
+      throw new Error(t("{name} is truncated or damaged. Copy or export it again.", { name: file.name }));
+    return { file, checksum: new Map(Object.entries(checksums)).get(file.name) };
+  };
+  return { name, vm, disks: vm.disks.map((disk) => medium(disk.file)), cd: medium(vm.cd) };
+}

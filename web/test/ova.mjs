@@ -1,0 +1,74 @@
+// The import of a VM in VMware's layout: from damaged files first, and then from intact ones.
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { scpctl, shell } from "./city.mjs";
+
+const FILES = ["vmware.ovf", "vmware.mf", "boot.vmdk", "data disk.vmdk"];
+const EXPORT = `
+  cp "$1" . && head -c 1M /dev/urandom > noise
+  for disk in boot.vmdk 'data disk.vmdk'; do qemu-img convert -O vmdk -o subformat=streamOptimized noise "$disk"; done
+  sha256sum --tag vmware.ovf *.vmdk > vmware.mf
+  tar --format=pax -cf payroll.ova vmware.* *.vmdk && head -c 2M payroll.ova > cut.ova
+  cp 'data disk.vmdk' intact && printf XXXX | dd of='data disk.vmdk' bs=1 seek=500000 conv=notrunc status=none`;
+
+export const chooseFiles = (visitor, paths) => visitor.main.locator("[type=file]").setInputFiles(paths);
+
+async function importFrom(admin, run, choose) {
+  await admin.go("#/vms");
+  await admin.main.getByRole("link", { name: "Import a VM" }).click();
+  await choose("cut.ova");
+  await admin.main.getByRole("alert").getByText("cut.ova is truncated").waitFor();
+  await choose("vmware.ovf");
+  await admin.main.getByRole("alert").getByText("boot.vmdk is missing").waitFor();
+  await choose("payroll.ova");
+  await admin.main.getByText("data disk.vmdk (").waitFor();
+  await admin.inspect("vms-import-export");
+
+  const values = { Name: "payroll", "Do not start it yet": true };
+  await choose(...FILES);
+  await admin.expecting(["400", "422"], () =>
+    assert.rejects(admin.submit("Import", values), /data disk.vmdk: the file does not match its checksum/),
+  );
+  await admin.inspect("vms-import-form");
+  await admin.page.keyboard.press("Escape");
+  const uploads = [];
+  admin.page.on("request", (it) => it.method() === "PUT" && uploads.push(new URL(it.url()).searchParams.get("name")));
+  run("mv intact 'data disk.vmdk'");
+  await choose(...FILES);
+  await admin.submit("Import", values);
+  await admin.dialog.getByRole("button", { name: "Close" }).click();
+  await admin.badge("Stopped");
+  assert.deepEqual(uploads, ["payroll-disk2"], "the first disk is not uploaded again");
+}
+
+export async function importVm(admin) {
+  const cwd = mkdtempSync(join(tmpdir(), "scp-console-"));
+  const run = (script) =>
+    execFileSync("bash", ["-ec", script, "export", resolve("../cli/tests/inputs/files/ovf/vmware.ovf")], { cwd });
+  const choose = (...names) =>
+    chooseFiles(
+      admin,
+      names.map((name) => join(cwd, name)),
+    );
+  try {
+    run(EXPORT);
+    await importFrom(admin, run, choose);
+    const [sum] = String(run("sha256sum noise")).split(" ");
+    assert.match(
+      await shell("scpctl volume export payroll-disk2 d.raw && head -c 1M d.raw | sha256sum; rm d.raw"),
+      RegExp(sum),
+    );
+  } finally {
+    rmSync(cwd, { recursive: true });
+  }
+  const { hardware, resources, volumes } = await scpctl("vm show payroll");
+  assert.deepEqual(
+    [hardware.disk_bus, hardware.clock, resources.memory_mib, volumes.length],
+    ["sata", "local", 200, 3],
+  );
+  assert.match(await shell("scpctl port list --output json"), /00:50:56:ab:00:01[\s\S]*00:50:56:ab:00:02/);
+  await shell("scpctl vm delete payroll --yes --purge");
+}

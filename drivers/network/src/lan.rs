@@ -68,6 +68,8 @@ impl Lans {
                 (Some(link), Some(uplink)) => attachments.push(Attachment { link, uplink, router }),
                 // Its router has failed, and reports why.
                 (None, Some(_)) => {}
+                // Its VLAN was refused, and the node's side reports why.
+                (_, None) if found.device(lan.uplink).is_some() => {}
                 (_, None) => missing = order.uplinks.get(lan.uplink),
             }
         }

@@ -204,6 +204,11 @@ pub enum NetworkError {
     )]
     NoLan { range: IpRange, interface: Option<String> },
     #[error(
+        "VMs and floating IPs on this node are cut off from VLAN {id}, which cannot be created on {interface} ({why}); as \
+         root: modprobe 8021q"
+    )]
+    NoVlan { id: u16, interface: String, why: String },
+    #[error(
         "port {port} passes no traffic: {address} belongs to a server or a gateway; give its VM another port"
     )]
     Impostor { port: ResourceId, address: String },

@@ -131,7 +131,7 @@ impl NodeSide {
         routers: &BTreeSet<NetNumber>,
     ) -> Result<Vec<String>, NetworkError> {
         let rows = seen::links()?;
-        let found = Found::of(order, &rows, self.config.own_address);
+        let mut found = Found::of(order, &rows, self.config.own_address);
         let mut wanted = Links::default();
         if !routers.is_empty() || order.own.is_some() {
             wanted.links = found.vlans.clone();
@@ -153,7 +153,11 @@ impl NodeSide {
         let ordered: BTreeSet<_> = order.routers.values().flat_map(router::ordered_taps).collect();
         let is_stray = |row: &&LinkRow| names::is_tap(row.name()) && !ordered.contains(row.name());
         router::remove_taps(&rows.iter().filter(is_stray).map(|row| row.name().into()).collect())?;
-        tools::batch("ip", &[steps.remove, steps.ip].concat())?;
+        // A VLAN that the kernel refuses must not keep other uplinks from getting their floating IPs.
+        let refused = match tools::batch("ip", &[steps.remove, steps.ip].concat()) {
+            Ok(()) => None,
+            Err(error) => Some(found.drop_absent_vlans(&mut wanted, &error)?.ok_or(error)?),
+        };
         for router in routers {
             let link = names::transit(*router);
             settings::ensure(&format!("ipv4/conf/{link}/forwarding"), "1")?;
@@ -172,7 +176,7 @@ impl NodeSide {
             repairs.extend(failure.map(|failure| format!("the resolver {failure}")));
         }
         repairs.extend(claimed?);
-        self.found.check(order)?;
+        refused.map_or_else(|| self.found.check(order), Err)?;
         own_device.as_deref().map_or(Ok(()), uplinks::check_arp)?;
         Ok(repairs)
     }

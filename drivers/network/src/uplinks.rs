@@ -12,9 +12,9 @@ use crate::{
     Config, Missing, NetworkError,
     arp::Speaker,
     floating::Devices,
-    links::{Kind, Link},
+    links::{Kind, Link, Links},
     names,
-    seen::LinkRow,
+    seen::{self, LinkRow},
     settings,
 };
 
@@ -48,6 +48,22 @@ impl Found {
         let Some((address, uplink)) = homeless.min() else { return Ok(()) };
         let interface = order.uplinks.get(uplink).and_then(|uplink| uplink.interface.clone());
         Err(NetworkError::NoUplink { address, interface })
+    }
+
+    /// Stops using the VLANs that `error` has left uncreated, and returns the error for one of them.
+    pub(crate) fn drop_absent_vlans(
+        &mut self,
+        wanted: &mut Links,
+        error: &NetworkError,
+    ) -> Result<Option<NetworkError>, NetworkError> {
+        let (rows, mut refused) = (seen::links()?, None);
+        for (name, link) in self.vlans.iter().filter(|(name, _)| rows.iter().all(|row| row.name() != *name)) {
+            self.devices.iter_mut().for_each(|device| drop(device.take_if(|it| it == name)));
+            if let (Some(_), Kind::Vlan { id, on }) = (wanted.links.remove(name), link.kind.clone()) {
+                refused = Some(NetworkError::NoVlan { id, interface: on, why: error.to_string() });
+            }
+        }
+        Ok(refused)
     }
 
     pub(crate) fn device(&self, uplink: usize) -> Option<&str> {

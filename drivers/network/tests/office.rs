@@ -13,7 +13,7 @@ use city::{
     tenants::{Network, Port, Tenants, group, ipv4, range, uplink},
     until,
 };
-use scp_model::network::node::{Floating, LeadsTo, Protocol, Rule, Source};
+use scp_model::network::node::{Floating, LeadsTo, Protocol, Rule, Source, Uplink};
 use scp_servers::{output, run};
 
 const SERVER: &str = "10.77.0.11";
@@ -211,6 +211,20 @@ fn a_bridged_port_with_the_mac_of_a_gateway_passes_nothing() {
     let (files, desk) = (moved_in(&city, tenants.port("files"), ""), city.outsider("desk", "10.77.0.99/24"));
     assert!(!files.is_heard_as("10.77.0.20", &desk, "10.77.0.99"));
     assert!(city.server(0).pings(GATEWAY));
+}
+
+#[test]
+fn a_vlan_that_the_kernel_refuses_is_reported_and_other_floating_ips_work() {
+    let city = City::new(1);
+    let mut tenants = office(vec![Port::new("shop", 0, 103, 5)]);
+    tenants.floating.push(("shop", floating("10.77.0.200", "10.0.0.5")));
+    tenants.uplinks.push(Uplink { interface: Some("lo".into()), vlan: Some(20), ..uplink("192.168.8.0/24") });
+    let order = tenants.order(0, &[city.nodes[0].address]);
+    let refused = city.nodes[0].run(move |networks| async move { networks.apply(&order).await });
+    let refused = refused.expect_err("no kernel has VLANs on lo").to_string();
+    assert!(refused.contains("VLAN 20, which cannot be created on lo"), "{refused}");
+    let _guests = city.guests(&tenants);
+    is_served(&city.outsider("desk", "10.77.0.99/24"), "10.77.0.200", "shop");
 }
 
 #[test]

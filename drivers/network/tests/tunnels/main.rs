@@ -1,12 +1,13 @@
 //! The contract suite of the tunnel layer. A back end runs on one server, and the kernel's VXLAN on the others.
 //!
-//! `cargo xtask test tunnels` runs these tests, and the ignored ones, on a kernel that has WireGuard and Open vSwitch.
+//! `cargo xtask test tunnels` runs these tests, and the ignored ones, on a kernel that has WireGuard, Open vSwitch and 802.1Q.
 
 #[path = "../city/mod.rs"]
 mod city;
 mod encrypted;
 mod ovs;
 mod traffic;
+mod vlan;
 
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 

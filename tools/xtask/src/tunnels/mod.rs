@@ -1,5 +1,5 @@
-//! `cargo xtask test tunnels`: tests WireGuard and Open vSwitch's kernel datapath on Debian's kernel, which the machine's own
-//! may lack.
+//! `cargo xtask test tunnels`: tests WireGuard, Open vSwitch's kernel datapath and VLANs on Debian's kernel, because the
+//! machine's own may lack them.
 //!
 //! One emulated guest without a NIC has this machine's files as its root, and runs the test programs that were built here.
 //! Their servers are network namespaces inside it.
@@ -24,7 +24,8 @@ use crate::{
 /// Test programs, and their arguments in the guest.
 const TESTS: [(&str, &str); 2] = [("tunnels", ""), ("inputs", "a_new_city_with_wireguard")];
 /// These need Debian's kernel, so they run here and not in the step `tests`.
-pub const KERNEL_TESTS: [&str; 4] = [
+pub const KERNEL_TESTS: [&str; 5] = [
+    "bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other",
     "the_underlay_shows_no_tenant_bytes_while_encryption_is_on",
     "damage_to_wireguard_never_leads_to_clear_text_and_is_repaired",
     "tunnels_between_ipv6_servers_are_encrypted_too",

@@ -45,9 +45,12 @@ fn a_vms_disks_are_taken_at_one_instant_and_its_guest_never_stays_frozen() {
     play(&Options { count: 2, libvirt: true }, &["snapshots"]);
 }
 
+/// Needs `SCP_GUEST_IMAGE`, and for the slow rows `SCP_FOREIGN_OVA`.
 #[test]
 fn a_vm_keeps_its_office_address_on_the_lan() {
-    play(&Options { count: 4, libvirt: true }, &["office"]);
+    // Each transfer of the slow rows.
+    const DATA_MIB: u64 = 100;
+    table::play_with_data(&Options { count: 4, libvirt: true }, &["office"], DATA_MIB);
 }
 
 #[test]

@@ -12,15 +12,27 @@ const EXPORT = `
   for disk in boot.vmdk 'data disk.vmdk'; do qemu-img convert -O vmdk -o subformat=streamOptimized noise "$disk"; done
   sha256sum --tag vmware.ovf *.vmdk > vmware.mf
   tar --format=pax -cf payroll.ova vmware.* *.vmdk && head -c 2M payroll.ova > cut.ova
+  truncate -s 1M hole && tar --sparse --format=pax -cf holes.ova vmware.ovf hole
   cp 'data disk.vmdk' intact && printf XXXX | dd of='data disk.vmdk' bs=1 seek=500000 conv=notrunc status=none`;
 
 export const chooseFiles = (visitor, paths) => visitor.main.locator("[type=file]").setInputFiles(paths);
+
+/** The city creates the VM, and the page does not learn of it. */
+const loseLastAnswer = (page) =>
+  page.route("**/v1/vm-imports", async (route) => {
+    if (route.request().postDataJSON().dry_run) return route.continue();
+    await route.fetch();
+    await route.abort();
+    await page.unroute("**/v1/vm-imports");
+  });
 
 async function importFrom(admin, run, choose) {
   await admin.go("#/vms");
   await admin.main.getByRole("link", { name: "Import a VM" }).click();
   await choose("cut.ova");
   await admin.main.getByRole("alert").getByText("cut.ova is truncated").waitFor();
+  await choose("holes.ova");
+  await admin.main.getByRole("alert").getByText("contains sparse files").waitFor();
   await choose("vmware.ovf");
   await admin.main.getByRole("alert").getByText("boot.vmdk is missing").waitFor();
   await choose("payroll.ova");
@@ -36,10 +48,12 @@ async function importFrom(admin, run, choose) {
   await admin.page.keyboard.press("Escape");
   const uploads = [];
   admin.page.on("request", (it) => it.method() === "PUT" && uploads.push(new URL(it.url()).searchParams.get("name")));
-  run("mv intact 'data disk.vmdk'");
+  run("mv intact 'data disk.vmdk' && touch boot.vmdk");
   await choose(...FILES);
-  await admin.submit("Import", values);
-  await admin.dialog.getByRole("button", { name: "Close" }).click();
+  await loseLastAnswer(admin.page);
+  await admin.expecting(["ERR_FAILED"], () => assert.rejects(admin.submit("Import", values), /does not answer/));
+  await admin.dialog.locator("[type=submit]").click();
+  await admin.dialog.getByRole("button", { name: "Close" }).and(admin.dialog.locator(".primary")).click();
   await admin.badge("Stopped");
   assert.deepEqual(uploads, ["payroll-disk2"], "the first disk is not uploaded again");
 }

@@ -107,7 +107,7 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
 }
 
 /// A city of three in which each server has a share, and a project has a key.
-async fn encrypted() -> (City, [NodeId; 3]) {
+pub(crate) async fn encrypted() -> (City, [NodeId; 3]) {
     let (city, nodes) = three().await;
     let city = city.rise();
     crate::disks::allow_exports(&city);

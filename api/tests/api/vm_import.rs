@@ -42,6 +42,57 @@ async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
 }
 
 #[tokio::test]
+async fn an_imported_vm_is_restored_from_the_trash() {
+    let city = City::risen().await;
+    city.image("disk").await;
+    let imported = city.post("member", "/v1/vm-imports", order("payroll", 8)).await.ok();
+    city.delete("member", "/v1/vms/payroll").await.ok();
+    city.post("member", "/v1/trash/payroll/restore", json!({})).await.ok();
+    let restored = city.get("member", "/v1/vms/payroll").await.ok();
+    assert_eq!(
+        (&restored["id"], &restored["volumes"][0]),
+        (&imported["vm"]["id"], &imported["vm"]["volumes"][0])
+    );
+}
+
+#[tokio::test]
+async fn the_volumes_are_in_the_order_of_the_disks() {
+    let city = City::risen().await;
+    let mut order = order("tax", 1);
+    order["disks"] = json!(vec![json!({ "size_mib": 1 }); 6]);
+    let imported = city.post("member", "/v1/vm-imports", order).await.ok();
+    let volumes = imported["vm"]["volumes"].as_array().expect("a list");
+    assert!(volumes.len() == 6 && volumes.is_sorted_by_key(|it| it["name"].as_str()), "{volumes:?}");
+}
+
+#[tokio::test]
+async fn only_an_image_that_was_uploaded_for_an_import_is_deleted() {
+    let (city, _) = crate::redundancy::encrypted().await;
+    let uploaded = city.image("disk").await;
+    city.image("template").await;
+    let label = city.by("member", Method::PATCH, &format!("/v1/images/{uploaded}"));
+    label.json(json!({ "labels": { "import-source": "0" } })).send().await.ok();
+    let mut order = order("payroll", 8);
+    order["disks"][1]["image"] = json!("template");
+    let notes = city.post("member", "/v1/vm-imports", order).await.ok()["notes"].to_string();
+    assert!(notes.contains("image template remains"), "{notes}");
+    city.get("member", "/v1/images/template").await.ok();
+    city.get("member", "/v1/images/disk").await.problem("not_found");
+}
+
+#[tokio::test]
+async fn a_descriptor_in_utf16_with_accents_and_a_blank_first_disk_gives_a_usable_vm() {
+    let city = City::risen().await;
+    let text =
+        DESCRIPTOR.replace("Payroll &amp; tax", "Gestão de Águas").replace(r#"ovf:fileRef="file1""#, "");
+    let bytes: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let body = json!({ "file_name": "a.ovf", "descriptor_base64": BASE64.encode(&bytes) });
+    let vm = &city.post("member", "/v1/vm-imports/descriptor", body).await.ok()["vm"];
+    assert_eq!(vm["name"], "Gestao-de-Aguas");
+    assert_eq!(vm["disks"][0]["file"]["name"], "data%20disk.vmdk");
+}
+
+#[tokio::test]
 async fn a_dry_run_finds_taken_names_and_addresses_and_a_small_quota_and_creates_nothing() {
     let city = City::risen().await;
     city.image("disk").await;

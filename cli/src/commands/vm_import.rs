@@ -13,7 +13,7 @@ use scp_client::{
     v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX},
 };
 use scp_model::Name;
-use scp_package::ovf::descriptor;
+use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
 use sha2::{Digest, Sha256};
 
 use super::{hardware, image, label, resource::security_group::rules, vm::show};
@@ -21,11 +21,9 @@ use crate::{
     app::App,
     error::{CliError, Exit, Result},
     output::{count, fields, mib, quoted},
-    ovf::package::{Medium, Package},
+    ovf::package::{Digests, Medium, Package},
     wait,
 };
-
-const SOURCE_LABEL: &str = "import-source";
 
 #[derive(Debug, clap::Args)]
 pub struct Import {
@@ -108,10 +106,10 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     }
     request.vm.flavor = flavor(order, &machine, app).await?;
     submit(order, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
-    package.verify(media.iter().flatten().chain(&cd), app.out)?;
+    let digests = package.verify(media.iter().flatten().chain(&cd), app.out)?;
     for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
         let Some(medium) = medium else { continue };
-        let image = upload(medium, &format!("{}-disk{number}", machine.name), app).await?;
+        let image = upload(medium, &format!("{}-disk{number}", machine.name), &digests, app).await?;
         if let Some(why) = image.boot_obstacle.filter(|_| number == 1) {
             app.out
                 .talk(format!("warning: the first disk may not boot: {why}. --boot-disk selects another."));
@@ -119,7 +117,8 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
         disk.image = Some(image.id);
     }
     if let Some(cd) = &cd {
-        request.vm.hardware.cdrom = Some(upload(cd, &format!("{}-cd", machine.name), app).await?.id);
+        request.vm.hardware.cdrom =
+            Some(upload(cd, &format!("{}-cd", machine.name), &digests, app).await?.id);
     }
     let imported = submit(order, &request, app).await.map_err(|error| {
         error.because("the uploaded images remain, and the same import uses them when it is repeated")
@@ -318,10 +317,13 @@ fn fingerprint(medium: &Medium) -> Result<String> {
     Ok(HEXLOWER.encode(&hash.finalize()[..16]))
 }
 
-async fn upload(medium: &Medium, name: &str, app: &App) -> Result<v1::Image> {
-    let (client, source) = (app.client().await?, fingerprint(medium)?);
+async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Result<v1::Image> {
+    let (client, place) = (app.client().await?, fingerprint(medium)?);
+    // A digest also identifies a new copy of the file. The console derives the same label from it.
+    let content = medium.digest(digests).map(|it| HEXLOWER.encode(&Sha256::digest(it.to_string())[..16]));
+    let source = content.unwrap_or_else(|| place.clone());
     if let Some(earlier) = found(client.get_image(name, app.project().as_deref()).await)? {
-        if earlier.labels.get(SOURCE_LABEL) == Some(&source) {
+        if earlier.labels.get(IMPORT_SOURCE_LABEL).is_some_and(|label| [&source, &place].contains(&label)) {
             app.out.talk(format!("Image {name} is there from an earlier import of this file."));
             return Ok(earlier);
         }
@@ -335,7 +337,7 @@ async fn upload(medium: &Medium, name: &str, app: &App) -> Result<v1::Image> {
     let about = v1::ImageUpload { name: name.into(), project: app.project(), ..Default::default() };
     let (parts, _temporary) = medium.unpacked(app.out)?;
     let image = image::send(app, &parts, &medium.data[0].name, &about).await?;
-    let labels = BTreeMap::from([(SOURCE_LABEL.to_owned(), Some(source))]);
+    let labels = BTreeMap::from([(IMPORT_SOURCE_LABEL.to_owned(), Some(source))]);
     client.label::<v1::Image>("images", &image.id, None, &labels).await?;
     Ok(image)
 }

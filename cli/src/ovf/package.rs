@@ -11,7 +11,7 @@ use std::{
 use indicatif::ProgressBar;
 use scp_client::{client::FilePart, v1::ExportedFile};
 use scp_model::image::IMAGE_BYTES_MAX;
-use scp_package::ovf::manifest;
+use scp_package::ovf::{descriptor, manifest};
 use tempfile::NamedTempFile;
 
 use super::vmdk;
@@ -25,6 +25,9 @@ const TEXT_BYTES_MAX: u64 = 8 << 20;
 /// A disk of 1 TiB in chunks of 2 GiB has 512.
 const MEMBERS_MAX: usize = 10_000;
 const COPY_AGAIN: &str = "copy or export it again";
+
+/// A manifest's digests by file name.
+pub type Digests = BTreeMap<String, manifest::Digest>;
 
 /// A file of a package.
 #[derive(Debug, Clone)]
@@ -71,7 +74,7 @@ impl Member {
         if self.size_bytes() > TEXT_BYTES_MAX {
             return Err(CliError::usage(format!("{} has more than {} MiB", self.name, TEXT_BYTES_MAX >> 20)));
         }
-        Ok(String::from_utf8_lossy(&self.bytes(0, TEXT_BYTES_MAX)?).into_owned())
+        Ok(descriptor::text(&self.bytes(0, TEXT_BYTES_MAX)?))
     }
 }
 
@@ -143,6 +146,12 @@ pub struct Medium {
 }
 
 impl Medium {
+    /// The digest of a medium that is one file.
+    pub fn digest<'a>(&self, digests: &'a Digests) -> Option<&'a manifest::Digest> {
+        let [file] = &self.files[..] else { return None };
+        digests.get(&file.name)
+    }
+
     /// The parts to upload, and the temporary file that they are in if the medium is compressed.
     pub fn unpacked(&self, out: Out) -> Result<(Vec<FilePart>, Option<NamedTempFile>)> {
         let Some(first) = self.data.first().filter(|_| self.is_gzip) else {
@@ -180,7 +189,7 @@ impl Package {
         if head.get(257..262) == Some(b"ustar") {
             return Self::of_archive(&file);
         }
-        if head.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&head).trim_ascii_start().starts_with(b"<") {
+        if descriptor::text(&head).trim_start_matches('\u{feff}').trim_start().starts_with('<') {
             return Ok(Self { descriptor: file, folder: Folder::beside(path) });
         }
         let shown = quoted(&path.to_string_lossy());
@@ -196,7 +205,15 @@ impl Package {
         let damaged = |why: String| {
             CliError::usage(format!("{} is truncated or damaged: {why}", archive.name)).remedy(COPY_AGAIN)
         };
-        let members = members(archive).map_err(|error| damaged(error.to_string()))?;
+        let members = members(archive).map_err(|error| match error.kind() {
+            io::ErrorKind::Unsupported => {
+                CliError::usage(format!("{} cannot be read: {error}", archive.name)).remedy(format!(
+                    "unpack it, and import its .ovf file: tar -xf {}",
+                    quoted(&archive.file.to_string_lossy())
+                ))
+            }
+            _ => damaged(error.to_string()),
+        })?;
         // macOS adds a file `._NAME` for the attributes of each one.
         let is_descriptor =
             |it: &&Member| it.name.to_lowercase().ends_with(".ovf") && !it.name.starts_with("._");
@@ -233,7 +250,7 @@ impl Package {
     }
 
     /// Checks the descriptor and the media against the manifest. Files that are not imported are not read.
-    pub fn verify<'a>(&'a self, media: impl Iterator<Item = &'a Medium>, out: Out) -> Result<()> {
+    pub fn verify<'a>(&'a self, media: impl Iterator<Item = &'a Medium>, out: Out) -> Result<Digests> {
         let own = Path::new(&self.descriptor.name).with_extension("mf");
         let other = match &self.folder {
             Folder::Archive(members) => {
@@ -243,7 +260,7 @@ impl Package {
         };
         let Some(listing) = self.folder.find(&own.to_string_lossy())?.or(other.cloned()) else {
             out.talk("warning: there is no manifest (.mf), so the files are not checked against digests");
-            return Ok(());
+            return Ok(Digests::new());
         };
         let digests = manifest::read(&listing.text()?)
             .map_err(|why| CliError::usage(format!("the manifest {} cannot be read: {why}", listing.name)))?;
@@ -267,19 +284,35 @@ impl Package {
             }
             out.talk(format!("{} matches the manifest.", member.name));
         }
-        Ok(())
+        Ok(digests)
     }
+}
+
+/// Such a member lacks the holes of its file. bsdtar writes them by default, and pax marks them as regular files.
+fn is_sparse(entry: &mut tar::Entry<'_, fs::File>) -> io::Result<bool> {
+    let kind = entry.header().entry_type();
+    if !kind.is_file() {
+        return Ok(kind.is_gnu_sparse());
+    }
+    let mut records = entry.pax_extensions()?.into_iter().flatten().flatten();
+    Ok(records.any(|record| record.key_bytes().starts_with(b"GNU.sparse.")))
 }
 
 /// The regular files of a tar archive, without their directories.
 fn members(archive: &Member) -> io::Result<Vec<Member>> {
     let (mut tar, mut members) = (tar::Archive::new(fs::File::open(&archive.file)?), Vec::new());
     for (count, entry) in tar.entries_with_seek()?.enumerate() {
-        let entry = entry?;
+        let mut entry = entry?;
         let name = entry.path()?.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let range = entry.raw_file_position()..entry.raw_file_position().saturating_add(entry.size());
         if count == MEMBERS_MAX {
             return Err(io::Error::other(format!("it has more than {MEMBERS_MAX} members")));
+        }
+        if is_sparse(&mut entry)? {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("it stores {name} as a sparse file"),
+            ));
         }
         if !entry.header().entry_type().is_file() {
             continue;

@@ -22,11 +22,19 @@ function isIntact(header: Uint8Array): boolean {
   return header.length === BLOCK && sum === numberOf(header.subarray(148, 156));
 }
 
+type Extension = { path?: string; size?: string; "GNU.sparse"?: string };
+
+export const needsUnpacking = ({ name }: File) =>
+  new Error(t("{name} is compressed or contains sparse files. Unpack it, and choose its files.", { name }));
+
 /** What a GNU long name (`L`) or a pax header (`x`) says about the next member. */
-async function extension(kind: string, data: Blob): Promise<{ path?: string; size?: string }> {
-  const text = textOf(await bytesOf(data.slice(0, EXTENSION_BYTES_MAX)));
-  if (kind === "L") return { path: text };
-  return Object.fromEntries([...text.matchAll(/^\d+ (path|size)=(.*)$/gm)].map((it) => it.slice(1)));
+async function extension(kind: string, data: Blob): Promise<Extension> {
+  const bytes = await bytesOf(data.slice(0, EXTENSION_BYTES_MAX));
+  if (kind === "L") return { path: textOf(bytes) };
+  // The values of extended attributes may contain null bytes.
+  const text = new TextDecoder().decode(bytes);
+  const records = text.matchAll(/^\d+ (path|size|GNU\.sparse)(?:\.\w+)?=(.*)$/gm);
+  return Object.fromEntries([...records].map((it) => it.slice(1)));
 }
 
 /** The regular files by their names, without directories. */
@@ -34,7 +42,7 @@ export async function tarMembers(archive: File): Promise<Map<string, File>> {
   const members = new Map<string, File>();
   const damaged = () =>
     new Error(t("{name} is truncated or damaged. Copy or export it again.", { name: archive.name }));
-  let next: { path?: string; size?: string } = {};
+  let next: Extension = {};
   for (let at = 0, count = 0; at < archive.size; count++) {
     const header = await bytesOf(archive.slice(at, at + BLOCK));
     if (header.every((byte) => byte === 0)) break;
@@ -43,6 +51,8 @@ export async function tarMembers(archive: File): Promise<Map<string, File>> {
     const size = next.size && !isExtension ? Number(next.size) : numberOf(header.subarray(124, 136));
     const data = archive.slice(at + BLOCK, at + BLOCK + size);
     if (!isIntact(header) || data.size !== size || count === MEMBERS_MAX) throw damaged();
+    // Such a member lacks the holes of its file. bsdtar writes them by default.
+    if (kind === "S" || next["GNU.sparse"]) throw needsUnpacking(archive);
     const name = (next.path ?? textOf(header.subarray(0, 100))).replace(/.*\//s, "");
     if (kind === "0" && members.has(name)) throw damaged();
     if (kind === "0") members.set(name, new File([data], name, { lastModified: archive.lastModified }));

@@ -643,6 +643,7 @@ export const catalog: Catalog = {
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "Οι ιδιότητες OVF της εικονικής συσκευής δεν της μεταβιβάζονται. Ρυθμίστε την από την οθόνη της.",
   "The boot disk is blank, and the export has no CD.": "Ο δίσκος εκκίνησης είναι κενός και η εξαγωγή δεν έχει CD.",
+  "The boot disk may not boot:": "Ο δίσκος εκκίνησης ίσως δεν εκκινήσει:",
   "The city has no quorum, so nothing can be changed.": "Η πόλη δεν έχει απαρτία, οπότε τίποτα δεν μπορεί να αλλάξει.",
   "The city needs attention": "Η πόλη χρειάζεται προσοχή",
   "The city survives the loss of any one server.": "Η πόλη αντέχει την απώλεια οποιουδήποτε διακομιστή.",
@@ -692,6 +693,8 @@ export const catalog: Catalog = {
   "The VM is not running": "Η VM δεν εκτελείται",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "Η VM σβήνει και χάνει τον δίσκο εκκίνησης και τις διευθύνσεις της.",
+  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
+    "Η VM σβήνει και χάνει τον δίσκο εκκίνησης, όσους δίσκους εισήχθησαν μαζί της και τις διευθύνσεις της.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "Η VM μεταφέρεται σε άλλον διακομιστή ενώ λειτουργεί. Σταματά για μια στιγμή.",
   "The whole city": "Όλη η πόλη",
@@ -803,6 +806,8 @@ export const catalog: Catalog = {
   "{name} can be imported": "Το {name} μπορεί να εισαχθεί",
   "{name} exists already, and gets a new release under that name.":
     "Η εφαρμογή {name} υπάρχει ήδη και με αυτό το όνομα λαμβάνει νέα έκδοση.",
+  "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
+    "Το {name} είναι συμπιεσμένο ή περιέχει αραιά αρχεία. Αποσυμπιέστε το και επιλέξτε τα αρχεία του.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":
     "Το {name} είναι συμπιεσμένο, τμηματικό ή πολύ μεγάλο για την κονσόλα. Εισαγάγετε το VM με: {command}",
   "{name} is missing. Choose all files of the export together.":

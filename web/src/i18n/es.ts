@@ -639,6 +639,7 @@ export const catalog: Catalog = {
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "Las propiedades OVF del appliance no se le transmiten. Configúrelo en su pantalla.",
   "The boot disk is blank, and the export has no CD.": "El disco de arranque está vacío y la exportación no tiene CD.",
+  "The boot disk may not boot:": "Puede que el disco de arranque no arranque:",
   "The city has no quorum, so nothing can be changed.": "La ciudad no tiene cuórum, así que no se puede cambiar nada.",
   "The city needs attention": "La ciudad requiere atención",
   "The city survives the loss of any one server.": "La ciudad resiste la pérdida de cualquier servidor.",
@@ -688,6 +689,8 @@ export const catalog: Catalog = {
   "The VM is not running": "La MV no está en ejecución",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "La MV se apaga y pierde su disco de arranque y sus direcciones.",
+  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
+    "La MV se apaga y pierde su disco de arranque, los discos que se hayan importado con ella y sus direcciones.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "La MV pasa a otro servidor sin apagarse. Se detiene un instante.",
   "The whole city": "Toda la ciudad",
@@ -798,6 +801,8 @@ export const catalog: Catalog = {
   "{name} can be imported": "{name} se puede importar",
   "{name} exists already, and gets a new release under that name.":
     "{name} ya existe y, con ese nombre, recibe una nueva versión.",
+  "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
+    "{name} está comprimido o contiene archivos dispersos. Extráigalo y elija sus archivos.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":
     "{name} está comprimido, dividido o es demasiado grande para la consola. Importe la MV con: {command}",
   "{name} is missing. Choose all files of the export together.":

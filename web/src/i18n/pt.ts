@@ -639,6 +639,7 @@ export const catalog: Catalog = {
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "As propriedades OVF da appliance não lhe são passadas. Configure-a no seu ecrã.",
   "The boot disk is blank, and the export has no CD.": "O disco de arranque está vazio e a exportação não tem CD.",
+  "The boot disk may not boot:": "O disco de arranque pode não arrancar:",
   "The city has no quorum, so nothing can be changed.": "A cidade não tem quórum, pelo que nada pode ser alterado.",
   "The city needs attention": "A cidade requer atenção",
   "The city survives the loss of any one server.": "A cidade resiste à perda de qualquer servidor.",
@@ -689,6 +690,8 @@ export const catalog: Catalog = {
   "The VM is not running": "A VM não está em execução",
   "The VM is switched off, and loses its boot disk and its addresses.":
     "A VM é desligada e perde o disco de arranque e os endereços.",
+  "The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.":
+    "A VM é desligada e perde o disco de arranque, os discos que tenham sido importados com ela e os endereços.",
   "The VM moves to another server while it runs. It pauses for a moment.":
     "A VM passa para outro servidor sem ser desligada. Faz uma breve pausa.",
   "The whole city": "Toda a cidade",
@@ -799,6 +802,8 @@ export const catalog: Catalog = {
   "{name} can be imported": "{name} pode ser importada",
   "{name} exists already, and gets a new release under that name.":
     "{name} já existe e, com esse nome, recebe uma nova versão.",
+  "{name} is compressed or contains sparse files. Unpack it, and choose its files.":
+    "{name} está comprimido ou contém ficheiros esparsos. Extraia-o e escolha os seus ficheiros.",
   "{name} is compressed, split or too large for the console. Import the VM with: {command}":
     "{name} está comprimido, dividido ou é demasiado grande para a consola. Importe a VM com: {command}",
   "{name} is missing. Choose all files of the export together.":

@@ -40,20 +40,18 @@ async function showConversion(id: string, project: string, onProgress: (share: n
 
 type About = { name: string; project: string; visibility?: string; checksum?: string };
 
-/** Returns the new image's id. The browser asks before the page is left meanwhile. */
-export async function sendImage(about: About, file: Blob, onProgress: (share: number) => void): Promise<string> {
-  const id = crypto.randomUUID();
+/** The browser asks before the page is left meanwhile. */
+export async function sendImage(id: string, about: About, file: Blob, onProgress: (share: number) => void) {
   const end = new AbortController();
   const report = (share: number) => end.signal.aborted || onProgress(share);
   const poll = setInterval(() => showConversion(id, about.project, report), CONVERSION_POLL_MS);
   addEventListener("beforeunload", (event) => event.preventDefault(), { signal: end.signal });
   try {
-    await upload("PUT", url(`/v1/images/${id}`, about), file, onProgress);
+    return await upload<Api["Image"]>("PUT", url(`/v1/images/${id}`, about), file, onProgress);
   } finally {
     end.abort();
     clearInterval(poll);
   }
-  return id;
 }
 
 /** An operator without a role in a project can upload only public images, into any project. */
@@ -82,7 +80,8 @@ export const uploadImage = () =>
     ],
     async run(it, { file, onProgress }) {
       const query = { name: it.name || nameOfFile(it.file), project: it.project, visibility: it.public && "public" };
-      return thenOpen("images", await sendImage(query, file ?? new Blob(), onProgress));
+      const image = await sendImage(crypto.randomUUID(), query, file ?? new Blob(), onProgress);
+      return thenOpen("images", image.id);
     },
   }));
 

@@ -1,6 +1,6 @@
 // The files of a VM that another hypervisor exported. The server reads the descriptor; the disks stay on this computer.
 import { send } from "../api/client";
-import { isTar, tarMembers } from "../api/tar";
+import { isTar, needsUnpacking, tarMembers } from "../api/tar";
 import type { Api } from "../api/types";
 import { commandLine, fileArgument } from "../forms/command";
 import { t } from "../i18n";
@@ -46,7 +46,11 @@ function lookUp(files: Map<string, File>, href: string): File | undefined {
   }
 }
 
+const isGzip = async (file: File) => String(new Uint8Array(await file.slice(0, 2).arrayBuffer())) === "31,139";
+const isFlatVmdk = async (file: File) => (await file.slice(0, 64).text()).startsWith("# Disk DescriptorFile");
+
 export async function readExport(chosen: [File, ...File[]], configuration?: string): Promise<Export> {
+  if (chosen.length === 1 && (await isGzip(chosen[0]))) throw needsUnpacking(chosen[0]);
   const isArchive = chosen.length === 1 && (await isTar(chosen[0]));
   const files = isArchive ? await tarMembers(chosen[0]) : new Map(chosen.map((file) => [file.name, file]));
   // macOS adds a file `._NAME` for the attributes of each one.
@@ -65,14 +69,15 @@ export async function readExport(chosen: [File, ...File[]], configuration?: stri
     manifest: await manifest?.text(),
     configuration,
   } satisfies Api["OvfRead"]);
-  const medium = (wanted?: Api["ExportedFile"] | null): Medium | undefined => {
+  const medium = async (wanted?: Api["ExportedFile"] | null): Promise<Medium | undefined> => {
     if (!wanted) return undefined;
     if (wanted.is_gzip || wanted.is_chunked) throw needsScpctl(wanted.name, name);
     const file = lookUp(files, wanted.name);
     if (!file) throw new Error(t("{name} is missing. Choose all files of the export together.", { name: wanted.name }));
+    if (await isFlatVmdk(file)) throw needsScpctl(file.name, name);
     if (file.size < (wanted.size_bytes ?? 1))
       throw new Error(t("{name} is truncated or damaged. Copy or export it again.", { name: file.name }));
     return { file, checksum: new Map(Object.entries(checksums)).get(file.name) };
   };
-  return { name, vm, disks: vm.disks.map((disk) => medium(disk.file)), cd: medium(vm.cd) };
+  return { name, vm, disks: await Promise.all(vm.disks.map((disk) => medium(disk.file))), cd: await medium(vm.cd) };
 }

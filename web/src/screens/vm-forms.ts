@@ -235,7 +235,9 @@ export function vmActions(vm: Vm) {
     ...lifecycle(
       VMS,
       vm,
-      t("The VM is switched off, and loses its boot disk and its addresses."),
+      (vm.volumes?.length ?? 0) > 1
+        ? t("The VM is switched off, and loses its boot disk, any disks that were imported with it, and its addresses.")
+        : t("The VM is switched off, and loses its boot disk and its addresses."),
       vm.volumes?.length ? "trash" : "final",
     ),
   ];

@@ -1,6 +1,6 @@
 // The form that imports an exported VM: a dry run, an image for each disk, and then the VM.
 import { may } from "../api/access";
-import { ApiError, asApiError, get, orderedUuid, send, url } from "../api/client";
+import { ApiError, asApiError, get, isUncertain, orderedUuid, send, url } from "../api/client";
 import type { Api, Page } from "../api/types";
 import { fileArgument, inProject, option, splitList, type Words } from "../forms/command";
 import {
@@ -116,43 +116,60 @@ async function createFlavor({ vcpus, memory_mib, disks }: Exported): Promise<str
   return name;
 }
 
+/** A digest also identifies a new copy of the file. scpctl derives the same label from it. */
 async function fingerprint({ file, checksum }: Medium): Promise<string> {
-  const identity = new TextEncoder().encode(JSON.stringify([file.name, file.size, file.lastModified, checksum]));
+  const identity = new TextEncoder().encode(checksum ?? JSON.stringify([file.name, file.size, file.lastModified]));
   const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", identity), 0, 16);
   return Array.from(digest, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
-/** Returns the image's id. A repeated import uses the image that an earlier one uploaded. */
-async function provideImage(medium: Medium, name: string, project: string, { onProgress }: Context): Promise<string> {
+/** The sources of this page's uploads, by image id. An upload whose answer was lost leaves an image without a label. */
+const uploadSources = new Map<string, string>();
+
+/** A repeated import uses the image that an earlier one uploaded. */
+async function provideImage(medium: Medium, name: string, project: string, { onProgress }: Context) {
   const source = await fingerprint(medium);
   const { items } = await get<Page<Api["Image"]>>(url("/v1/images", { project, search: name }));
   const earlier = items.find((it) => it.name === name && it.project.id === project);
-  if (earlier?.labels?.[SOURCE_LABEL] === source) return earlier.id;
-  if (earlier) throw new Error(t("Another image is named {name}. Delete it, or give the VM another name.", { name }));
-  const id = await sendImage({ name, project, checksum: medium.checksum }, medium.file, onProgress).catch((error) => {
-    const { problem } = asApiError(error);
-    throw new ApiError({ ...problem, detail: `${medium.file.name}: ${problem.detail}` });
-  });
+  if (earlier?.labels?.[SOURCE_LABEL] === source) return earlier;
+  if (earlier && uploadSources.get(earlier.id) !== source)
+    throw new Error(t("Another image is named {name}. Delete it, or give the VM another name.", { name }));
+  const id = earlier?.id ?? crypto.randomUUID();
+  uploadSources.set(id, source);
+  const image =
+    earlier ??
+    (await sendImage(id, { name, project, checksum: medium.checksum }, medium.file, onProgress).catch((error) => {
+      const { problem } = asApiError(error);
+      throw new ApiError({ ...problem, detail: `${medium.file.name}: ${problem.detail}` });
+    }));
   await send("PATCH", `/v1/images/${id}`, { labels: { [SOURCE_LABEL]: source } } satisfies Api["LabelsChange"]);
-  return id;
+  return image;
 }
 
-async function run(source: Export, vm: Api["VmCreate"], bootDisk: number, context: Context) {
-  const { name } = vm;
-  const project = vm.project ?? "";
+/** The last request of an import, and why its VM may not boot. */
+type Prepared = { request: Api["VmImport"]; obstacle?: string | null };
+
+async function prepare(source: Export, vm: Api["VmCreate"], bootDisk: number, context: Context): Promise<Prepared> {
+  const provide = (medium: Medium, suffix: string) =>
+    provideImage(medium, `${vm.name}-${suffix}`, vm.project ?? "", context);
   const all = source.vm.disks.map(({ size_mib }, at) => ({ size_mib, medium: source.disks[at] }));
   all.unshift(...all.splice(bootDisk - 1, 1));
   if (!all[0]?.medium && !source.cd) throw new Error(t("The boot disk is blank, and the export has no CD."));
   vm.flavor ||= await createFlavor(source.vm);
-  const disks: Api["ImportedDisk"][] = all.map(({ size_mib }) => ({ size_mib }));
-  await send("POST", "/v1/vm-imports", { vm, disks, dry_run: true } satisfies Api["VmImport"]);
-  for (const [at, { size_mib, medium }] of all.entries()) {
-    if (medium) disks[at] = { size_mib, image: await provideImage(medium, `${name}-disk${at + 1}`, project, context) };
-  }
-  if (source.cd) vm.hardware = { ...vm.hardware, cdrom: await provideImage(source.cd, `${name}-cd`, project, context) };
-  const made = await send<Api["VmImported"]>("POST", "/v1/vm-imports", { vm, disks } satisfies Api["VmImport"]);
+  const sizes = all.map(({ size_mib }) => ({ size_mib }));
+  await send("POST", "/v1/vm-imports", { vm, disks: sizes, dry_run: true } satisfies Api["VmImport"]);
+  const images: (Api["Image"] | undefined)[] = [];
+  for (const [at, { medium }] of all.entries()) images.push(medium && (await provide(medium, `disk${at + 1}`)));
+  if (source.cd) vm.hardware = { ...vm.hardware, cdrom: (await provide(source.cd, "cd")).id };
+  const disks = sizes.map((size, at) => ({ ...size, image: images[at]?.id }));
+  return { request: { vm, disks }, obstacle: images[0]?.boot_obstacle };
+}
+
+async function create({ request, obstacle }: Prepared) {
+  const made = await send<Api["VmImported"]>("POST", "/v1/vm-imports", request);
   const route = ["vms", made.vm?.id ?? ""];
-  const notes = made.notes.map((note) => (
+  const warning = obstacle ? [`${t("The boot disk may not boot:")} ${obstacle}`] : [];
+  const notes = [...warning, ...made.notes].map((note) => (
     <p key={note}>
       <Said text={note} />
     </p>
@@ -160,11 +177,26 @@ async function run(source: Export, vm: Api["VmCreate"], bootDisk: number, contex
   return notes.length > 0 ? thenShow(notes, ...route) : thenOpen(...route);
 }
 
+/** If the last request got no answer, only it is repeated: the dry run would refuse the names that it may have taken. */
+function importer(source: Export, project: string) {
+  // Cards are ordered by their ports' ids.
+  const portIds = cardsOf(source.vm).map(orderedUuid).sort();
+  const uncertain = new Map<string, Prepared>();
+  return async (it: Values, context: Context) => {
+    const answers = JSON.stringify(it);
+    const vm = newVm(source.vm, project, it as Answers, portIds);
+    const prepared = uncertain.get(answers) ?? (await prepare(source, vm, Number(it.boot_disk || 1), context));
+    uncertain.delete(answers);
+    return create(prepared).catch((error) => {
+      if (isUncertain(asApiError(error))) uncertain.set(answers, prepared);
+      throw error;
+    });
+  };
+}
+
 export const importVm = (source: Export, project: string, flavors: Api["Flavor"][]) =>
   action<string>(t("Import"), () => {
     const { vm } = source;
-    // Cards are ordered by their ports' ids.
-    const portIds = cardsOf(vm).map(orderedUuid).sort();
     const disks = source.disks.map((it, at) => ({ value: String(at + 1), text: `${at + 1}: ${it?.file.name ?? "–"}` }));
     const hardware = advancedHardware(profileOf(vm));
     return {
@@ -188,6 +220,6 @@ export const importVm = (source: Export, project: string, flavors: Api["Flavor"]
         [option("--allow", splitList(it.allow ?? "").join(",")), !!it.stopped && "--stopped"],
         [hardwareOptions(hardwareChange(it as Answers, profileOf(vm))), inProject(project)],
       ],
-      run: (it, context) => run(source, newVm(vm, project, it as Answers, portIds), Number(it.boot_disk || 1), context),
+      run: importer(source, project),
     };
   });

@@ -104,7 +104,8 @@ pub struct VmImport {
 pub struct ImportedDisk {
     /// The volume is at least as large as its image.
     pub size_mib: u64,
-    /// Id or name; the disk is blank when absent. If the volume is encrypted, it copies the data and the image is deleted.
+    /// Id or name; the disk is blank when absent. An encrypted volume copies the data. The image is then deleted
+    /// if it has the label `import-source`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 }

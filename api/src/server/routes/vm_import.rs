@@ -8,13 +8,13 @@
 
 use data_encoding::BASE64;
 use scp_model::{
-    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, VmId,
+    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
     command::{DeleteImage, DeleteResource, MoveToTrash},
     image::Image,
     volume::{Flattening, Volume},
 };
-use scp_package::ovf::{descriptor, manifest};
-use scp_state::audit::subject_of;
+use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor, manifest};
+use scp_state::{apply::derived_id, audit::subject_of};
 
 use super::{image::action_for, resource, vm};
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
         )
         .remedy("Copy or export it again. If you edited it, remove its line from the .mf file."));
     }
-    let vm = descriptor::read(&String::from_utf8_lossy(&bytes), body.configuration.as_deref())
+    let vm = descriptor::read(&descriptor::text(&bytes), body.configuration.as_deref())
         .map_err(|why| Problem::new(Code::BadContent, format!("{name} cannot be imported: {why}")))?;
     let checksums = digests.into_iter().map(|(name, digest)| (name, digest.to_string())).collect();
     call.ok(&v1::OvfContents { vm, checksums })
@@ -113,7 +113,14 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
         vm.hardware.firmware.get_or_insert(view::image(&call.state, image).firmware);
     }
     let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {
-        let id = ResourceId(derived(call.made_id(), &[b"disk", &(at as u64).to_be_bytes()]));
+        let id = match at {
+            // The id of a VM's own disk. A VM that boots from any other volume cannot be restored from the trash.
+            0 => derived_id(call.made_id(), "disk"),
+            // A VM's volumes are listed by id.
+            _ => {
+                ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)
+            }
+        };
         let least_mib = image.map_or(1, |it| it.content.virtual_size_bytes.div_ceil(1 << 20));
         let order = v1::VolumeCreate {
             id: Some(id.to_string()),
@@ -198,13 +205,17 @@ async fn release_images(call: &mut Call, vm: VmId) -> Vec<String> {
     notes
 }
 
-/// The city keeps a deleted image until the volume has all of its data.
+/// The city keeps a deleted image until the volume has all of its data. An image that was not uploaded for an import may have
+/// other uses, and stays.
 async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(), Problem> {
     if call.state.spec_of::<Volume>(volume).is_some_and(|it| it.flattening == Flattening::Off) {
         let change = v1::VolumeChange { encrypt: true, ..v1::VolumeChange::default() };
         resource::change_as_step::<Volume>(call, &volume.to_string(), change).await?;
     }
     if !image.is_deleted {
+        if !view::labels_of(&call.state, Subject::Image(image.id)).contains_key(IMPORT_SOURCE_LABEL) {
+            return Err(Problem::new(Code::BadContent, format!("it has no label {IMPORT_SOURCE_LABEL}")));
+        }
         call.may(action_for(image.visibility), Scope::Project(image.project))?;
         call.step().commit(Command::DeleteImage(DeleteImage { id: image.id })).await?;
         call.state = call.cluster().read(Consistency::Stale).await?.state;

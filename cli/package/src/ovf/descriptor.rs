@@ -6,6 +6,7 @@ use scp_client::v1::{
     ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
     IMPORT_NAME_BYTES_MAX,
 };
+use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 use super::xml::Element;
 
@@ -21,6 +22,11 @@ const LOGICAL_DISK: &str = "31";
 
 /// A VM has a few dozen devices. The limit bounds the work that a descriptor can cause.
 pub const DEVICES_MAX: usize = 256;
+
+/// The text of a descriptor or a manifest. XML may be in UTF-16.
+pub fn text(bytes: &[u8]) -> String {
+    scp_client::input::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+}
 
 /// `configuration` selects one of an appliance's sizes.
 pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, String> {
@@ -42,6 +48,11 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let vbox_type = |name| vbox?.child(name)?.attribute("type");
     let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
+    let mut disks = disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?;
+    // Without a CD to install from, a blank disk cannot be the boot disk.
+    if let Some(first) = disks.iter().position(|disk| disk.file.is_some()).filter(|_| cd.is_none()) {
+        disks[..=first].rotate_right(1);
+    }
     Ok(ExportedVm {
         name: usable_name(system.field("Name").or(system.attribute("id")).unwrap_or_default()),
         vcpus: of(&[PROCESSOR]).last().map_or(Ok(1), |item| quantity(item))?,
@@ -52,7 +63,7 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
         tpm: items.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
             || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
         clock: clock(system, vbox),
-        disks: disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?,
+        disks,
         cd_drive: !drives.is_empty(),
         cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
         cards: cards(&of(&[ETHERNET]), vbox)?,
@@ -66,6 +77,7 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
 }
 
 fn usable_name(name: &str) -> String {
+    let name: String = name.nfkd().filter(|c| !is_combining_mark(*c)).collect();
     let words = name.split(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c));
     let joined = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
     joined[..joined.len().min(IMPORT_NAME_BYTES_MAX)].trim_matches(['-', '_', '.']).to_owned()

@@ -5,3 +5,6 @@
 pub mod descriptor;
 pub mod manifest;
 mod xml;
+
+/// Marks an image that was uploaded for an import. Its value identifies the source file.
+pub const IMPORT_SOURCE_LABEL: &str = "import-source";

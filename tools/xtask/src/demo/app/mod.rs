@@ -30,6 +30,7 @@ const CLIENT: &str = "10.77.0.201";
 const ORDERS_EACH_SIDE: usize = 280;
 /// `scpctl` is not asked more often.
 const ASK_EVERY: std::time::Duration = std::time::Duration::from_millis(200);
+const ROUTER_FOLLOWS_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A shop that is pushed, with its customers.
 pub struct Shop {
@@ -138,13 +139,17 @@ impl Shop {
         Ok(Self { customers: Customers::start(browser.clone()), browser, orders_before: 0 })
     }
 
+    /// The router's node may apply a release a moment after the node that answered `scpctl`.
     fn shows(&self, version: u32) -> Result<()> {
-        let page = self.browser.get("/")?;
-        ensure!(
-            page.contains(&format!("Version {version},")),
-            "the shop is not at version {version}: {page}"
-        );
-        Ok(())
+        let (expected, begun) = (format!("Version {version},"), now());
+        loop {
+            let page = self.browser.get("/")?;
+            if page.contains(&expected) {
+                return Ok(());
+            }
+            ensure!(begun.elapsed() < ROUTER_FOLLOWS_WITHIN, "the shop is not at version {version}: {page}");
+            pause(ASK_EVERY);
+        }
     }
 
     /// A second release, a broken one, and a rollback, while customers go on.

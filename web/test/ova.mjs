@@ -56,6 +56,8 @@ async function importFrom(admin, run, choose) {
   await admin.dialog.getByRole("button", { name: "Close" }).and(admin.dialog.locator(".primary")).click();
   await admin.badge("Stopped");
   assert.deepEqual(uploads, ["payroll-disk2"], "the first disk is not uploaded again");
+  // The VM's page would get a 404 when the test deletes the VM.
+  await admin.go("#/account");
 }
 
 export async function importVm(admin) {

@@ -1,11 +1,16 @@
-//! Copies the tracked connections of a guest that is migrated. Without them, the new node would take the next packet of a
-//! download for an unsolicited one.
+//! Reads and changes the tracked connections of the calling thread's network namespace.
+//!
+//! The connections of a migrated guest are copied. Without them, the new node would take the next packet of a download for an
+//! unsolicited one.
 
-use std::net::IpAddr;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use crate::{NetworkError, tools};
 
-/// What `conntrack` lists of the TCP and UDP flows with these addresses, in the calling thread's namespace.
+/// What `conntrack` lists of the TCP and UDP flows with these addresses.
 pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
     let is_of_guest = |line: &&str| {
         let mut sources =
@@ -19,6 +24,37 @@ pub(crate) fn list(addresses: &[IpAddr]) -> Result<String, NetworkError> {
 /// Inserts what [`list`] has returned on another node.
 pub(crate) fn insert(lines: &str) -> Result<(), NetworkError> {
     tools::run("conntrack", &["--load-file", "-"], lines).map(drop)
+}
+
+/// Deletes the connections that go to one of these addresses in either direction.
+///
+/// Each run of `conntrack` scans the whole kernel table, which takes 15 ms or more and is part of a migrated guest's pause. Most
+/// addresses have no connections, so one listing finds the deletions that are needed.
+pub(crate) fn delete_to(addresses: &BTreeSet<Ipv4Addr>) -> Result<(), NetworkError> {
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let all = tools::run("conntrack", &["-L", "-f", "ipv4"], "")?;
+    filters_to(addresses, &all).into_iter().try_for_each(|(side, at)| delete(&[side, &at.to_string()]))
+}
+
+/// The filters for these addresses that match a line of the listing.
+fn filters_to(addresses: &BTreeSet<Ipv4Addr>, listing: &str) -> BTreeSet<(&'static str, Ipv4Addr)> {
+    let filters = listing.lines().flat_map(|line| {
+        let destinations = line.split(' ').filter_map(|word| word.strip_prefix("dst=")?.parse().ok());
+        ["--orig-dst", "--reply-dst"].into_iter().zip(destinations)
+    });
+    filters.filter(|(_, address)| addresses.contains(address)).collect()
+}
+
+/// Deletes the connections that match a filter of `conntrack`.
+pub(crate) fn delete(filter: &[&str]) -> Result<(), NetworkError> {
+    match tools::run("conntrack", &[&["-D"], filter].concat(), "") {
+        Ok(_) => Ok(()),
+        // `conntrack` fails when nothing matches.
+        Err(NetworkError::Tool { why, .. }) if why.contains(" 0 flow entries") => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// The arguments that create an answered flow again, with its translation.
@@ -53,6 +89,15 @@ fn insertion(line: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_addresses_with_connections_are_deleted_on_their_side() {
+        let listing = "icmp     1 29 src=192.0.2.1 dst=10.77.0.1 type=8 code=0 id=7 [UNREPLIED] src=10.0.0.5 dst=192.0.2.1 type=0\n\
+                       udp      17 9 src=10.77.0.3 dst=192.0.2.1 sport=1 dport=53 src=192.0.2.1 dst=10.77.0.2 sport=53 dport=1";
+        let [first, second, third] = [1, 2, 3].map(|last| Ipv4Addr::new(10, 77, 0, last));
+        let expected = [("--orig-dst", first), ("--reply-dst", second)];
+        assert_eq!(filters_to(&[first, second, third].into(), listing), expected.into());
+    }
 
     #[test]
     fn an_answered_flow_is_inserted_with_its_translation() {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::{
     Config, NetworkError,
     arp::{self, Speaker},
-    dns,
+    conntrack, dns,
     dnsmasq::{self, Dnsmasq},
     driver,
     entries::{Entries, Verbs, changes, differences},
@@ -253,9 +253,7 @@ impl NodeSide {
         let taken: BTreeSet<_> = now.difference(&before).copied().collect();
         self.hold(&now, &taken)?;
         // What came before the way was there has left a connection that leads nowhere.
-        for address in before.symmetric_difference(&now) {
-            forget_connections(*address)?;
-        }
+        conntrack::delete_to(&before.symmetric_difference(&now).copied().collect())?;
         self.ways = Some(wanted);
         Ok(repairs)
     }
@@ -329,21 +327,6 @@ fn addresses(ways: &Ways) -> BTreeSet<Ipv4Addr> {
         .chain(ways.locals.keys())
         .filter_map(|key| key.split(' ').nth(1)?.parse().ok())
         .collect()
-}
-
-/// In the network namespace of the calling thread.
-pub(crate) fn forget_connections(address: Ipv4Addr) -> Result<(), NetworkError> {
-    ["--orig-dst", "--reply-dst"].iter().try_for_each(|side| forget(&[side, &address.to_string()]))
-}
-
-/// Connections that `conntrack` knows by these words.
-pub(crate) fn forget(which: &[&str]) -> Result<(), NetworkError> {
-    match tools::run("conntrack", &[&["-D"], which].concat(), "") {
-        Ok(_) => Ok(()),
-        // That is how it says that there were none.
-        Err(NetworkError::Tool { why, .. }) if why.contains(" 0 flow entries") => Ok(()),
-        Err(error) => Err(error),
-    }
 }
 
 /// A project's connections in one direction get at most this part of the server's connection table.

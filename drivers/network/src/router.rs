@@ -16,13 +16,12 @@ use scp_model::network::{
 use tokio::sync::mpsc;
 
 use crate::{
-    NetworkError, dns,
+    NetworkError, conntrack, dns,
     dnsmasq::{Dnsmasq, Failure},
     links::{ENTRANCE_MARK, Kind, Links, RouterContext, Steps},
     metadata::{self, Listener, Visit},
     names,
     namespace::{NAMES, Namespace},
-    node,
     presence::Presence,
     rules::{
         self,
@@ -183,9 +182,9 @@ impl LiveRouter {
         inside(self.number, &self.namespace, || {
             let is_touched = kept.ensure(&wanted, since)?;
             // Running connections would stay with whom the address led to before.
-            moved.iter().try_for_each(|address| node::forget_connections(*address))?;
+            conntrack::delete_to(&moved)?;
             if was_elsewhere && order.entrance.is_none() {
-                node::forget(&["--mark", ENTRANCE_MARK])?;
+                conntrack::delete(&["--mark", ENTRANCE_MARK])?;
             }
             Ok(is_touched)
         })

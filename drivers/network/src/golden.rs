@@ -135,6 +135,26 @@ fn a_router_is_made_as_reviewed() {
     check("router.txt", &text);
 }
 
+#[test]
+fn the_forwarding_entry_of_an_arriving_guest_is_moved_and_not_deleted() {
+    let (here, mut before) = (shop(), shop());
+    let node = "10.77.0.11".parse().expect("an address");
+    let segment = before.segments.get_mut(&NetNumber(101)).expect("the shop's segment");
+    let LocalPort { id, mac, addresses, .. } = segment.here.remove(0);
+    segment.elsewhere.push(RemotePort { mac, addresses, node: "10.77.0.13".parse().expect("an address") });
+    let (tap, taps) = (names::tap(id), [names::tap(id)].into());
+    let place = RouterContext { router: NetNumber(17), node, mtu: 1450, taps: &taps };
+    let entries = |wanted: &Router, seen: &Router| {
+        let steps = Links::of_router(&place, wanted).steps_from(&Links::of_router(&place, seen));
+        steps.bridge.into_iter().filter(|line| line.starts_with("fdb")).collect::<Vec<_>>()
+    };
+    assert_eq!(entries(&here, &before), [format!("fdb replace 02:00:00:00:00:05 dev {tap} master static")]);
+    let mut gone = before.clone();
+    gone.segments.values_mut().for_each(|segment| drop(segment.elsewhere.pop()));
+    let tunnel = names::tunnel(NetNumber(101));
+    assert_eq!(entries(&gone, &before), [format!("fdb del 02:00:00:00:00:05 dev {tunnel} master")]);
+}
+
 /// Only what the shop's router has on a node from which its ports are not forwarded, beside what it has anyway.
 #[test]
 fn answers_go_back_through_the_entrance_as_reviewed() {

@@ -298,12 +298,32 @@ impl Links {
         steps.ip.extend(changes(Verbs::NEIGHBOUR, &self.neighbours, &seen.neighbours));
         steps.ip.extend(changes(Verbs::ROUTE, &self.routes, &seen.routes));
         steps.ip.extend(changes(Verbs::RULE, &self.rules, &seen.rules));
-        steps.bridge.extend(changes(Verbs::FORWARDING, &self.forwarding, &seen.forwarding));
+        steps.bridge.extend(changes(
+            Verbs::FORWARDING,
+            &self.forwarding,
+            &seen.forwarding_unless_moved(self),
+        ));
         if self.destinations != seen.destinations {
             (steps.destinations, steps.old_destinations) =
                 (self.destinations.clone(), seen.destinations.clone());
         }
         steps
+    }
+
+    /// Leaves out entries that `fdb replace` moves to another port of their bridge. Deleting those first can fail: a new
+    /// port learns until it is configured, so a running guest may have moved its entry already.
+    fn forwarding_unless_moved(&self, wanted: &Self) -> Entries {
+        let slots: BTreeSet<_> = wanted.forwarding.keys().filter_map(|key| wanted.slot(key)).collect();
+        let is_replaced = |key: &str| self.slot(key).is_some_and(|slot| slots.contains(&slot));
+        let mut entries = self.forwarding.clone();
+        entries.retain(|key, _| wanted.forwarding.contains_key(key) || !is_replaced(key));
+        entries
+    }
+
+    /// The MAC and the bridge of a forwarding entry. The kernel has one entry for each such pair.
+    fn slot<'a>(&'a self, key: &'a str) -> Option<(&'a str, &'a str)> {
+        let (mac, link) = key.strip_suffix(" master")?.split_once(" dev ")?;
+        Some((mac, &self.links.get(link)?.place.as_ref()?.bridge))
     }
 
     /// Every tap, of whichever port.

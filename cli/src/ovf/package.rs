@@ -11,7 +11,7 @@ use std::{
 use indicatif::ProgressBar;
 use scp_client::{client::FilePart, v1::ExportedFile};
 use scp_model::image::IMAGE_BYTES_MAX;
-use scp_package::ovf::{descriptor, manifest};
+use scp_package::ovf::{composed, decomposed, descriptor, manifest};
 use tempfile::NamedTempFile;
 
 use super::vmdk;
@@ -43,7 +43,7 @@ impl Member {
         if !meta.is_file() {
             return Err(CliError::usage(format!("{} is not a file", file.display())));
         }
-        let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = composed(&file.file_name().unwrap_or_default().to_string_lossy());
         Ok(Self { name, file: file.to_owned(), range: 0..meta.len() })
     }
 
@@ -99,15 +99,19 @@ impl Folder {
         if name.contains(['/', '\\']) {
             return Err(elsewhere("is in another place"));
         }
-        match self {
-            Self::Archive(members) => Ok(members.get(name).cloned()),
-            Self::Directory(dir) => match fs::symlink_metadata(dir.join(name)) {
-                Ok(meta) if meta.is_file() => Member::whole(&dir.join(name)).map(Some),
-                Ok(_) => Err(elsewhere("is a link or another special file")),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(CliError::file(&dir.join(name), &error)),
-            },
+        let dir = match self {
+            Self::Archive(members) => return Ok(members.get(&composed(name)).cloned()),
+            Self::Directory(dir) => dir,
+        };
+        for path in [name.to_owned(), composed(name), decomposed(name)].map(|name| dir.join(name)) {
+            match fs::symlink_metadata(&path) {
+                Ok(meta) if meta.is_file() => return Member::whole(&path).map(Some),
+                Ok(_) => return Err(elsewhere("is a link or another special file")),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(CliError::file(&path, &error)),
+            }
         }
+        Ok(None)
     }
 
     /// Some exporters write a name as a URL, and others as it is.
@@ -303,7 +307,7 @@ fn members(archive: &Member) -> io::Result<Vec<Member>> {
     let (mut tar, mut members) = (tar::Archive::new(fs::File::open(&archive.file)?), Vec::new());
     for (count, entry) in tar.entries_with_seek()?.enumerate() {
         let mut entry = entry?;
-        let name = entry.path()?.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = composed(&entry.path()?.file_name().unwrap_or_default().to_string_lossy());
         let range = entry.raw_file_position()..entry.raw_file_position().saturating_add(entry.size());
         if count == MEMBERS_MAX {
             return Err(io::Error::other(format!("it has more than {MEMBERS_MAX} members")));

@@ -40,7 +40,7 @@ async function base64(file: File): Promise<string> {
 function lookUp(files: Map<string, File>, href: string): File | undefined {
   const name = href.replace(/^\.\//, "");
   try {
-    return files.get(name) ?? files.get(decodeURIComponent(name));
+    return files.get(name.normalize()) ?? files.get(decodeURIComponent(name).normalize());
   } catch {
     return undefined;
   }
@@ -52,7 +52,9 @@ const isFlatVmdk = async (file: File) => (await file.slice(0, 64).text()).starts
 export async function readExport(chosen: [File, ...File[]], configuration?: string): Promise<Export> {
   if (chosen.length === 1 && (await isGzip(chosen[0]))) throw needsUnpacking(chosen[0]);
   const isArchive = chosen.length === 1 && (await isTar(chosen[0]));
-  const files = isArchive ? await tarMembers(chosen[0]) : new Map(chosen.map((file) => [file.name, file]));
+  const members = isArchive ? [...(await tarMembers(chosen[0])).values()] : chosen;
+  // macOS stores accents as separate characters; descriptors and the server's checksums do not.
+  const files = new Map(members.map((file) => [file.name.normalize(), file]));
   // macOS adds a file `._NAME` for the attributes of each one.
   const ending = (pattern: RegExp) =>
     [...files.values()].filter((it) => pattern.test(it.name) && !/^\._/.test(it.name));
@@ -60,7 +62,7 @@ export async function readExport(chosen: [File, ...File[]], configuration?: stri
   if (!descriptor || another)
     throw new Error(t("Choose one OVA, or one .ovf file together with its disks. Upload a single disk under Images."));
   const name = isArchive ? chosen[0].name : descriptor.name;
-  const manifest = files.get(descriptor.name.replace(/\w+$/, "mf")) ?? ending(/\.mf$/i)[0];
+  const manifest = files.get(descriptor.name.normalize().replace(/\w+$/, "mf")) ?? ending(/\.mf$/i)[0];
   if (descriptor.size > DESCRIPTOR_BYTES_MAX) throw needsScpctl(descriptor.name, name);
   if (manifest && manifest.size > MANIFEST_BYTES_MAX) throw needsScpctl(manifest.name, name);
   const { vm, checksums } = await send<Api["OvfContents"]>("POST", "/v1/vm-imports/descriptor", {
@@ -77,7 +79,7 @@ export async function readExport(chosen: [File, ...File[]], configuration?: stri
     if (await isFlatVmdk(file)) throw needsScpctl(file.name, name);
     if (file.size < (wanted.size_bytes ?? 1))
       throw new Error(t("{name} is truncated or damaged. Copy or export it again.", { name: file.name }));
-    return { file, checksum: new Map(Object.entries(checksums)).get(file.name) };
+    return { file, checksum: new Map(Object.entries(checksums)).get(file.name.normalize()) };
   };
   return { name, vm, disks: await Promise.all(vm.disks.map((disk) => medium(disk.file))), cd: await medium(vm.cd) };
 }

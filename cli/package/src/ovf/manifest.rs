@@ -31,14 +31,14 @@ pub struct Digest {
     hex: String,
 }
 
-/// The digests by file name.
+/// The digests by [composed](super::composed) file name.
 pub fn read(text: &str) -> Result<BTreeMap<String, Digest>, String> {
     let entry = |line: &str| {
         let ((algorithm, rest), hex) =
             line.rsplit_once('=').and_then(|it| Some((it.0.split_once('(')?, it.1)))?;
         let algorithm = Algorithm::named(algorithm)?;
         let name = rest.trim_end().strip_suffix(')')?.trim_start_matches("./");
-        Some((name.to_owned(), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
+        Some((super::composed(name), Digest { algorithm, hex: hex.trim().to_ascii_lowercase() }))
     };
     let lines = text.trim_start_matches('\u{feff}').trim_end_matches('\0').lines().zip(1..);
     let wrong = |number| format!("line {number} is not SHA1, SHA256 or SHA512, a file name and a digest");

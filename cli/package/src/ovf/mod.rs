@@ -6,5 +6,17 @@ pub mod descriptor;
 pub mod manifest;
 mod xml;
 
+use unicode_normalization::UnicodeNormalization;
+
 /// Marks an image that was uploaded for an import. Its value identifies the source file.
 pub const IMPORT_SOURCE_LABEL: &str = "import-source";
+
+/// A file name in composed Unicode, in which names are compared.
+pub fn composed(name: &str) -> String {
+    name.nfc().collect()
+}
+
+/// A file name as macOS stores it, with accents as separate characters.
+pub fn decomposed(name: &str) -> String {
+    name.nfd().collect()
+}

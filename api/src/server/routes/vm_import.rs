@@ -14,7 +14,7 @@ use scp_model::{
     volume::{Flattening, Volume},
 };
 use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor, manifest};
-use scp_state::{apply::derived_id, audit::subject_of};
+use scp_state::{apply::root_volume_id, audit::subject_of};
 
 use super::{image::action_for, resource, vm};
 use crate::{
@@ -114,8 +114,8 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     }
     let volume = |(at, (disk, image)): (usize, (&v1::ImportedDisk, Option<&Image>))| {
         let id = match at {
-            // The id of a VM's own disk. A VM that boots from any other volume cannot be restored from the trash.
-            0 => derived_id(call.made_id(), "disk"),
+            // A VM that boots from any other volume cannot be restored from the trash.
+            0 => root_volume_id(VmId(call.made_id())),
             // A VM's volumes are listed by id.
             _ => {
                 ResourceId::from_u128((derived(call.made_id(), &[b"disks"]).as_u128() & !0xffff) | at as u128)

@@ -98,7 +98,7 @@ pub fn default_group(project: ProjectId) -> (ResourceId, SecurityGroup) {
 }
 
 /// The id of the volume that a VM boots from.
-pub(crate) fn root_volume_id(vm: VmId) -> ResourceId {
+pub fn root_volume_id(vm: VmId) -> ResourceId {
     derived_id(vm.0, "disk")
 }
 
@@ -218,7 +218,7 @@ impl Change<'_> {
             Public::Of(external) => external,
             Public::Any => resources::external_with_room(self.state)?,
         };
-        let port = self.state.ports_of(vm).next().map(|(port, _)| port.id);
+        let port = self.state.port_for_floating_ip(vm);
         let floating = FloatingIp { port, ..FloatingIp::of_network(external) };
         let id = derived_id(vm.0, "floating");
         self.make(id, spec.project, &spec.name, Spec::FloatingIp(floating), Some(vm))

@@ -98,8 +98,7 @@ use scp_model::{
     Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,
 };
 
-pub(crate) use self::connect::root_volume_id;
-pub use self::connect::{default_group, derived_id};
+pub use self::connect::{default_group, derived_id, root_volume_id};
 use crate::{
     State,
     audit::{AuditNote, Audited, Chain, redacted},

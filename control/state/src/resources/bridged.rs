@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use scp_model::{
-    Kind, Rejection, ResourceId, ResourceKey,
+    Kind, Rejection, ResourceId, ResourceKey, VmId,
     network::{
         egress::TUNNEL_PORT,
         lan::Lan,
@@ -25,6 +25,12 @@ impl State {
     /// The external network that a network is bridged to.
     pub fn bridged_to(&self, network: ResourceId) -> Option<ResourceId> {
         self.spec_of::<Network>(network)?.external
+    }
+
+    /// The port that a VM's floating IP leads to unless a request names one. A bridged port cannot have one, so it comes last.
+    pub fn port_for_floating_ip(&self, vm: VmId) -> Option<ResourceId> {
+        let first = self.ports_of(vm).min_by_key(|(_, port)| self.bridged_to(port.network).is_some());
+        first.map(|(port, _)| port.id)
     }
 
     /// What servers enforce for a bridged network.

@@ -73,10 +73,9 @@ impl Made for ExternalNetwork {
     }
 }
 
-/// The first port of a VM.
 fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, Unusable> {
     let vm = look.find_vm(vm)?;
-    let port = look.state.ports_of(vm).next().map(|(port, _)| port.id);
+    let port = look.state.port_for_floating_ip(vm);
     port.ok_or_else(|| "it has no port yet: it gets one at its next start".into())
 }
 

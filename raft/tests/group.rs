@@ -2,7 +2,14 @@
 
 mod common;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use common::{Group, small, whole_log};
@@ -318,19 +325,20 @@ fn repeating(config: &mut Config) {
     config.call_timeout = Duration::from_millis(300);
 }
 
-/// Each heartbeat is asked for twice: without that some four elections come in this time.
+/// Every node loses three calls in a row out of twenty, which outlasts the leader's lease unless each heartbeat is sent twice.
+/// The pattern is fixed: random losses sooner or later form a run that justifies an election.
 #[tokio::test(start_paused = true)]
 async fn a_group_that_loses_many_messages_keeps_its_leader() {
     let group = Group::of(3, whole_log).await;
     group.switch.set_latency(Duration::from_millis(1));
     for (&node, member) in &group.members {
-        let raft = member.raft.clone();
+        let (raft, calls) = (member.raft.clone(), AtomicU32::new(0));
         let answer = move |from, request| -> futures::future::BoxFuture<'static, Bytes> {
-            let raft = raft.clone();
+            let (raft, call) = (raft.clone(), calls.fetch_add(1, Ordering::Relaxed) % 40);
             Box::pin(async move {
-                lose(15).await;
+                lose_if((17..20).contains(&call)).await;
                 let answer = raft.answer(from, request).await;
-                lose(15).await;
+                lose_if((37..40).contains(&call)).await;
                 answer
             })
         };
@@ -338,13 +346,12 @@ async fn a_group_that_loses_many_messages_keeps_its_leader() {
     }
     let terms = || group.members.values().map(|member| member.status().term).max();
     let before = terms();
-    sleep(Duration::from_secs(1200)).await;
+    sleep(Duration::from_secs(120)).await;
     assert_eq!(terms(), before, "nobody was elected meanwhile");
 }
 
-/// So many of a hundred go no further.
-async fn lose(percent: u32) {
-    if rand::random_range(0..100) < percent {
+async fn lose_if(is_lost: bool) {
+    if is_lost {
         std::future::pending::<()>().await;
     }
 }

@@ -286,6 +286,10 @@ impl Links {
                 link.make(name, &mut steps);
             }
             if there != Some(link) {
+                if matches!(link.kind, Kind::Transit { .. }) {
+                    // Only IPv4 goes outside. Within one request the kernel applies `up` first, and can generate an address.
+                    steps.ip.push(format!("link set dev {name} addrgenmode none"));
+                }
                 steps.ip.push(link.setting(name));
                 steps.bridge.extend(link.place.as_ref().map(|place| place.setting(name)));
                 if link.address.is_some() {
@@ -468,10 +472,6 @@ impl Link {
         }
         if let Some(place) = &self.place {
             words.push_str(&format!(" master {}", place.bridge));
-        }
-        if matches!(self.kind, Kind::Transit { .. }) {
-            // Only IPv4 goes outside.
-            words.push_str(" addrgenmode none");
         }
         words.push_str(if self.is_up { " up" } else { " down" });
         if self.is_filtered {

@@ -24,6 +24,7 @@ use scp_model::{
     disk::DiskSeen,
     explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
+    keys::KeyName,
     op::Failing,
     vm::Vm,
 };
@@ -348,6 +349,13 @@ pub trait Cluster: Send + Sync + 'static {
     }
     /// An ed25519 signature with this node's identity key.
     fn sign(&self, message: &[u8]) -> [u8; 64];
+    /// Decrypts a [secret](scp_model::secret) of the state. One that is not sealed is returned as it is.
+    fn open_secret(&self, _key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
+        match scp_model::secret::is_sealed(value) {
+            true => Err(ClusterError::refused("this server holds no keys".into())),
+            false => Ok(value.to_vec()),
+        }
+    }
     /// The certificate (PEM) by which the city's authority vouches for that key.
     fn certificate(&self) -> Result<String, ClusterError>;
     /// Why a VM is where it is, or waits, as of that state.

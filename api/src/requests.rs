@@ -14,8 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use scp_codec::CodecError;
 use scp_model::{
-    DiskId, Name, ResourceId, VmId,
+    DiskId, Name, NodeId, ResourceId, VmId,
     app::order::{LogFilter, LogLine},
+    command::ReplaceAuthority,
     database::Activity,
     disk::{Device, DiskSource},
     site::Issued,
@@ -167,6 +168,12 @@ requests! {
         [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
+        /// Creates a new CA, and has the voters store its key. The reply is the command that puts it in force.
+        [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
+        /// The CA (PEM) of the node's certificates for the mesh and for HTTPS; none: they have different ones.
+        [121] GetAuthorityInUse {} -> Option<String>;
+        /// A certificate (PEM) of the CA for HTTPS that is valid only for these domains and for the city's servers.
+        [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
         /// Executes a request in the vault that the node has for a partner city.
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
         /// Has the node send a request to this city's vault in a partner city.

@@ -124,6 +124,12 @@ impl Store {
         self.save()
     }
 
+    /// Replaces a context, and leaves the current one as it is.
+    pub fn update(&mut self, name: &str, context: Context) -> Result<()> {
+        self.contexts.contexts.insert(name.to_owned(), context);
+        self.save()
+    }
+
     pub fn select(&mut self, name: &str) -> Result<()> {
         if !self.contexts.contexts.contains_key(name) {
             return Err(self.unknown(name));

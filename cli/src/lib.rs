@@ -24,6 +24,9 @@ pub mod error;
 mod everywhere;
 mod files;
 mod flags;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzz;
 mod habits;
 mod local;
 mod moment;
@@ -148,7 +151,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Project(command) => project::run(&command, app).await,
         Command::User(command) => user::run(&command, app).await,
         Command::Login(args) => login::run(&args, app).await,
-        Command::Context(command) => context::run(&command, app),
+        Command::Context(command) => context::run(&command, app).await,
         Command::Completions(args) => completions::run(&args, app),
         Command::Manual(args) => manual::run(&args, app),
     }

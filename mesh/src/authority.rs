@@ -27,7 +27,7 @@ use ring::{
     rand::{SecureRandom, SystemRandom},
 };
 use rustls::pki_types::{CertificateDer, DnsName};
-use scp_model::{CityId, Digest, Name, NodeId, PublicKey, Timestamp, node::NodeProfile};
+use scp_model::{CityId, Digest, Name, NodeId, PublicKey, Timestamp, node::NodeProfile, tenancy::City};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 
@@ -118,6 +118,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
     certificate_pem: String,
+    /// They follow each certificate that it issues. See `succession.rs`.
+    cross_certificates: String,
 }
 
 impl std::fmt::Debug for Authority {
@@ -133,8 +135,8 @@ impl Authority {
         let mut names = DistinguishedName::new();
         names.push(DnType::OrganizationName, name.as_str());
         names.push(DnType::CommonName, city.to_string());
-        let validity_ms = AUTHORITY_VALIDITY_MS.saturating_add(now.0.abs_diff(AUTHORITY_START.0));
-        Self::with_key(city, names, key, now.min(AUTHORITY_START), validity_ms)
+        let (from, validity_ms) = lifetime(now);
+        Self::with_key(city, names, key, from, validity_ms)
     }
 
     /// An authority that vouches for itself from a moment on.
@@ -145,12 +147,7 @@ impl Authority {
         from: Timestamp,
         validity_ms: u64,
     ) -> Result<Self, AuthorityError> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = names;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.serial_number = Some(serial(key.der_bytes(), from));
-        (params.not_before, params.not_after) = validity(from, validity_ms)?;
+        let params = authority_params(names, &key, from, validity_ms)?;
         let certificate = signed(|| params.self_signed(&key))?;
         Self::assemble(city, certificate.der().clone(), certificate.pem(), key)
     }
@@ -179,7 +176,17 @@ impl Authority {
         key: KeyPair,
     ) -> Result<Self, AuthorityError> {
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(issue_error)?;
-        Ok(Self { city, issuer, certificate, certificate_pem })
+        Ok(Self { city, issuer, certificate, certificate_pem, cross_certificates: String::new() })
+    }
+
+    /// The same CA, whose certificates are also accepted by whoever trusts its predecessors.
+    #[must_use]
+    pub fn with_cross_certificates(self, cross_certificates: String) -> Self {
+        Self { cross_certificates, ..self }
+    }
+
+    pub(crate) fn issuer(&self) -> &Issuer<'static, KeyPair> {
+        &self.issuer
     }
 
     /// The private key, for the state: of no use without the city key.
@@ -268,12 +275,33 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial(key.der_bytes(), now));
         (params.not_before, params.not_after) = validity(now, NODE_VALIDITY_MS)?;
-        Ok(signed(|| params.signed_by(key, &self.issuer))?.pem())
+        Ok(signed(|| params.signed_by(key, &self.issuer))?.pem() + &self.cross_certificates)
     }
 }
 
+/// From when, and for how many milliseconds, a CA is valid that is created now.
+pub(crate) fn lifetime(now: Timestamp) -> (Timestamp, u64) {
+    (now.min(AUTHORITY_START), AUTHORITY_VALIDITY_MS.saturating_add(now.0.abs_diff(AUTHORITY_START.0)))
+}
+
+pub(crate) fn authority_params(
+    names: DistinguishedName,
+    key: &KeyPair,
+    from: Timestamp,
+    validity_ms: u64,
+) -> Result<CertificateParams, AuthorityError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = names;
+    // Room for the cross-certificates of its successors.
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(City::CROSS_CERTIFICATES_MAX as u8));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.serial_number = Some(serial(key.der_bytes(), from));
+    (params.not_before, params.not_after) = validity(from, validity_ms)?;
+    Ok(params)
+}
+
 /// A signature on P-256 has 70 to 72 bytes, seldom fewer; it is drawn again until it has 71.
-fn signed(
+pub(crate) fn signed(
     make: impl Fn() -> Result<rcgen::Certificate, rcgen::Error>,
 ) -> Result<rcgen::Certificate, AuthorityError> {
     loop {
@@ -323,7 +351,7 @@ fn open(city: CityId, sealed: &[u8], key: &CityKey) -> Result<Vec<u8>, Authority
 }
 
 /// 16 bytes, the first of them fixed and below 0x80: always the same length in DER.
-fn serial(public_key: &[u8], now: Timestamp) -> SerialNumber {
+pub(crate) fn serial(public_key: &[u8], now: Timestamp) -> SerialNumber {
     let hash = Sha256::new().chain_update(public_key).chain_update(now.0.to_be_bytes()).finalize();
     let mut bytes = hash[..16].to_vec();
     bytes[0] = 0x53;

@@ -2,11 +2,13 @@
 //!
 //! The CA signs node certificates directly. All node keys are ed25519; the CA's key is on P-256, or ed25519 in a city founded
 //! by release 0.1. A chain is therefore one signature, which is checked here, and needs no error-prone path building.
+//! After a replacement of the CA, cross-certificates follow the node's in a fixed order, each signed by the next.
 
 use std::net::IpAddr;
 
+use rcgen::{DistinguishedName, DnType};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
-use scp_model::{Digest, NodeId, PublicKey, Timestamp};
+use scp_model::{Digest, NodeId, PublicKey, Timestamp, tenancy::City};
 use sha2::{Digest as _, Sha256};
 use x509_parser::{
     certificate::X509Certificate,
@@ -89,6 +91,46 @@ pub fn issued_by(der: &[u8], authority_der: &[u8]) -> Result<Certificate, Certif
     is_signed_by(&parse(der)?, &parse(authority_der)?)?;
     let facts = Certificate::parse(der)?;
     if facts.is_authority { Err(CertificateError::NotALeaf) } else { Ok(facts) }
+}
+
+/// The same for a node's certificate that may be from a successor of `authority`.
+pub fn chained_to(
+    chain: &[CertificateDer<'_>],
+    authority_der: &[u8],
+) -> Result<Certificate, CertificateError> {
+    let (leaf, rest) = chain.split_first().ok_or(CertificateError::Malformed)?;
+    let direct = issued_by(leaf, authority_der);
+    if direct != Err(CertificateError::Foreign) {
+        return direct;
+    }
+    let (authority, mut last) = (parse(authority_der)?, parse(leaf)?);
+    for cross in rest.iter().take(City::CROSS_CERTIFICATES_MAX) {
+        let cross = parse(cross)?;
+        is_signed_by(&last, &cross)?;
+        if is_signed_by(&cross, &authority).is_ok() {
+            return issued_by(leaf, &rest[0]);
+        }
+        last = cross;
+    }
+    direct
+}
+
+/// All certificates of a PEM text.
+pub fn all_from_pem(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    all.ok().filter(|all| !all.is_empty()).ok_or(CertificateError::Malformed)
+}
+
+/// The name of one of our CAs, for another certificate of it.
+pub(crate) fn subject_names(der: &[u8]) -> Result<DistinguishedName, CertificateError> {
+    let (parsed, mut names) = (parse(der)?, DistinguishedName::new());
+    let organisation = parsed.subject().iter_organization().map(|it| (DnType::OrganizationName, it));
+    for (kind, value) in
+        organisation.chain(parsed.subject().iter_common_name().map(|it| (DnType::CommonName, it)))
+    {
+        names.push(kind, value.as_str().map_err(|_| CertificateError::Malformed)?);
+    }
+    Ok(names)
 }
 
 /// The public key, whatever its kind, of a certificate that `authority` signed.

@@ -22,6 +22,12 @@ use crate::{
 /// Another country is some 100 ms away; who does not answer within this is not there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Vouching {
+    Directly,
+    ThroughSuccessor,
+}
+
 /// A connection to a node of another city; clones are the same one. It ends with its last clone.
 #[derive(Clone)]
 pub struct CityLink {
@@ -39,6 +45,14 @@ impl CityLink {
     pub fn is_of(&self, authority_pem: &str, now: Timestamp) -> Result<NodeId, String> {
         let authority = certificate::from_pem(authority_pem).map_err(|error| error.to_string())?;
         check_city(&self.chain, &authority, now)
+    }
+
+    /// Whether this CA (PEM) vouches for the other end: directly, through a successor, or not at all.
+    pub fn relation_to(&self, authority_pem: &str) -> Option<Vouching> {
+        let authority = certificate::from_pem(authority_pem).ok()?;
+        certificate::chained_to(&self.chain, &authority).ok()?;
+        let is_direct = certificate::issued_by(self.chain.first()?, &authority).is_ok();
+        Some(if is_direct { Vouching::Directly } else { Vouching::ThroughSuccessor })
     }
 
     pub fn remote_address(&self) -> SocketAddr {

@@ -81,14 +81,14 @@ pub async fn connect(address: SocketAddr, authority_pem: &str) -> Result<ClientS
     Ok(ClientStream { duplex: serve::duplex(streams, Arc::new((endpoint, connection))), node })
 }
 
-/// The first certificate must be a node's, by this authority, and valid now.
+/// The first certificate must be a node's, by this authority or a successor of it, and valid now.
 pub(crate) fn check_city(
     chain: &[CertificateDer<'static>],
     authority: &[u8],
     now: Timestamp,
 ) -> Result<NodeId, String> {
-    let leaf = chain.first().ok_or("it showed no certificate")?;
-    let facts = certificate::issued_by(leaf, authority).map_err(|error| error.to_string())?;
+    chain.first().ok_or("it showed no certificate")?;
+    let facts = certificate::chained_to(chain, authority).map_err(|error| error.to_string())?;
     if !facts.is_valid_at(now) {
         return Err("its certificate is out of its time".into());
     }

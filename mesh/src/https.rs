@@ -111,7 +111,8 @@ impl HttpsKey {
 pub struct HttpsIdentity {
     pem: String,
     key: PrivateKeyDer<'static>,
-    chain: [CertificateDer<'static>; 2],
+    /// The certificate, any cross-certificates, and the CA.
+    chain: Vec<CertificateDer<'static>>,
     validity: (Timestamp, Timestamp),
 }
 
@@ -126,10 +127,10 @@ impl HttpsIdentity {
     pub fn from_pem(pem: &str) -> Result<Self, CertificateError> {
         let malformed = |_| CertificateError::Malformed;
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(malformed)?;
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-        let chain: [_; 2] = chain.map_err(malformed)?.try_into().map_err(|_| CertificateError::Malformed)?;
+        let chain = certificate::all_from_pem(pem)?;
+        let [leaf, .., authority] = &chain[..] else { return Err(CertificateError::Malformed) };
         let pair = KeyPair::try_from(&key).map_err(|_| CertificateError::KeyType)?;
-        if certificate::leaf_key(&chain[0], &chain[1])? != pair.der_bytes() {
+        if certificate::leaf_key(leaf, authority)? != pair.der_bytes() {
             return Err(CertificateError::KeyType);
         }
         let validity = certificate::validity(&chain[0])?;
@@ -142,11 +143,11 @@ impl HttpsIdentity {
     }
 
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
-        self.chain.to_vec()
+        self.chain.clone()
     }
 
     pub fn authority_der(&self) -> &CertificateDer<'static> {
-        &self.chain[1]
+        &self.chain[self.chain.len() - 1]
     }
 
     pub fn authority_pem(&self) -> String {

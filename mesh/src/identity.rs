@@ -2,9 +2,12 @@
 //!
 //! ```text
 //! DIR/node.key          PKCS#8 of the ed25519 key; generated once, never leaves the server
-//! DIR/node.pem          the node's certificate; renewed at half of its lifetime
+//! DIR/node.pem          the node's certificate; renewed at half of its lifetime. After a replacement of the CA
+//!                       it is followed by the cross-certificates and the CA
 //! DIR/authority.pem     the certificate of the city's CA
-//! DIR/city.key          on voters: decrypts the CA's sealed key
+//! DIR/city.key          on voters: decrypts the sealed key of the city's first CA
+//! DIR/city.key.HEX      the same for a later CA, by its fingerprint
+//! DIR/members           the members' keys and the CAs, for the processes of the data paths
 //! DIR/https.pem         key and certificate for HTTPS, with the CA that browsers must trust
 //! DIR/browsers.pem      only that CA, for users to copy
 //! ```
@@ -27,12 +30,13 @@ use ring::{
     signature::{Ed25519KeyPair, KeyPair as _},
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
-use scp_model::{NodeId, PublicKey};
+use scp_model::{Digest, NodeId, PublicKey};
 
 use crate::{
     authority::CityKey,
     certificate::{self, Certificate, CertificateError},
     https::HttpsIdentity,
+    members::Members,
 };
 
 /// Why an identity could not be read, made or kept.
@@ -114,7 +118,7 @@ pub struct Identity {
     pub key: NodeKey,
     certificate_pem: String,
     authority_pem: String,
-    chain: [CertificateDer<'static>; 2],
+    chain: Vec<CertificateDer<'static>>,
     facts: Certificate,
 }
 
@@ -122,9 +126,10 @@ impl Identity {
     /// Checks that the certificate is the key's and the authority's. It may have expired: an expired
     /// identity is still good for being renewed.
     pub fn new(key: NodeKey, certificate_pem: &str, authority_pem: &str) -> Result<Self, IdentityError> {
-        let leaf = certificate::from_pem(certificate_pem)?;
+        let mut chain = certificate::all_from_pem(certificate_pem)?;
         let authority = certificate::from_pem(authority_pem)?;
-        let facts = certificate::issued_by(&leaf, &authority)?;
+        let facts = certificate::issued_by(&chain[0], &authority)?;
+        chain.push(authority);
         if facts.public_key != key.public_key() {
             return Err(IdentityError::WrongKey);
         }
@@ -132,9 +137,24 @@ impl Identity {
             key,
             certificate_pem: certificate_pem.to_owned(),
             authority_pem: authority_pem.to_owned(),
-            chain: [leaf, authority],
+            chain,
             facts,
         })
+    }
+
+    /// From a certificate of `authority_pem`, or from a whole chain that ends with its own CA.
+    fn from_text(key: NodeKey, text: &str, authority_pem: &str) -> Result<Self, IdentityError> {
+        match text.rfind("-----BEGIN CERTIFICATE").filter(|at| !text[..*at].trim().is_empty()) {
+            Some(at) => Self::new(key, &text[..at], &text[at..]),
+            None => Self::new(key, text, authority_pem),
+        }
+    }
+
+    /// The same key with a new certificate: of the same CA, or a whole chain that ends with a successor of it.
+    pub fn renewed(&self, text: &str) -> Result<Self, IdentityError> {
+        let renewed = Self::from_text(self.key.clone(), text, &self.authority_pem)?;
+        certificate::chained_to(&renewed.chain, self.authority_der())?;
+        Ok(renewed)
     }
 
     pub fn id(&self) -> NodeId {
@@ -151,11 +171,11 @@ impl Identity {
 
     /// The node's certificate and the authority's, for TLS (mesh and HTTPS alike).
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
-        self.chain.to_vec()
+        self.chain.clone()
     }
 
     pub fn authority_der(&self) -> &CertificateDer<'static> {
-        &self.chain[1]
+        &self.chain[self.chain.len() - 1]
     }
 
     pub fn certificate(&self) -> &Certificate {
@@ -175,6 +195,11 @@ const AUTHORITY_CERTIFICATE: &str = "authority.pem";
 const CITY_KEY: &str = "city.key";
 const HTTPS: &str = "https.pem";
 const BROWSERS: &str = "browsers.pem";
+const MEMBERS: &str = "members";
+
+fn city_key_file(authority: Option<Digest>) -> String {
+    authority.map_or_else(|| CITY_KEY.to_owned(), |fingerprint| format!("{CITY_KEY}.{fingerprint}"))
+}
 
 impl IdentityDirectory {
     /// Creates the directory (mode 0700) when it is missing.
@@ -209,19 +234,31 @@ impl IdentityDirectory {
         else {
             return Ok(None);
         };
-        Identity::new(key, &certificate, &authority).map(Some)
+        Identity::from_text(key, &certificate, &authority).map(Some)
     }
 
     /// Keeps certificate and authority; the authority first, so that a crash between the two leaves a
     /// node that has not joined.
     pub fn store(&self, identity: &Identity) -> Result<(), IdentityError> {
+        if identity.chain.len() > 2 {
+            // The CA may change, so the first file must be complete by itself.
+            let whole = [&*identity.certificate_pem, &identity.authority_pem].concat();
+            self.replace(NODE_CERTIFICATE, whole.as_bytes())?;
+            return self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes());
+        }
         self.replace(AUTHORITY_CERTIFICATE, identity.authority_pem.as_bytes())?;
         self.replace(NODE_CERTIFICATE, identity.certificate_pem.as_bytes())
     }
 
     /// Leaves the city: certificates and city key go, the node's key stays.
     pub fn forget_city(&self) -> Result<(), IdentityError> {
-        for name in [NODE_CERTIFICATE, CITY_KEY, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS] {
+        let names = fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let keys = names.filter(|name| name.to_string_lossy().starts_with(CITY_KEY));
+        for name in [NODE_CERTIFICATE, AUTHORITY_CERTIFICATE, HTTPS, BROWSERS, MEMBERS]
+            .map(Into::into)
+            .into_iter()
+            .chain(keys)
+        {
             let path = self.path.join(name);
             match fs::remove_file(&path) {
                 Ok(()) => {}
@@ -233,16 +270,35 @@ impl IdentityDirectory {
     }
 
     pub fn store_city_key(&self, key: &CityKey) -> Result<(), IdentityError> {
-        self.replace(CITY_KEY, key.bytes())
+        self.store_city_key_of(None, key)
+    }
+
+    /// `authority`: the fingerprint of the CA whose key it opens; none for the city's first CA.
+    pub fn store_city_key_of(&self, authority: Option<Digest>, key: &CityKey) -> Result<(), IdentityError> {
+        self.replace(&city_key_file(authority), key.bytes())
+    }
+
+    pub fn store_members(&self, members: &Members) -> Result<(), IdentityError> {
+        self.replace(MEMBERS, members.to_text().as_bytes())
+    }
+
+    /// None: `scpd` has not written them yet.
+    pub fn load_members(&self) -> Result<Option<Members>, IdentityError> {
+        Ok(self.read_text(MEMBERS)?.and_then(|text| Members::from_text(&text)))
     }
 
     /// The city's key, on a node that was given it.
     pub fn load_city_key(&self) -> Result<Option<CityKey>, IdentityError> {
-        let Some(bytes) = self.read(CITY_KEY)? else { return Ok(None) };
+        self.load_city_key_of(None)
+    }
+
+    pub fn load_city_key_of(&self, authority: Option<Digest>) -> Result<Option<CityKey>, IdentityError> {
+        let name = city_key_file(authority);
+        let Some(bytes) = self.read(&name)? else { return Ok(None) };
         match <[u8; 32]>::try_from(bytes.as_slice()) {
             Ok(bytes) => Ok(Some(CityKey::from_bytes(bytes))),
             Err(_) => Err(IdentityError::Damaged {
-                path: self.path.join(CITY_KEY),
+                path: self.path.join(name),
                 why: format!("{} bytes instead of 32", bytes.len()),
             }),
         }

@@ -54,6 +54,7 @@ pub mod renew;
 mod restart;
 mod serve;
 pub mod stream;
+mod succession;
 pub mod suite;
 #[cfg(test)]
 mod testing;

@@ -9,16 +9,22 @@
 //! issued before              ──▶ missing from our state only because it was removed: refused
 //! ```
 //! A removed node's last certificate predates its removal, so every node that knows of the removal refuses it. Its key is
-//! refused permanently: no node renews a certificate for it.
+//! refused permanently: no node renews a certificate for it. But whoever has the CA's key can certify a new one, so after a
+//! replacement of the CA, a former CA vouches only for keys in the list.
 
 use std::{
     collections::BTreeMap,
     ops::{Deref, DerefMut},
 };
 
+use data_encoding::BASE64;
+use rustls::pki_types::CertificateDer;
 use scp_model::{NodeId, PublicKey, Timestamp};
 
-use crate::{certificate::Certificate, join::CLOCK_SKEW_MS_MAX};
+use crate::{
+    certificate::{self, Certificate},
+    join::CLOCK_SKEW_MS_MAX,
+};
 
 /// By how much the clock that issued a certificate and the one that stamped our state may differ.
 const SKEW_MS: u64 = 2 * CLOCK_SKEW_MS_MAX;
@@ -29,12 +35,14 @@ pub struct Members {
     keys: BTreeMap<NodeId, PublicKey>,
     /// Time of the last command in the state that the keys are from.
     known_until: Timestamp,
+    /// The city's CA, followed by the former ones.
+    authorities: Vec<CertificateDer<'static>>,
 }
 
 /// Nobody, and that is certain.
 impl Default for Members {
     fn default() -> Self {
-        Self { keys: BTreeMap::new(), known_until: Timestamp(u64::MAX) }
+        Self { keys: BTreeMap::new(), known_until: Timestamp(u64::MAX), authorities: Vec::new() }
     }
 }
 
@@ -74,6 +82,61 @@ impl Members {
     pub fn known_until(mut self, time: Timestamp) -> Self {
         self.known_until = time;
         self
+    }
+
+    /// The same keys, with the city's CA and the former ones, in PEM.
+    #[must_use]
+    pub fn with_authorities<'a>(mut self, authorities: impl IntoIterator<Item = &'a str>) -> Self {
+        self.authorities =
+            authorities.into_iter().filter_map(|pem| certificate::from_pem(pem).ok()).collect();
+        self
+    }
+
+    /// The CA that vouches for unknown keys, on a node whose certificate is from `own`. Either may be the newer one.
+    pub(crate) fn newest<'a>(&'a self, own: &'a [u8]) -> &'a [u8] {
+        let is_listed = self.authorities.iter().any(|it| **it == *own);
+        self.authorities.first().filter(|_| is_listed).map_or(own, |it| it)
+    }
+
+    /// The certificate of a listed key, from any CA that the city has had.
+    pub(crate) fn of_member(&self, leaf: &[u8]) -> Option<Certificate> {
+        let facts = self.authorities.iter().find_map(|it| certificate::issued_by(leaf, it).ok())?;
+        (self.look_up(&facts) == Known::Member).then_some(facts)
+    }
+
+    /// Whether a connection must end that was accepted under the list `before`.
+    pub fn excludes(&self, node: NodeId, before: &Self) -> bool {
+        let has_new_authority = self.authorities.first() != before.authorities.first();
+        !self.contains_key(&node) && (before.contains_key(&node) || has_new_authority)
+    }
+
+    /// Whether both have the same keys and CAs.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.keys, &self.authorities) == (&other.keys, &other.authorities)
+    }
+
+    /// For processes without access to the state: the time, then a line for each key and each CA.
+    pub fn to_text(&self) -> String {
+        let keys = self.keys.values().map(|key| format!("key {}\n", BASE64.encode(&key.0)));
+        let authorities = self.authorities.iter().map(|der| format!("ca {}\n", BASE64.encode(der)));
+        std::iter::once(format!("{}\n", self.known_until.0)).chain(keys).chain(authorities).collect()
+    }
+
+    pub fn from_text(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let mut members = Self::default().known_until(Timestamp(lines.next()?.parse().ok()?));
+        for (word, value) in lines.filter_map(|line| line.split_once(' ')) {
+            let bytes = BASE64.decode(value.as_bytes()).ok()?;
+            match word {
+                "key" => {
+                    let key = PublicKey(bytes.try_into().ok()?);
+                    members.keys.insert(certificate::node_id(&key), key);
+                }
+                "ca" => members.authorities.push(bytes.into()),
+                _ => {}
+            }
+        }
+        Some(members)
     }
 
     pub(crate) fn look_up(&self, certificate: &Certificate) -> Known {

@@ -338,14 +338,13 @@ impl Shared {
         connection: &quinn::Connection,
     ) -> Result<(Certificate, Standing), tls::Outsider> {
         let chain = peer_chain(connection).unwrap_or_default();
-        let leaf = chain.first().map(|leaf| leaf.as_ref()).unwrap_or_default();
         let members = self.ports.members.borrow().clone();
         let now = self.ports.clock.now();
         let (authority, we_are_valid) = {
             let papers = self.papers();
             (papers.authority.clone(), papers.ours.is_valid_at(now))
         };
-        let (facts, standing) = tls::judge(leaf, &authority, members.as_deref(), now)?;
+        let (facts, standing) = tls::judge(&chain, &authority, members.as_deref(), now)?;
         if self.removed().contains(&facts.node()) {
             return Err(tls::Outsider::NotAMember(facts.node()));
         }
@@ -406,7 +405,9 @@ async fn follow_members(shared: Arc<Shared>) {
             removed.retain(|id| !now.contains_key(id));
             let removed = removed.clone();
             let is_out = |link: &Arc<Link>| {
-                removed.contains(&link.peer) || now.look_up(&link.certificate) == Known::Removed
+                removed.contains(&link.peer)
+                    || before.as_ref().is_some_and(|before| now.excludes(link.peer, before))
+                    || now.look_up(&link.certificate) == Known::Removed
             };
             for link in shared.links().into_iter().filter(is_out) {
                 link.close(CloseCode::NotAMember, "the node was removed from the city");

@@ -61,17 +61,15 @@ pub async fn renew(
     Err(last)
 }
 
-/// The voter's answer to a request on the renew lane: the new certificate's PEM as issued by
-/// [`crate::Authority::issue`].
+/// The voter's answer to a request on the renew lane: the text for [`Identity::renewed`].
 pub fn reply(certificate_pem: &str) -> Bytes {
     Bytes::copy_from_slice(certificate_pem.as_bytes())
 }
 
 fn accept(identity: &Identity, reply: &[u8]) -> Result<Identity, String> {
     let pem = std::str::from_utf8(reply).map_err(|error| error.to_string())?;
-    let new = Identity::new(identity.key.clone(), pem, identity.authority_pem());
-    let new = new.map_err(|error| error.to_string())?;
-    if new.certificate() == identity.certificate() {
+    let new = identity.renewed(pem).map_err(|error| error.to_string())?;
+    if (new.certificate(), new.authority_der()) == (identity.certificate(), identity.authority_der()) {
         return Err("it is the present one".into());
     }
     Ok(new)

@@ -1,9 +1,9 @@
 //! Mutual TLS over TCP between members, for processes that outlive `scpd` and its mesh. Both sides are checked as in the mesh,
-//! but the member list is not available: the caller must know which peer it expects.
+//! against the list of members that `scpd` keeps in the identity directory.
 
 use std::{io, sync::Arc};
 
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{CertificateDer, ServerName};
 use scp_model::{NodeId, Timestamp};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -12,8 +12,8 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use crate::{
-    Identity,
-    tls::{self, Outsider},
+    Identity, Members,
+    tls::{self, Outsider, Standing},
 };
 
 /// Spoken with whoever keeps volumes.
@@ -30,12 +30,13 @@ pub async fn connect(
     stream: TcpStream,
 ) -> io::Result<client::TlsStream<TcpStream>> {
     stream.set_nodelay(true)?;
-    connect_over(identity, node, stream).await
+    connect_over(identity, None, node, stream).await
 }
 
 /// The same over any stream.
 pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
+    members: Option<&Members>,
     node: NodeId,
     stream: S,
 ) -> io::Result<client::TlsStream<S>> {
@@ -43,9 +44,7 @@ pub async fn connect_over<S: AsyncRead + AsyncWrite + Unpin>(
         tls::dialer(identity.chain(), identity.key.to_tls(), ALPN_VOLUME).map_err(io::Error::other)?;
     let name = ServerName::try_from(tls::server_name(node)).map_err(io::Error::other)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-    let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let leaf = leaf.ok_or_else(|| refused("the other side has no certificate"))?;
-    judge(identity, leaf).map_err(refused)?;
+    judge(identity, members, stream.get_ref().1.peer_certificates().unwrap_or_default()).map_err(refused)?;
     Ok(stream)
 }
 
@@ -55,25 +54,32 @@ pub async fn accept(
     stream: TcpStream,
 ) -> io::Result<(NodeId, server::TlsStream<TcpStream>)> {
     stream.set_nodelay(true)?;
-    accept_over(identity, stream).await
+    accept_over(identity, None, stream).await
 }
 
 /// The same over any stream.
 pub async fn accept_over<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
+    members: Option<&Members>,
     stream: S,
 ) -> io::Result<(NodeId, server::TlsStream<S>)> {
     let config =
         tls::acceptor(identity.chain(), identity.key.to_tls(), &[ALPN_VOLUME]).map_err(io::Error::other)?;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
-    let leaf = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let leaf = leaf.ok_or_else(|| refused("the other side has no certificate"))?;
-    let node = judge(identity, leaf).map_err(refused)?;
+    let node = judge(identity, members, stream.get_ref().1.peer_certificates().unwrap_or_default())
+        .map_err(refused)?;
     Ok((node, stream))
 }
 
-fn judge(identity: &Identity, leaf: &[u8]) -> Result<NodeId, Outsider> {
+fn judge(
+    identity: &Identity,
+    members: Option<&Members>,
+    chain: &[CertificateDer<'_>],
+) -> Result<NodeId, Outsider> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let now = Timestamp(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
-    tls::judge(leaf, identity.authority_der(), None, now).map(|(facts, _)| facts.node())
+    match tls::judge(chain, identity.authority_der(), members, now)? {
+        (facts, Standing::Full) => Ok(facts.node()),
+        (facts, Standing::RenewOnly) => Err(Outsider::Expired(facts.node())),
+    }
 }

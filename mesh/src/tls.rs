@@ -67,12 +67,15 @@ pub(crate) enum Outsider {
 
 /// Judges a proven key by its certificate, the city's authority, its members and the clock.
 pub(crate) fn judge(
-    leaf: &[u8],
+    chain: &[CertificateDer<'_>],
     authority: &[u8],
     members: Option<&Members>,
     now: Timestamp,
 ) -> Result<(Certificate, Standing), Outsider> {
-    let facts = certificate::issued_by(leaf, authority)?;
+    let authority = members.map_or(authority, |members| members.newest(authority));
+    // A member that was off during a replacement of the CA still has a certificate from the former one.
+    let of_member = || members?.of_member(chain.first()?);
+    let facts = certificate::chained_to(chain, authority).or_else(|error| of_member().ok_or(error))?;
     let standing = judge_membership(&facts, members, now)?;
     Ok((facts, standing))
 }

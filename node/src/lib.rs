@@ -36,14 +36,15 @@ pub use consensus::{
 pub use federation::{cities, treaty, vault};
 pub use identity::{
     admit, birthplace, encryption, init_city, issuer, leave, log_owner, removal, renewal, second_server,
+    secrets,
 };
 pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
-pub use startup::{addresses, config, core, daemon, member, release, server, services};
+pub use startup::{addresses, config, core, daemon, member, private_files, release, server, services};
 pub use workloads::{
     agent_loop, apps, chunks, databases, metadata, networks, probes, reboot, scrub, shutdown, volume_backups,
 };
 
-use identity::erase;
+use identity::{erase, succession};
 use listeners::cluster_errors;
 use workloads::{database_certificates, disks, firmware, leftovers, vm_capture, volumes};

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, Parser};
 use mimalloc::MiMalloc;
 use rustix::fs::{FlockOperation, flock};
+use scp_api::server::reader;
 use scp_host::priority;
 use scp_node::{
     config::{Config, Flags},
@@ -59,6 +60,9 @@ fn main() -> Result<ExitCode> {
         let ended = ended.with_context(|| format!("{word} is not started with these arguments"))?;
         return ended.map(|()| ExitCode::SUCCESS).with_context(|| format!("{word} failed"));
     }
+    if arguments == [reader::COMMAND] {
+        return Ok(reader::main().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS));
+    }
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");
     }
@@ -72,7 +76,7 @@ fn main() -> Result<ExitCode> {
         print!("{}", serve::CONSOLE.licenses);
         return Ok(ExitCode::SUCCESS);
     }
-    let config = Config::load(Flags::parse())?;
+    let config = Config { reader: Some(reader_program), ..Config::load(Flags::parse())? };
     log(&config);
     let refused = priority::raise();
     if !refused.is_empty() {
@@ -80,7 +84,13 @@ fn main() -> Result<ExitCode> {
     }
     std::fs::create_dir_all(&config.data_dir)
         .with_context(|| format!("cannot create {}", config.data_dir.display()))?;
+    config
+        .socket
+        .parent()
+        .map_or(Ok(()), std::fs::create_dir_all)
+        .context("cannot create the socket's directory")?;
     let _lock = lock(&config.data_dir)?;
+    scp_node::private_files::close(&config);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -91,6 +101,13 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::from(EXIT_NO_RESTART));
     }
     Err(error)
+}
+
+/// This program, with the priority of tenants.
+fn reader_program() -> std::io::Result<std::process::Command> {
+    let path = std::env::current_exe()?.to_string_lossy().into_owned();
+    // An upgrade has replaced the file.
+    Ok(priority::tenant(path.strip_suffix(" (deleted)").unwrap_or(&path)))
 }
 
 async fn run(config: Config) -> Result<()> {
@@ -145,7 +162,8 @@ fn log(config: &Config) {
 /// Keeps a second `scpd` off this directory, for as long as the file is open.
 fn lock(data_dir: &Path) -> Result<File> {
     let path = data_dir.join("lock");
-    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    let file =
+        scp_host::file::create_private(&path).with_context(|| format!("cannot create {}", path.display()))?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => {

@@ -14,7 +14,7 @@ use scp_model::{
         RecordAccess, RecordApiTokenUse, RecordAttempt, ReplacePrimary, RequestJoin, RestoreFromTrash,
         RevokeApiToken, RevokeJoinToken, SetController, SetDataClass, SetDataRules, SetJoinApproval,
         SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp, SetTrashRetention,
-        SetTunnelEncryption, SettingsChange, UpdateUser,
+        SetTunnelEncryption, SettingsChange, UpdateUser, UseSecondFactor, UsedCode,
     },
     database::{Database, Durability, Engine, RESOURCES_MIN},
     directory::{Blob, Credential, Entry, EntryKind},
@@ -225,7 +225,8 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         Command::ChangeDirectory(Box::new(ChangeDirectory { key, version: None, entry })),
         Command::CreateApiToken(Box::new(make)),
         Command::RecordApiTokenUse(RecordApiTokenUse { id: token }),
-        Command::SetTotp(SetTotp { user: id, secret: Some(TotpSecret(vec![6; 20])) }),
+        Command::SetTotp(SetTotp::plain(id, Some(TotpSecret(vec![6; 20])))),
+        Command::UseSecondFactor(UseSecondFactor { user: id, code: UsedCode::Step(1) }),
         Command::EndSession(EndSession {
             user: id,
             session: SessionId(id.0),

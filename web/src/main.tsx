@@ -1,9 +1,10 @@
 // The console's entry point.
 import { render } from "preact";
-import { resumeSession } from "./api/access";
+import { enrolling, resumeSession } from "./api/access";
 import { session } from "./api/client";
 import { openForm } from "./forms/model";
 import { chosenLanguage, language, loadLanguage } from "./i18n";
+import { Enrolment } from "./shell/Enrolment";
 import { Login } from "./shell/Login";
 import { theme } from "./shell/Preferences";
 import { Shell } from "./shell/Shell";
@@ -11,7 +12,9 @@ import { useStore } from "./store";
 
 function Console() {
   const { code } = useStore(language);
-  return useStore(session) ? <Shell key={code} /> : <Login key={code} />;
+  const user = useStore(enrolling);
+  if (!useStore(session)) return <Login key={code} />;
+  return user ? <Enrolment key={code} user={user} /> : <Shell key={code} />;
 }
 
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");

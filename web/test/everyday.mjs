@@ -158,6 +158,8 @@ export async function secondFactor(user) {
   await user.dialog.getByLabel("Current password").fill(PASSWORD);
   await user.dialog.getByLabel("Code from your authenticator app").fill(code(secret, 0));
   await user.page.keyboard.press("Enter");
+  await user.dialog.getByText("Recovery codes").waitFor();
+  await user.page.keyboard.press("Escape");
   await user.main.getByRole("button", { name: "Turn off two-factor login" }).waitFor();
   user.expected = ["401"];
   await user.page.getByRole("button", { name: "Log out" }).click();

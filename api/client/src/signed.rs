@@ -7,7 +7,8 @@
 //! signature: BASE64   ed25519, by the node's key, over every byte before this line
 //! ```
 //! The verifier obtains the CA certificate separately. The node's certificate lasts only a week, so it must have been valid
-//! when the document was created.
+//! when the document was created. After a replacement of the CA, cross-certificates follow the node's, and the verifier's
+//! [text of trusted CAs](trusted_text) lists the former ones for earlier documents.
 
 use ed25519_dalek::{Signature, VerifyingKey, pkcs8::DecodePublicKey};
 use rustls::{
@@ -18,6 +19,8 @@ use rustls::{
     server::ParsedCertificate,
 };
 
+use scp_model::tenancy::City;
+
 use crate::v1::{AuditList, AuditStatement, CatalogEntry, ExportStatement, ProjectErasure, Time, Where};
 
 const WHERE: &str = "Storm Cloud Platform: where data is, signed, form 1";
@@ -26,6 +29,7 @@ const AUDIT_HASH: &str = "Storm Cloud Platform: hashes of two audit logs, signed
 const ORIGIN: &str = "Storm Cloud Platform: a published application, signed, form 1";
 const EXPORT: &str = "Storm Cloud Platform: an export of a project, signed, form 1";
 const ERASURE: &str = "Storm Cloud Platform: the erasure of a project, signed, form 1";
+const REPLACED: &str = "Replaced at ";
 const SIGNATURE: &str = "signature: ";
 /// At the beginning of a line, as no text within the JSON is.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
@@ -109,6 +113,11 @@ pub fn sign(said: &Said, certificate: &str, sign: impl FnOnce(&[u8]) -> [u8; 64]
 
 /// What was said, if nothing of it was changed since and a node of the city with this authority (PEM) has signed it.
 pub fn verify(text: &str, authority: &str) -> Result<Said, SignedError> {
+    verify_with_age(text, authority).map(|(said, _)| said)
+}
+
+/// The same, with the time at which the CA that vouches for it was replaced, if it was.
+pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time>), SignedError> {
     let rest = text.strip_suffix('\n').ok_or(SignedError::Form)?;
     let end = rest.rfind('\n').ok_or(SignedError::Form)? + 1;
     let (body, last) = rest.split_at(end);
@@ -116,13 +125,32 @@ pub fn verify(text: &str, authority: &str) -> Result<Said, SignedError> {
     let signature = data_encoding::BASE64.decode(signature.as_bytes()).map_err(|_| SignedError::Changed)?;
     let signature = Signature::from_slice(&signature).map_err(|_| SignedError::Changed)?;
     let (said, certificate) = body.split_at(body.find(CERTIFICATE).ok_or(SignedError::Form)?);
-    let certificate =
-        CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|_| SignedError::Changed)?;
-    let key = key_of(&certificate).ok_or(SignedError::Changed)?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
+    let chain = chain.map_err(|_| SignedError::Changed)?;
+    let key = chain.first().and_then(key_of).ok_or(SignedError::Changed)?;
     key.verify_strict(body.as_bytes(), &signature).map_err(|_| SignedError::Changed)?;
     let said = Said::read(said).ok_or(SignedError::Form)?;
-    is_of_city(&certificate, authority, said.answered_at().0.0)?;
-    Ok(said)
+    let at_ms = said.answered_at().0.0;
+    let Err(error) = is_of_city(&chain, authority, at_ms) else { return Ok((said, None)) };
+    let mut former = former_authorities(authority).filter(|(until, _)| at_ms <= until.0.0);
+    let signer = former.find(|(_, former)| is_of_city(&chain, former, at_ms).is_ok());
+    signer.map(|(until, _)| (said, Some(until))).ok_or(error)
+}
+
+/// The city's CA in PEM, followed by the former ones. TLS libraries skip those, because their label is not `CERTIFICATE`.
+pub fn trusted_text(city: &City) -> String {
+    let former = city.former_authorities.iter().map(|it| {
+        let certificate = it.certificate.replace(" CERTIFICATE-----", " FORMER CA-----");
+        format!("{REPLACED}{}\n{certificate}", Time(it.replaced_at))
+    });
+    std::iter::once(city.ca_certificate.clone()).chain(former).collect()
+}
+
+fn former_authorities(trusted: &str) -> impl Iterator<Item = (Time, String)> {
+    trusted.split(REPLACED).skip(1).filter_map(|text| {
+        let (time, certificate) = text.split_once('\n')?;
+        Some((time.trim().parse().ok()?, certificate.replace(" FORMER CA-----", " CERTIFICATE-----")))
+    })
 }
 
 /// The content of a document, for a caller that has somebody else verify it.
@@ -136,14 +164,15 @@ fn key_of(certificate: &CertificateDer<'_>) -> Option<VerifyingKey> {
 }
 
 /// That the authority had signed it, and that it was valid then.
-fn is_of_city(certificate: &CertificateDer<'_>, authority: &str, at_ms: u64) -> Result<(), SignedError> {
+fn is_of_city(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Result<(), SignedError> {
     let bad = |error: &dyn std::fmt::Display| SignedError::Authority { why: error.to_string() };
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(authority.as_bytes()).map_err(|error| bad(&error))?;
     roots.add(authority).map_err(|error| bad(&error))?;
     let signer = |error: rustls::Error| SignedError::Signer { why: error.to_string() };
+    let (certificate, cross) = chain.split_first().ok_or(SignedError::Form)?;
     let parsed = ParsedCertificate::try_from(certificate).map_err(signer)?;
     let at = UnixTime::since_unix_epoch(std::time::Duration::from_millis(at_ms));
     let algorithms = ring::default_provider().signature_verification_algorithms.all;
-    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &[], at, algorithms).map_err(signer)
+    verify_server_cert_signed_by_trust_anchor(&parsed, &roots, cross, at, algorithms).map_err(signer)
 }

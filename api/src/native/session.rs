@@ -32,6 +32,8 @@ use crate::{
 /// which it finds out.
 pub const FRESH_MS_MAX: u64 = 3_000;
 /// Who connects has this long to say who they are.
+/// What is read before the token is checked: the token, and the filter of a watch.
+const HELLO_BYTES_MAX: u64 = 16 << 10;
 const HELLO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Serves streams of users' programs.
@@ -51,7 +53,8 @@ impl Native {
     /// Serves one stream until it ends.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Send + 'static) {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let hello = timeout(HELLO_TIMEOUT, read_frame(&mut reader)).await;
+        let mut first = tokio::io::AsyncReadExt::take(&mut reader, HELLO_BYTES_MAX);
+        let hello = timeout(HELLO_TIMEOUT, read_frame(&mut first)).await;
         let Ok(Ok(Some(Hello { token, purpose }))) = hello else { return };
         let token = match self.admit(&token).await {
             Ok(token) => token,

@@ -3,11 +3,12 @@
 //! | role | permissions |
 //! |---|---|
 //! | admin | everything. Only admins manage departments, projects, quotas, users, overcommit ratios, alerts and treaties, |
-//! | | approve new servers, allow database extensions, and set the console's certificate and the recovery code |
+//! | | approve new servers, allow database extensions, and set the console's certificate and the recovery code, |
+//! | | the mail relay, mirrors and runtimes |
 //! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
 //! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |
-//! | manager of a project | a member's permissions; grant roles in the project and classify its data |
+//! | manager of a project | a member's permissions; grant roles in the project, describe it and classify its data |
 //! | member | VMs, images, keypairs and networks of the project; consoles |
 //! | reader | read the same resources, but not consoles, which show a guest's output |
 //! | anyone with a token | status, flavors, departments, external networks, public images, their own account |
@@ -149,6 +150,7 @@ actions! {
     VmRead, VmExplain, VmManage, VmConsole, EventRead,
     ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage, DatabaseExtensionAllow,
     WhereRead, DataClassManage, AlertManage, AuditRead, AppPublish, TotpManage, ConsoleCertificateManage,
+    AppSourceManage,
 }
 
 impl Action {
@@ -198,6 +200,7 @@ impl Action {
             | Self::AppPublish
             | Self::TotpManage
             | Self::ConsoleCertificateManage
+            | Self::AppSourceManage
             | Self::AlertManage => false,
         }
     }
@@ -254,6 +257,7 @@ const fn rule(action: Action) -> Rule {
         | Action::TreatyManage
         | Action::DatabaseExtensionAllow
         | Action::ConsoleCertificateManage
+        | Action::AppSourceManage
         | Action::AlertManage => city(&[Admin]),
         Action::UserRead => Rule { everyone: false, own: true, city: &[Admin, Auditor], project: None },
         Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage | Action::TotpManage => {
@@ -375,6 +379,7 @@ mod tests {
         AppPublish        x . .  x . .  .
         TotpManage        x . .  . . .  .
         ConsoleCertificateManage x . .  . . .  .
+        AppSourceManage   x . .  . . .  .
     ";
 
     #[test]

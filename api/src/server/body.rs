@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::{
     body::Bytes,
-    extract::{FromRequest, FromRequestParts, Query, Request},
+    extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Query, Request},
     http::{StatusCode, header, request::Parts},
 };
 use serde::de::DeserializeOwned;
@@ -16,6 +16,20 @@ use crate::v1::{BODY_BYTES_MAX, Problem};
 /// A JSON body is small, and its request is given up after 30 s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A login has a name, a password of at most [`crate::v1::PASSWORD_BYTES_MAX`] bytes, and a code or a token.
+const STRANGER_BYTES_MAX: usize = 16 << 10;
+
+/// In a request's extensions: a lower limit than [`BODY_BYTES_MAX`].
+#[derive(Clone, Copy)]
+struct Limit(usize);
+
+/// Limits the body of a request that needs no login.
+pub(crate) fn of_stranger(mut request: Request) -> Request {
+    DefaultBodyLimit::max(STRANGER_BYTES_MAX).apply(&mut request);
+    request.extensions_mut().insert(Limit(STRANGER_BYTES_MAX));
+    request
+}
+
 /// A JSON body.
 pub(crate) struct Body<T>(pub(crate) T);
 
@@ -24,6 +38,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, server: &S) -> Result<Self, Problem> {
         let sum = request.extensions().get::<BodySum>().cloned();
+        let bytes_max = request.extensions().get().map_or(BODY_BYTES_MAX, |Limit(bytes)| *bytes);
         let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media = media.unwrap_or_default().split(';').next().unwrap_or_default().trim();
         if !media.eq_ignore_ascii_case("application/json") {
@@ -40,7 +55,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
         let read = timeout(BODY_TIMEOUT, Bytes::from_request(request, server)).await.map_err(|_| slow())?;
         let bytes = read.map_err(|rejection| match rejection.status() {
             StatusCode::PAYLOAD_TOO_LARGE => {
-                Problem::new(Code::TooLarge, format!("a body has at most {BODY_BYTES_MAX} bytes"))
+                Problem::new(Code::TooLarge, format!("a body has at most {bytes_max} bytes"))
             }
             _ => Problem::new(Code::MalformedRequest, rejection.body_text()),
         })?;

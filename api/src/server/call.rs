@@ -13,8 +13,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use scp_model::{
-    Actor, Command, Proposal, Rejection, RequestId, Subject, annotation::AnnotationChange, command::Amend,
+    Actor, Command, Level, Proposal, Rejection, RequestId, Subject,
+    annotation::AnnotationChange,
+    command::Amend,
+    keys::KeyName,
     label::LabelChanges,
+    secret::{self, HasSecrets},
 };
 use scp_state::{State, audit::subject_of};
 use serde::Serialize;
@@ -34,10 +38,11 @@ use super::{
     problem::{Code, shown},
     revocation::{Permit, PermitSlot},
     session, tag,
+    token::TokenError,
     view::Names,
 };
 use crate::{
-    cluster::{ByteStream, Cluster, Consistency, Snapshot},
+    cluster::{ByteStream, Cluster, ClusterError, Consistency, Snapshot},
     v1::{self, Problem},
 };
 
@@ -110,7 +115,8 @@ impl Call {
         let asked = consistency(parts)?;
         let consistency = if server.door == Door::City { Visit::consistency() } else { asked };
         let Snapshot { state, age_ms } = cluster.read(consistency).await?;
-        let identity = identify(&proof, &state, server, Check::Signature)?;
+        let check = if is_enrolment(parts) { Check::Enrolment } else { Check::Signature };
+        let identity = identify(&proof, &state, server, check)?;
         let key = Key::new(key, &identity, parts);
         let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
         let address = peer.map(|ConnectInfo(peer)| peer.ip().to_canonical());
@@ -164,8 +170,16 @@ impl Proof {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Check {
     Signature,
+    /// The same, but a user who must still enable a second factor gets an identity without roles.
+    Enrolment,
     /// It was verified when the stream began; is it still good?
     Again,
+}
+
+/// Whether the request is one of those that enable a second factor.
+fn is_enrolment(parts: &Parts) -> bool {
+    let path: Vec<&str> = parts.uri.path().split('/').collect();
+    matches!(path[..], ["", "v1", "whoami" | "session"] | ["", "v1", "users", _, "totp"])
 }
 
 pub(crate) fn identify(
@@ -178,7 +192,7 @@ pub(crate) fn identify(
     let token = match proof {
         Proof::Socket => return Ok(Identity::Local(cluster.node())),
         Proof::Treaty(visit) => {
-            if let (Check::Signature, Some(limit)) = (check, visit.limit(state)) {
+            if let (Check::Signature | Check::Enrolment, Some(limit)) = (check, visit.limit(state)) {
                 server.shared.visits.count(visit, limit)?;
             }
             return visit.judge(state, cluster.now()).map(Identity::Visitor);
@@ -186,10 +200,23 @@ pub(crate) fn identify(
         Proof::Token(token) => token,
     };
     server.shared.logouts.check(token)?;
-    Ok(match check {
-        Check::Signature => token.verify(&server.shared.signatures, state, cluster.now())?,
-        Check::Again => token.check(state, cluster.now())?,
-    })
+    let verified = match check {
+        Check::Signature | Check::Enrolment => token.verify(&server.shared.signatures, state, cluster.now()),
+        Check::Again => token.check(state, cluster.now()),
+    };
+    let Credential::Access(access) = token else { return Ok(verified?) };
+    if access.claims.is_provisional() && access.claims.signer != cluster.node() {
+        return Err(TokenError::Provisional.into());
+    }
+    match verified {
+        Err(TokenError::NotEnrolled) if check == Check::Enrolment => Ok(Identity::User {
+            id: access.claims.user,
+            city_roles: Default::default(),
+            grants: Default::default(),
+            token: None,
+        }),
+        other => Ok(other?),
+    }
 }
 
 fn bearer(headers: &HeaderMap) -> Result<Credential, Problem> {
@@ -294,6 +321,21 @@ impl Call {
             .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))?;
         self.permit.record(action, scope);
         Ok(())
+    }
+
+    /// Refuses what the city cannot store before all its servers are upgraded.
+    pub(crate) fn needs_level(&self, needed: Level) -> Result<(), Problem> {
+        let state = &self.state;
+        if state.level >= needed {
+            return Ok(());
+        }
+        let behind = state.held_back_by(needed, state.time).map(|node| node.profile.name.to_string());
+        Err(ClusterError::LevelTooLow { needed, level: state.level, behind: behind.collect() }.into())
+    }
+
+    /// A copy of a value with its secrets decrypted.
+    pub(crate) fn opened<T: HasSecrets + Clone>(&self, key: KeyName, value: &T) -> Result<T, Problem> {
+        Ok(secret::opened(value, |sealed| self.cluster().open_secret(key, sealed))?)
     }
 
     /// Another request of the same caller, which the server makes as a part of this one.

@@ -69,6 +69,8 @@ pub(crate) fn visible(identity: &Identity, event: &Event) -> bool {
     match (event.project, event.subject) {
         (Some(project), _) => authorize(identity, Action::EventRead, Scope::Project(project)).is_ok(),
         (None, Subject::User(user)) if identity.user() == Some(user) => true,
+        // The names of API tokens are their owners' affair.
+        (None, Subject::ApiToken(_)) => authorize(identity, Action::UserRead, Scope::City).is_ok(),
         (None, _) => authorize(identity, Action::CityEventRead, Scope::City).is_ok(),
     }
 }

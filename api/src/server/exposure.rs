@@ -5,28 +5,33 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, Read},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use bytes::{Buf, Bytes};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared, join_all},
 };
-use scp_model::{Digest, ImageId, ResourceId, app::Program, image::Image, sandbox::Power};
-use scp_package::{exposed_in_archive, served_directories};
+use scp_model::{ImageId, ResourceId, app::Program, image::Image, sandbox::Power};
+use scp_package::served_directories;
 use scp_state::apps::AppRecord;
 use tokio::{
-    runtime::Handle,
+    io::AsyncWriteExt,
+    net::unix::pipe,
     sync::Semaphore,
-    task::spawn_blocking,
     time::{Instant, timeout},
 };
 
-use super::{call::Call, routes::pull::chunks, view::Names};
-use crate::{cluster::Cluster, v1};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    call::Call,
+    reader::{Files, jobs::Job},
+    routes::pull::chunks,
+    view::Names,
+};
+use crate::v1;
 
 /// A request waits so long for a package to be read. A later request gets the result.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -41,12 +46,12 @@ pub(crate) struct Exposure {
     /// For each application, the last scan: of which release, and when it started.
     scans: Mutex<BTreeMap<ResourceId, (u64, Instant, Scan)>>,
     /// One package is read at a time.
-    reader: Arc<Semaphore>,
+    reader: Semaphore,
 }
 
 impl Default for Exposure {
     fn default() -> Self {
-        Self { scans: Mutex::default(), reader: Arc::new(Semaphore::new(1)) }
+        Self { scans: Mutex::default(), reader: Semaphore::new(1) }
     }
 }
 
@@ -103,48 +108,32 @@ fn scan(call: &Call, app: AppRecord<'_>) -> Option<Scan> {
     {
         return Some(scan.clone());
     }
-    let reader = shared.exposure.reader.clone();
-    let task = tokio::spawn(read(shared.cluster.clone(), reader, archive.clone(), program.clone()));
+    let task = tokio::spawn(read(shared.clone(), archive.clone(), program.clone()));
     let scan = task.map(|files| files.ok().flatten()).boxed().shared();
     scans.retain(|id, _| call.state.app(*id).is_some());
     scans.insert(app.resource.id, (release, Instant::now(), scan.clone()));
     Some(scan)
 }
 
-async fn read(
-    cluster: Arc<dyn Cluster>,
-    reader: Arc<Semaphore>,
-    archive: Image,
-    program: Program,
-) -> Option<Arc<[String]>> {
-    let _turn = reader.acquire().await.ok()?;
-    let list = cluster.image_piece(&archive, archive.content.manifest).await.ok()?;
-    let (id, pending) = (archive.id, chunks(&list).collect::<Vec<_>>().into_iter());
-    let bytes = ArchiveReader { runtime: Handle::current(), cluster, archive, pending, chunk: Bytes::new() };
-    let files = spawn_blocking(move || exposed_in_archive(bytes, &program)).await.ok()?;
-    files
+async fn read(shared: Arc<super::Shared>, archive: Image, program: Program) -> Option<Arc<[String]>> {
+    let _turn = shared.exposure.reader.acquire().await.ok()?;
+    let list = shared.cluster.image_piece(&archive, archive.content.manifest).await.ok()?;
+    let (mut sender, receiver) = pipe::pipe().ok()?;
+    let files = Files { input: Some(receiver.into_blocking_fd().ok()?.into()), output: None };
+    let (id, pending) = (archive.id, chunks(&list).collect::<Vec<_>>());
+    let cluster = shared.cluster.clone();
+    // If a chunk is missing, the reader finds the archive truncated.
+    let feeding = async move {
+        for digest in pending {
+            sender.write_all(&cluster.image_piece(&archive, digest).await.ok()?).await.ok()?;
+        }
+        Some(())
+    };
+    let _feeding = AbortOnDropHandle::new(tokio::spawn(feeding));
+    let job = Job::FindExposed { program: Box::new(program) };
+    let found = shared.staging.reader.run::<Vec<String>>(job, files, 0).await;
+    found
         .inspect_err(|error| tracing::warn!(%id, %error, "cannot search a package for private files"))
         .ok()
         .map(Into::into)
-}
-
-/// Fetches one chunk after another, for a blocking thread.
-struct ArchiveReader {
-    runtime: Handle,
-    cluster: Arc<dyn Cluster>,
-    archive: Image,
-    pending: std::vec::IntoIter<Digest>,
-    chunk: Bytes,
-}
-
-impl Read for ArchiveReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.chunk.is_empty()
-            && let Some(digest) = self.pending.next()
-        {
-            let chunk = self.runtime.block_on(self.cluster.image_piece(&self.archive, digest));
-            self.chunk = chunk.map_err(io::Error::other)?;
-        }
-        (&mut self.chunk).reader().read(buffer)
-    }
 }

@@ -51,6 +51,7 @@ mod openstack;
 mod page;
 pub mod password;
 mod probes;
+pub mod reader;
 mod refusal;
 mod resolve;
 pub(crate) mod revocation;
@@ -122,6 +123,8 @@ pub struct Options {
     pub open_metrics: bool,
     /// Raw packages are kept and unpacked here, in files without names.
     pub staging_dir: PathBuf,
+    /// Starts the process that reads tenants' files. None: a thread of this process reads them.
+    pub reader: Option<reader::Program>,
 }
 
 impl Default for Options {
@@ -136,6 +139,7 @@ impl Default for Options {
             idle_timeout: Duration::from_secs(60),
             open_metrics: false,
             staging_dir: std::env::temp_dir(),
+            reader: None,
         }
     }
 }
@@ -198,7 +202,10 @@ impl Api {
             visits: cities::Visits::default(),
             event_cache: EventCache::default(),
             meter: Meter::new(),
-            staging: staging::Staging::new(options.staging_dir.clone()),
+            staging: staging::Staging::new(reader::Reader {
+                program: options.reader,
+                directory: options.staging_dir.clone(),
+            }),
             exposure: exposure::Exposure::default(),
             requests: places(options.requests_max),
             watches: places(options.watches_max),

@@ -1,4 +1,4 @@
-//! Raw archives that wait on this node for their deployment, and the threads that read them.
+//! Raw archives that wait on this node for their deployment, and the [readers](super::reader) that work on them.
 //!
 //! # Guarantees
 //! - No file has a name, so the kernel frees all of them when the process ends, however it ends.
@@ -10,19 +10,16 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io,
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use scp_model::{NodeId, ProjectId, Rejection, Timestamp, UserId, explain::Obstacle, image::Visibility};
-use scp_package::{ErrorKind, Limits, Workspace};
+use scp_package::Limits;
 use scp_state::{State, feasibility};
+use serde::de::DeserializeOwned;
 use tokio::{
     io::AsyncWriteExt,
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -35,6 +32,7 @@ use super::{
     Shared,
     errors::internal,
     problem::{Code, shown},
+    reader::{Failure, Files, Reader, jobs::Job},
 };
 use crate::{cluster::Consistency, v1::Problem};
 
@@ -53,8 +51,6 @@ const COPIES: u64 = 3 * READERS_MAX as u64;
 /// For the Raft log and the workloads.
 const RESERVE_BYTES: u64 = 512 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// WordPress takes seconds.
-const READ_WITHIN: Duration = Duration::from_secs(120);
 
 /// One archive.
 pub(crate) struct Staged {
@@ -68,26 +64,17 @@ pub(crate) struct Staged {
 }
 
 pub(crate) struct Staging {
-    directory: PathBuf,
+    pub(crate) reader: Reader,
     /// By ids that sort by time.
     archives: Mutex<BTreeMap<Uuid, Arc<Staged>>>,
     room: Arc<Semaphore>,
     readers: Arc<Semaphore>,
 }
 
-/// Stops a reader whose request has ended.
-struct StopOnDrop(Arc<AtomicBool>);
-
-impl Drop for StopOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
-
 impl Staging {
-    pub(crate) fn new(directory: PathBuf) -> Self {
+    pub(crate) fn new(reader: Reader) -> Self {
         let (room, readers) = (Arc::new(Semaphore::new(ROOM_MIB)), Arc::new(Semaphore::new(READERS_MAX)));
-        Self { directory, archives: Mutex::default(), room, readers }
+        Self { reader, archives: Mutex::default(), room, readers }
     }
 
     fn archives(&self) -> MutexGuard<'_, BTreeMap<Uuid, Arc<Staged>>> {
@@ -105,7 +92,7 @@ impl Staging {
     }
 
     async fn spare_bytes(&self) -> Result<u64, Problem> {
-        let directory = self.directory.clone();
+        let directory = self.reader.directory.clone();
         let disk = spawn_blocking(move || rustix::fs::statvfs(&directory)).await;
         let disk =
             disk.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error.into()))?;
@@ -123,10 +110,7 @@ impl Staging {
         if self.spare_bytes().await? < length.saturating_mul(COPIES + 1) {
             return Err(disk_full());
         }
-        let directory = self.directory.clone();
-        let file = spawn_blocking(move || tempfile::tempfile_in(directory)).await;
-        let file = file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))?;
-        let (mut file, mut body) = (tokio::fs::File::from_std(file), std::pin::pin!(body));
+        let (mut file, mut body) = (tokio::fs::File::from_std(self.new_file().await?), std::pin::pin!(body));
         while let Some(bytes) = body.next().await {
             let broken = |error| Problem::new(Code::BadContent, format!("the upload is incomplete: {error}"));
             file.write_all(&bytes.map_err(broken)?).await.map_err(|error| unwritten(&error))?;
@@ -135,35 +119,35 @@ impl Staging {
         Ok((Arc::new(file.into_std().await), room))
     }
 
-    /// Runs `work` on a thread of its own, within the bounds.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// A file without a name.
+    pub(crate) async fn new_file(&self) -> Result<File, Problem> {
+        let directory = self.reader.directory.clone();
+        let file = spawn_blocking(move || tempfile::tempfile_in(directory)).await;
+        file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
+    }
+
+    /// Has a reader execute a job, within the bounds. A job that writes gets `output`.
+    pub(crate) async fn read<T: DeserializeOwned>(
         &self,
-        work: impl FnOnce(Workspace) -> scp_package::Result<T> + Send + 'static,
+        job: Job,
+        input: Option<&File>,
+        output: Option<&File>,
     ) -> Result<T, Problem> {
-        let place = timeout(WAIT_MAX, self.readers.clone().acquire_owned()).await.map_err(|_| busy())?;
-        let (usual, stop) = (Limits::default(), StopOnDrop(Arc::default()));
-        let limits = Limits { bytes: usual.bytes.min(self.spare_bytes().await? / COPIES), ..usual };
-        let workspace = Workspace { limits, directory: Some(self.directory.clone()), stop: stop.0.clone() };
-        let reader = spawn_blocking(move || {
-            let _place = place;
-            work(workspace)
-        });
-        let slow = |_| {
-            Problem::new(
-                Code::Timeout,
-                format!("the package was not read within {} s", READ_WITHIN.as_secs()),
-            )
-            .remedy("Push it from your computer: scpctl app push FILE")
-        };
-        let read = timeout(READ_WITHIN, reader).await.map_err(slow)?;
-        read.map_err(|_| internal("reading a package panicked"))?.map_err(|error| match error.kind {
-            ErrorKind::Io => unwritten(&io::Error::other(error)),
-            ErrorKind::Package if limits != usual && error.message.contains("MiB unpacked") => {
-                disk_full().reason(error.message)
+        let _place = timeout(WAIT_MAX, self.readers.acquire()).await.map_err(|_| busy())?;
+        let usual = Limits::default().bytes;
+        let bytes_max = usual.min(self.spare_bytes().await? / COPIES);
+        let own =
+            |file: Option<&File>| file.map(File::try_clone).transpose().map_err(|error| unwritten(&error));
+        let files = Files { input: own(input)?, output: own(output)? };
+        self.reader.run(job, files, bytes_max).await.map_err(|failure| match failure {
+            Failure::Io(why) if why.contains("No space left") => disk_full(),
+            Failure::Io(why) => unwritten(&io::Error::other(why)),
+            Failure::Content(why) if bytes_max < usual && why.contains("MiB unpacked") => {
+                disk_full().reason(why)
             }
-            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => {
-                Problem::new(Code::BadContent, error.message)
-            }
+            Failure::Content(why) => Problem::new(Code::BadContent, why),
+            Failure::Timeout => Problem::new(Code::Timeout, format!("the file is refused: {failure}"))
+                .remedy("Push it from your computer: scpctl app push FILE"),
         })
     }
 }

@@ -14,7 +14,8 @@
 //! - the signer is currently a node of the city, and the signature matches its key in the state (so removing a node
 //!   invalidates all tokens that it signed);
 //! - the token has not expired and is not dated in the future;
-//! - the user exists, is enabled, and has not revoked tokens since, nor logged this session out.
+//! - the user exists, is enabled, and has not revoked tokens since, nor logged this session out;
+//! - its login had a code, if the city requires one.
 //!
 //! `issued` is the *state's* time at issue, not a node's clock. A later revocation has a later state time regardless of the
 //! two nodes' clocks, so clock skew cannot let a token outlive its revocation.
@@ -23,11 +24,14 @@ use data_encoding::BASE64URL_NOPAD;
 use ed25519_dalek::{Signature, VerifyingKey};
 use scp_model::{NodeId, SessionId, Timestamp, UserId, tenancy::User};
 use scp_state::State;
-use uuid::Uuid;
+use uuid::{Builder, Uuid, Version};
 
 use crate::{
     cluster::Cluster,
-    server::{authorize::Identity, problem::Code, signature_cache::SignatureCache, token_scope::Scoped},
+    server::{
+        authorize::Identity, problem::Code, routes::access::CheckedLogin, signature_cache::SignatureCache,
+        token_scope::Scoped, totp::Standing,
+    },
     v1::{Problem, TOKEN_LIFETIME_S_MAX},
 };
 
@@ -61,8 +65,29 @@ pub struct Claims {
 
 impl Claims {
     pub(crate) fn new(cluster: &dyn Cluster, state: &State, user: &User, expires_at: Timestamp) -> Self {
-        let issued_at = state.time.max(user.tokens_valid_from.plus_ms(1));
+        let issued_at = state.time.max(user.tokens_valid_from.max(user.second_factor.enabled_at).plus_ms(1));
         Self { signer: cluster.node(), user: user.id, issued_at, expires_at, id: Uuid::new_v4() }
+    }
+
+    /// The claims of a login that has just been checked.
+    pub(crate) fn of_login(cluster: &dyn Cluster, login: &CheckedLogin<'_>, expires_at: Timestamp) -> Self {
+        let claims = Self::new(cluster, &login.state, login.user, expires_at);
+        match login.standing {
+            Standing::Recorded => claims,
+            Standing::Provisional => {
+                Self { id: Builder::from_custom_bytes(claims.id.into_bytes()).into_uuid(), ..claims }
+            }
+        }
+    }
+
+    /// Whether its login's code is not recorded. Its id is then a UUID of version 8.
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.id.get_version() == Some(Version::Custom)
+    }
+
+    /// Whether its login needed a code of the user's present second factor.
+    pub(crate) fn has_second_factor(&self, user: &User) -> bool {
+        user.totp.is_some() && self.issued_at > user.second_factor.enabled_at
     }
 
     fn payload(&self, purpose: Purpose) -> [u8; PAYLOAD_BYTES] {
@@ -95,16 +120,15 @@ fn signed_message(payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> Vec<
     message
 }
 
-/// A token for `user`, signed by this node.
+/// A token for a login, signed by this node.
 pub(crate) fn issue(
     cluster: &dyn Cluster,
-    state: &State,
-    user: &User,
+    login: &CheckedLogin<'_>,
     lifetime_s: u64,
     purpose: Purpose,
 ) -> (String, Claims) {
     let expires_at = cluster.now().plus_ms(lifetime_s.min(TOKEN_LIFETIME_S_MAX) * 1000);
-    let claims = Claims::new(cluster, state, user, expires_at);
+    let claims = Claims::of_login(cluster, login, expires_at);
     (signed(cluster, &claims.payload(purpose), None), claims)
 }
 
@@ -154,11 +178,26 @@ pub(crate) enum TokenError {
     ApiExpired,
     #[error("its user has no role in its scope")]
     NoRole,
+    #[error("its login had no quorum, and the city has one again")]
+    Provisional,
+    #[error("the city requires a second factor, and its login had none")]
+    WithoutCode,
+    #[error("the city requires a second factor, and its user has none")]
+    NotEnrolled,
 }
 
 impl From<TokenError> for Problem {
     fn from(error: TokenError) -> Self {
         let remedy = match error {
+            TokenError::NotEnrolled => {
+                return Problem::new(
+                    Code::SecondFactorRequired,
+                    "this city requires a second factor for every login",
+                )
+                .remedy(
+                    "Enable one in the console, or: scpctl user totp secret; then: scpctl user totp enable",
+                );
+            }
             TokenError::ApiUnknown | TokenError::ApiExpired => "Make another one: scpctl token create NAME",
             TokenError::Malformed
             | TokenError::SignerUnknown
@@ -168,6 +207,8 @@ impl From<TokenError> for Problem {
             | TokenError::User
             | TokenError::LoggedOut
             | TokenError::NoRole
+            | TokenError::Provisional
+            | TokenError::WithoutCode
             | TokenError::Revoked => "Log in again: scpctl login",
         };
         Problem::new(Code::TokenRefused, format!("the access token is not accepted: {error}")).remedy(remedy)
@@ -209,6 +250,10 @@ impl Unverified {
         state: &State,
         now: Timestamp,
     ) -> Result<Identity, TokenError> {
+        let is_login = self.scoped.is_none_or(|scoped| scoped.api_token.is_none());
+        if state.settings.requires_second_factor && is_login && !self.claims.has_second_factor(user) {
+            return Err(if user.totp.is_some() { TokenError::WithoutCode } else { TokenError::NotEnrolled });
+        }
         self.scoped.map_or_else(|| Ok(Identity::of(user, None)), |scoped| scoped.identity(user, state, now))
     }
 
@@ -252,6 +297,9 @@ impl Unverified {
         // Issued in the same millisecond counts as before.
         if issued_at <= user.tokens_valid_from {
             return Err(TokenError::Revoked);
+        }
+        if self.claims.is_provisional() && state.time > issued_at {
+            return Err(TokenError::Provisional);
         }
         if user.ended_sessions.contains_key(&SessionId(id)) {
             return Err(TokenError::LoggedOut);

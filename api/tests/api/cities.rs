@@ -41,6 +41,7 @@ pub async fn partners() -> (City, City) {
             until: city.cluster.now().plus_ms(TREATY_LASTS_MS),
             is_suspended: false,
             document: "signed".into(),
+            has_new_authority: false,
         });
         let create = CreateResource { id: TREATY, name: name(OTHER_CITY), project: None, spec };
         city.cluster.must(Command::CreateResource(Box::new(create)));

@@ -143,7 +143,7 @@ async fn a_revoked_token_ends_with_those_made_from_it_and_no_other() {
 async fn a_login_has_the_throttle_and_the_second_factor_of_v1() {
     let city = City::risen().await;
     let secret = vec![7; 20];
-    city.cluster.must(Command::SetTotp(SetTotp { user: MEMBER, secret: Some(TotpSecret(secret.clone())) }));
+    city.cluster.must(Command::SetTotp(SetTotp::plain(MEMBER, Some(TotpSecret(secret.clone())))));
     let refused = city.keystone(password("member"), Value::Null).await.expect(401);
     assert!(refused["error"]["message"].as_str().unwrap().contains("application credential"), "{refused}");
     let mut both = password("member");

@@ -90,7 +90,7 @@ async fn furnished() -> City {
 }
 
 /// Another node's API over the same state.
-fn another_node(city: &City) -> City {
+pub fn another_node(city: &City) -> City {
     city.with_api(Api::new(city.cluster.clone(), Options::default()))
 }
 

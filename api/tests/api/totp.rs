@@ -2,12 +2,13 @@
 
 use axum::http::Method;
 use scp_api::cluster::Cluster;
-use serde_json::json;
+use serde_json::{Value, json};
 use totp_lite::{Sha1, totp_custom};
 
 use crate::{
-    ask::Reply,
+    ask::{Ask, Reply},
     city::{City, PASSWORD},
+    sessions::another_node,
 };
 
 const ROUTE: &str = "/v1/users/member/totp";
@@ -18,13 +19,21 @@ fn code(city: &City, secret: &str) -> String {
 }
 
 async fn enrolled() -> (City, String) {
+    let (city, secret, _) = enrolled_with_codes().await;
+    (city, secret)
+}
+
+async fn enrolled_with_codes() -> (City, String, Vec<String>) {
     let city = City::risen().await;
     let offer = city.by("member", Method::POST, ROUTE).send().await.ok();
     let secret = offer["secret"].as_str().expect("a secret").to_owned();
     assert_eq!(offer["uri"], format!("otpauth://totp/porto:member?secret={secret}&issuer=porto"));
     let enable = json!({ "secret": secret, "code": code(&city, &secret), "password": PASSWORD });
-    assert_eq!(city.put("member", ROUTE, enable).await.ok()["has_totp"], true);
-    (city, secret)
+    let user = city.put("member", ROUTE, enable).await.ok();
+    assert_eq!(user["has_totp"], true);
+    // The enrolment has used the present code.
+    city.cluster.advance_ms(30_000);
+    (city, secret, serde_json::from_value(user["recovery_codes"].clone()).expect("a list of codes"))
 }
 
 async fn log_in(city: &City, route: &str, password: &str, code: Option<&str>) -> Reply {
@@ -83,6 +92,71 @@ async fn the_right_password_does_not_lift_the_delay_after_wrong_codes() {
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.problem("too_many_logins");
     tokio::time::advance(std::time::Duration::from_secs(1)).await;
     log_in(&city, "/v1/session", PASSWORD, Some(&code)).await.ok();
+}
+
+fn with_token<'a>(city: &'a City, login: &Value, method: Method, target: &str) -> Ask<'a> {
+    let bearer = format!("Bearer {}", login["token"].as_str().expect("a token"));
+    city.ask(method, target).header("authorization", &bearer)
+}
+
+#[tokio::test]
+async fn a_code_and_a_recovery_code_work_once_in_the_whole_city() {
+    let (city, secret, recovery) = enrolled_with_codes().await;
+    assert_eq!(recovery.len(), 10);
+    for code in [code(&city, &secret), recovery[3].to_uppercase()] {
+        log_in(&city, "/v1/tokens", PASSWORD, Some(&code)).await.ok();
+        log_in(&another_node(&city), "/v1/session", PASSWORD, Some(&code)).await.problem("totp_refused");
+    }
+    let user = city.get("admin", "/v1/users/member").await.ok();
+    assert!(!user.to_string().contains(&recovery[0]), "{user}");
+    assert_eq!(city.get("member", "/v1/whoami").await.ok()["recovery_codes_left"], 9);
+}
+
+#[tokio::test]
+async fn a_change_of_the_second_factor_needs_a_recent_login_with_it() {
+    let (city, secret) = enrolled().await;
+    city.delete("member", ROUTE).await.problem("fresh_login_required");
+    let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, &secret))).await.ok();
+    city.cluster.advance_ms(11 * 60_000);
+    let program = with_token(&city, &login, Method::POST, "/v1/api-tokens").json(json!({ "name": "ci" }));
+    program.send().await.problem("fresh_login_required");
+    with_token(&city, &login, Method::DELETE, ROUTE).send().await.problem("fresh_login_required");
+    let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, &secret))).await.ok();
+    assert_eq!(with_token(&city, &login, Method::DELETE, ROUTE).send().await.ok()["has_totp"], false);
+}
+
+#[tokio::test]
+async fn where_it_is_required_a_login_without_a_second_factor_can_only_enable_one() {
+    let city = City::risen().await;
+    let required = json!({ "requires_second_factor": true });
+    city.ask(Method::PATCH, "/v1/settings").local().json(required).send().await.ok();
+    city.get("member", "/v1/vms").await.problem("second_factor_required");
+    city.delete("admin", ROUTE).await.problem("not_found");
+    let secret = city.by("member", Method::POST, ROUTE).send().await.ok()["secret"].clone();
+    let secret = secret.as_str().expect("a secret");
+    city.put("member", ROUTE, json!({ "secret": secret, "code": code(&city, secret), "password": PASSWORD }))
+        .await
+        .ok();
+    city.cluster.advance_ms(30_000);
+    let login = log_in(&city, "/v1/tokens", PASSWORD, Some(&code(&city, secret))).await.ok();
+    with_token(&city, &login, Method::GET, "/v1/vms").send().await.ok();
+}
+
+#[tokio::test]
+async fn enabling_a_user_revives_no_login() {
+    let city = City::risen().await;
+    for is_enabled in [false, true] {
+        city.cluster.advance_ms(1000);
+        city.by("admin", Method::PATCH, "/v1/users/member")
+            .json(json!({ "enabled": is_enabled }))
+            .send()
+            .await
+            .ok();
+    }
+    assert_eq!(city.get("member", "/v1/whoami").await.status, 401);
+    city.cluster.advance_ms(1000);
+    let login = city.login("member", PASSWORD).await.ok();
+    with_token(&city, &login, Method::GET, "/v1/whoami").send().await.ok();
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ fn view<'a>(store: &Store, name: &'a str, context: &'a Context) -> View<'a> {
     }
 }
 
-pub fn run(command: &Command, app: &App) -> Result<()> {
+pub async fn run(command: &Command, app: &App) -> Result<()> {
     let mut store = app.store()?;
     match command {
         Command::List => list(app, &store),
@@ -86,7 +86,9 @@ pub fn run(command: &Command, app: &App) -> Result<()> {
             if *ca {
                 let missing =
                     || CliError::not_found(format!("the context {name} has no certificate authority"));
-                return app.out.raw(context.ca.as_ref().ok_or_else(missing)?.as_bytes());
+                return app
+                    .out
+                    .raw(super::theft::trusted(app, wanted).await?.ok_or_else(missing)?.as_bytes());
             }
             app.out.data(&view(&store, name, context), show)
         }

@@ -54,6 +54,10 @@ pub enum Command {
     },
     /// Unlock the city with the recovery code, as root on one of its servers
     Unlock(Code),
+    /// After a theft: remove the server, and replace the CA, the signing key and the city's secret
+    ReplaceKeys(super::theft::ReplaceKeys),
+    /// What a stolen system disk discloses, and what people must change
+    Exposure,
 }
 
 #[derive(Debug, clap::Args)]
@@ -182,6 +186,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Show => app.out.data(&app.client().await?.get_encryption().await?, show),
         Command::Enable => enable(app).await,
+        Command::ReplaceKeys(args) => super::theft::replace_keys(args, app).await,
+        Command::Exposure => super::theft::exposure(app).await,
         Command::CheckCode(code) => {
             check_code(app, &read_code(code.recovery_code_file.as_deref(), app)?).await
         }
@@ -246,7 +252,10 @@ fn show(it: &v1::Encryption) -> String {
         1 => "NOT protected against the loss of a system disk: with fewer than three servers, each has the whole secret.\n\
               Only added disks and a SAN's LUNs are useless by themselves."
             .to_owned(),
-        needed => format!("One disk or one server is useless by itself. The system disks of any {needed} servers give the keys."),
+        needed => format!(
+            "One server does not open encrypted data. The system disks of any {needed} servers give the keys.\n\
+             One system disk does have the key of the city's CA, and what is never encrypted: scpctl encryption exposure"
+        ),
     };
     let pending = it
         .pending_recovery_key
@@ -259,7 +268,7 @@ fn show(it: &v1::Encryption) -> String {
         ("databases", counts(it.databases, "scpctl db encrypt NAME")),
         (
             "never encrypted",
-            "images, snapshots, ephemeral disks, packages, user data, variables of applications, logs".into(),
+            "images, snapshots, ephemeral disks, packages, logs of applications, the audit log".into(),
         ),
     ];
     if it.volumes_on_private_images > 0 {

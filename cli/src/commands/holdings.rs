@@ -125,10 +125,10 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     let text = files::text(&args.file, SIGNED_BYTES_MAX)?;
     let authority = match &args.ca {
         Some(path) => files::text(path, CERTIFICATE_BYTES_MAX)?,
-        None => authority(app)?,
+        None => authority(app).await?,
     };
     let file = files::shown(&args.file);
-    let said = signed::verify(&text, &authority).map_err(|error| {
+    let (said, replaced_at) = signed::verify_with_age(&text, &authority).map_err(|error| {
         CliError::failed(format!("{file} is not what the city signed: {error}"))
             .remedy("ask for a new one: scpctl where --signed FILE, or scpctl audit export FILE")
     })?;
@@ -141,6 +141,11 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
         Said::Erasure(said) => (&said.city.name, said.answered_at),
     };
     app.out.talk(format!("{file} is what the city {city} signed on {at}, unchanged."));
+    if let Some(replaced_at) = replaced_at {
+        app.out.talk(format!(
+            "Its CA was replaced on {replaced_at}. A thief of that CA can forge an earlier date: rely on it only if you had it before the theft."
+        ));
+    }
     match &said {
         Said::Where(said) => told(app, said),
         Said::Erasure(said) => super::erasure::print(app, said),
@@ -157,10 +162,8 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
 }
 
 /// That of the context: it was taken over when somebody logged in.
-fn authority(app: &App) -> Result<String> {
-    let store = app.store()?;
-    let context = store.find(app.global.context.as_deref())?;
-    context.and_then(|(_, context)| context.ca.clone()).ok_or_else(|| {
+async fn authority(app: &App) -> Result<String> {
+    super::theft::trusted(app, app.global.context.as_deref()).await?.ok_or_else(|| {
         CliError::usage("the CA certificate of the signing city is needed")
             .remedy("get its certificate on a server of the city, as root: scpctl context show --ca > city.pem; then --ca city.pem")
     })

@@ -38,7 +38,7 @@ pub struct Args {
     /// The password from this file (- for stdin) instead of the terminal
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// The current code from your authenticator, if you have TOTP; asked for at the terminal when absent
+    /// The current code from your authenticator, or a recovery code, if you have TOTP; asked for at the terminal when absent
     #[arg(long)]
     code: Option<String>,
     /// The token's lifetime, for example 8h; 12h when absent, at most 90d
@@ -85,8 +85,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let token =
         log_in(&client, v1::TokenRequestWithCode { user: user.clone(), password, code, lifetime_s }).await?;
     let client = client.with_token(&token.token);
-    let city = client.status().await.map_or_else(|_| "city".to_owned(), |status| status.city);
+    let status = client.status().await;
+    if status.as_ref().is_err_and(|error| error.code() == "second_factor_required") {
+        app.out.talk("This city requires a second factor. Enable one: scpctl user totp secret; then: scpctl user totp enable");
+    }
+    let city = status.map_or_else(|_| "city".to_owned(), |status| status.city);
     learn_nodes(&client, &mut context).await;
+    super::theft::warn_if_outdated(app, &client, context.ca.as_deref().unwrap_or_default()).await;
     let name = match (app.global.context.clone(), fresh) {
         (Some(name), _) => name,
         (None, true) => city.clone(),

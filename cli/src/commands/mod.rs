@@ -45,6 +45,7 @@ pub mod shutdown;
 pub mod ssh;
 pub mod status;
 pub mod storage;
+pub mod theft;
 pub mod token;
 pub mod totp;
 pub mod trash;

@@ -134,6 +134,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             }
             client.remove_node(&node.id, *force).await?;
             app.out.talk(format!("{} is no longer a member.", node.name));
+            if *force {
+                app.out.talk("Its disk has the key of the city's CA. Unless you erase it: scpctl encryption replace-keys");
+            }
             Ok(())
         }
         Command::Locate { .. } => unreachable!("it needs no city, and was carried out above"),
@@ -181,7 +184,7 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
 }
 
 /// What the forced removal of a node loses.
-fn losses(name: &str, preview: &v1::DrainPreview) -> String {
+pub fn losses(name: &str, preview: &v1::DrainPreview) -> String {
     let disks = preview.disks_lost.iter().map(|vm| format!("the ephemeral disk of {}", vm.name));
     let lost: Vec<String> = preview.only_copies.iter().cloned().chain(disks).collect();
     match lost.is_empty() {

@@ -79,7 +79,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);
 
 /// What both formats have of an activity.
-const FIELDS: [Field; 12] = [
+const FIELDS: [Field; 13] = [
     ("Project", |it| it.project.name.clone()),
     ("Department", |it| it.department.clone()),
     ("Purposes", |it| it.purposes.as_deref().unwrap_or(NOT_STATED).to_owned()),
@@ -90,6 +90,7 @@ const FIELDS: [Field; 12] = [
     ("Locations and their law", |it| lines(&it.locations)),
     ("Copies outside", |it| lines(&it.outside_copies)),
     ("Partner cities", |it| lines(&it.partner_cities)),
+    ("Mail relay", |it| it.mail_relay.clone().unwrap_or_default()),
     ("Retention", |it| lines(&it.retention)),
     ("Last test restore", |it| lines(&it.last_test_restores)),
 ];

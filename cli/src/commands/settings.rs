@@ -4,7 +4,7 @@ use scp_client::v1::{CitySettings, SettingsChange};
 
 use crate::{app::App, error::Result, option_names::seconds, output::fields, quantity};
 
-/// Delays before failover, the rate of background work, and the shutdown timeout
+/// Delays before failover, the rate of background work, the shutdown timeout, and the second factor
 ///
 /// Examples:
 ///   scpctl settings show
@@ -34,6 +34,9 @@ pub struct Values {
     /// How long a guest may take to shut down before it is powered off (initially 5m)
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     shutdown_timeout: Option<u32>,
+    /// Whether every login needs a second factor; a user without one can only enable it (initially false)
+    #[arg(long, value_name = "BOOL")]
+    require_second_factor: Option<bool>,
 }
 
 /// Suspend VM failover and rebuilds during planned work
@@ -78,6 +81,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 background_mib_s: values.background_rate,
                 shutdown_timeout_s: values.shutdown_timeout,
                 maintenance_s: None,
+                requires_second_factor: values.require_second_factor,
             };
             client.change_settings(&change).await?
         }
@@ -88,6 +92,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             ("rebuild delay", seconds(it.rebuild_delay_s.into())),
             ("background rate", format!("{} MiB/s on each server", it.background_mib_s)),
             ("shutdown timeout", seconds(it.shutdown_timeout_s.into())),
+            ("second factor", if it.requires_second_factor { "required" } else { "optional" }.into()),
             maintenance_field(it),
         ])
     })

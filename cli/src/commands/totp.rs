@@ -15,7 +15,7 @@ use crate::{
 pub enum Command {
     /// Print a new secret for your authenticator; nothing changes yet
     Secret,
-    /// Require a code at your logins; asks for your password, the secret and a code
+    /// Require a code at your logins; asks for your password, the secret and a code, and prints recovery codes
     Enable {
         /// The secret from this file (- for stdin) instead of the terminal
         #[arg(long, value_name = "FILE")]
@@ -58,8 +58,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 },
                 code: code.clone().map_or_else(typed_code, Ok)?,
             };
-            client.enable_totp(&user, &request).await?;
+            let codes = client.enable_totp(&user, &request).await?.recovery_codes;
             app.out.talk(format!("Logins of {user} need a code from now on."));
+            if !codes.is_empty() {
+                app.out.data(&serde_json::json!({ "recovery_codes": codes }), |_| codes.join("\n") + "\n")?;
+                app.out.talk("Keep these recovery codes on paper. Each replaces the authenticator once, and none is shown again.");
+            }
         }
         Command::Disable { name } => {
             let user = match name {

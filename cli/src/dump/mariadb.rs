@@ -72,7 +72,12 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
         remove_definer(statement, report);
         replace_collations(statement, report);
     }
-    if statement.starts_any(&["CREATE|ALTER TABLE", "CREATE OR REPLACE TABLE"]) {
+    if statement.starts_any(&[
+        "CREATE|ALTER TABLE",
+        "CREATE OR REPLACE TABLE",
+        "CREATE TEMPORARY TABLE",
+        "CREATE OR REPLACE TEMPORARY TABLE",
+    ]) {
         convert_storage(statement, report);
     }
     // The header of mysqldump, which also turns off other checks: rows that the old server held are accepted as they are.

@@ -140,7 +140,7 @@ pub fn translate(file: &Path, options: &Options, output: &mut dyn Write) -> Resu
     container::read(file, options.engine, &mut |input| translate_sql(input, options, output))
 }
 
-fn translate_sql(
+pub(crate) fn translate_sql(
     input: &mut dyn Read,
     options: &Options,
     output: &mut dyn Write,

@@ -92,6 +92,7 @@ impl Round<'_> {
             from: database.from.clone(),
             dns_name: self.state.database_name(resource),
             disk: status.members.get(&me).and_then(|member| member.disk),
+            level: self.state.level,
         };
         self.ask(Op::EnsureMember(Box::new(order)));
     }

@@ -2,12 +2,12 @@
 
 mod environment;
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use scp_model::{
     ImageId, Level, Op, Report, Unit,
     app::{
-        InstanceKey,
+        InstanceKey, Template,
         order::{CardAddress, EnsureInstance, InstanceCard, InstanceFact, InstanceRun, Work},
         persistence::Conflicts,
         status::{Instance, Job},
@@ -96,6 +96,16 @@ fn clipped(run: InstanceRun) -> InstanceRun {
         }
         InstanceRun::Starting | InstanceRun::Healthy(_) | InstanceRun::Succeeded => run,
     }
+}
+
+/// The variables of an instance, from its release's template with the secrets in the clear.
+pub fn environment_of(
+    state: &State,
+    key: InstanceKey,
+    template: &Template,
+) -> Option<BTreeMap<String, String>> {
+    let (app, instance) = state.app(key.app).zip(state.instance(key))?;
+    Some(environment::of(state, app, template, instance, &state.routes_of(&app.spec.site)))
 }
 
 fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) -> Option<EnsureInstance> {

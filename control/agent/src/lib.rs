@@ -69,6 +69,7 @@ use scp_model::{
 };
 use scp_state::State;
 
+pub use crate::instances::environment_of;
 pub use crate::{
     backoff::{PAUSE_MS_MAX, PAUSE_MS_MIN},
     images::{FETCH_TRIES, UNKNOWN_IMAGE_MS},

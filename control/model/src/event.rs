@@ -314,4 +314,10 @@ pub enum EventKind {
     ImageChanged,
     Approval(crate::approval::ApprovalEvent),
     ProjectErasureStarted,
+    /// The city's mail relay, mirrors or runtimes were changed. Every project gets this event.
+    Rerouted {
+        what: String,
+    },
+    AuthorityReplaced,
+    RecoveryCodeUsed,
 }

@@ -52,6 +52,7 @@ pub mod residency;
 pub mod resource;
 pub mod routing;
 pub mod sandbox;
+pub mod secret;
 pub mod settings;
 mod shared;
 pub mod site;

@@ -357,6 +357,8 @@ pub struct EnsureMember {
     pub dns_name: String,
     /// The added disk that holds its data; none: the system disk.
     pub disk: Option<DiskId>,
+    /// The city's format level, which tells what the other members understand.
+    pub level: crate::Level,
 }
 
 impl EnsureMember {

@@ -1,4 +1,4 @@
-//! City-wide settings for failover, background work and maintenance.
+//! City-wide settings for failover, background work, maintenance and logins.
 
 use std::ops::RangeInclusive;
 
@@ -21,6 +21,8 @@ pub struct CitySettings {
     pub shutdown_timeout_s: u32,
     /// Until this time, VMs stay on nodes that are down, and no node's replicas are rebuilt.
     pub maintenance_until: Option<Timestamp>,
+    /// A login without a second factor can only enable one.
+    pub requires_second_factor: bool,
 }
 
 impl Default for CitySettings {
@@ -34,6 +36,7 @@ impl Default for CitySettings {
             // The default of libvirt-guests.
             shutdown_timeout_s: 300,
             maintenance_until: None,
+            requires_second_factor: false,
         }
     }
 }
@@ -53,6 +56,7 @@ pub struct SettingsChange {
     pub shutdown_timeout_s: Option<u32>,
     /// The duration of maintenance from now on; 0 ends maintenance.
     pub maintenance_s: Option<u32>,
+    pub requires_second_factor: Option<bool>,
 }
 
 impl SettingsChange {
@@ -76,6 +80,7 @@ impl SettingsChange {
             background_mib_s: self.background_mib_s.unwrap_or(old.background_mib_s),
             shutdown_timeout_s: self.shutdown_timeout_s.unwrap_or(old.shutdown_timeout_s),
             maintenance_until: self.maintenance_s.map_or(old.maintenance_until, end),
+            requires_second_factor: self.requires_second_factor.unwrap_or(old.requires_second_factor),
         }
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
-    PublicKey, SessionId, Since, Timestamp, UserId, network::egress::Allowance, shared,
+    PublicKey, SessionId, Since, Timestamp, UserId, command::UsedCode, network::egress::Allowance, shared,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +32,36 @@ pub struct City {
     pub database_extensions: BTreeSet<Name>,
     #[serde(default, with = "Since::<3>")]
     pub tunnel_encryption: crate::network::tunnel::TunnelEncryption,
+    /// The CAs that were replaced, the latest first.
+    #[serde(default, with = "Since::<4>")]
+    pub former_authorities: Vec<FormerAuthority>,
+    /// When the last secret was sealed that had been stored in the clear. Older log entries and backups still have it.
+    #[serde(default, with = "Since::<4>")]
+    pub had_clear_secrets_until: Option<Timestamp>,
+}
+
+impl City {
+    /// A client or a server that has missed more replacements of the CA does not recognise the city.
+    pub const CROSS_CERTIFICATES_MAX: usize = 3;
+
+    /// What leads from the present CA to the last former ones, in PEM.
+    pub fn cross_certificates(&self) -> String {
+        let recent = self.former_authorities.iter().take(Self::CROSS_CERTIFICATES_MAX);
+        recent.map(|it| it.cross_certificate.as_str()).collect()
+    }
+
+    /// Whether certificates of this CA (PEM) must be renewed because the city has replaced its CA.
+    pub fn has_replaced(&self, authority: &str) -> bool {
+        !self.former_authorities.is_empty() && authority.trim() != self.ca_certificate.trim()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerAuthority {
+    pub certificate: String,
+    /// Its successor's key, certified by it. Clients that still trust it thus keep working.
+    pub cross_certificate: String,
+    pub replaced_at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +184,30 @@ pub struct User {
     /// Browser sessions that were logged out, each with its expiry.
     #[serde(default, with = "Since::<3>")]
     pub ended_sessions: BTreeMap<SessionId, Timestamp>,
+    #[serde(default, with = "Since::<4>")]
+    pub second_factor: SecondFactor,
+}
+
+/// What the city records about a user's TOTP secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecondFactor {
+    /// Logins up to this time had no code of it.
+    pub enabled_at: Timestamp,
+    /// The time step of the last code that was used. Only later ones are accepted.
+    pub last_step: u64,
+    /// Hashes of the recovery codes that are not used yet.
+    pub recovery_codes: BTreeSet<Digest>,
+}
+
+impl SecondFactor {
+    pub const RECOVERY_CODES: usize = 10;
+
+    pub fn accepts(&self, code: UsedCode) -> bool {
+        match code {
+            UsedCode::Step(step) => step > self.last_step,
+            UsedCode::Recovery(hash) => self.recovery_codes.contains(&hash),
+        }
+    }
 }
 
 /// The key that a user's authenticator shares with the city (RFC 6238).

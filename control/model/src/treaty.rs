@@ -51,7 +51,7 @@ pub struct Treaty {
     pub country: Country,
     /// Who answers for the data there.
     pub controller: String,
-    /// Certificate (PEM) of its authority. It is never replaced: another one needs another treaty.
+    /// Certificate (PEM) of its authority. Only a new treaty replaces it.
     pub authority: String,
     /// SHA-256 of that certificate: what the two administrators compared.
     pub key: Digest,
@@ -68,6 +68,9 @@ pub struct Treaty {
     pub is_suspended: bool,
     /// The text that both cities signed.
     pub document: String,
+    /// The other city has shown a successor of `authority`.
+    #[serde(default, with = "crate::Since::<4>")]
+    pub has_new_authority: bool,
 }
 
 impl Treaty {

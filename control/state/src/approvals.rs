@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Actor, Command, Kind, ProjectId, Subject, Timestamp, UserId,
+    Actor, Command, Kind, Level, ProjectId, Subject, Timestamp, UserId,
     app::App,
     approval::{Approval, ApprovalNeed, Guarded},
     backup::BackupSchedule,
@@ -111,6 +111,12 @@ impl State {
     fn approval_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
         let mut needs = self.account_needs(actor, command);
         needs.extend(self.city_need(command));
+        if let Some(what) = self.rerouting(command) {
+            let rules = self.tenancy.approvers.keys();
+            needs.extend(
+                rules.filter_map(|rule| self.need(*rule, Guarded::Grant, Subject::City, what.clone())),
+            );
+        }
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));
         }
@@ -118,7 +124,10 @@ impl State {
         let Some(project) = project else { return needs };
         let own = self.project_need(project, command);
         // An approved deletion or policy change discloses nothing.
-        let is_covered = own.is_some() || is_upkeep(command) || self.is_open(actor, command);
+        let is_covered = own.is_some()
+            || is_upkeep(command)
+            || self.describes_project(command)
+            || self.is_open(actor, command);
         if !is_covered && self.role_in_project(actor, project) < Some(ProjectRole::Member) {
             needs.extend(self.access_need(project));
         }
@@ -131,6 +140,12 @@ impl State {
     /// The project whose resources a command creates or works on.
     pub(crate) fn project_of_command(&self, command: &Command) -> Option<ProjectId> {
         created(command).map_or_else(|| self.project_concerned(command), |(_, project)| project)
+    }
+
+    /// Whether it changes only a project's description and metadata, such as its purpose and legal basis.
+    fn describes_project(&self, command: &Command) -> bool {
+        let Command::Amend(amend) = command else { return false };
+        self.level >= Level::FOURTH && matches!(amend.subject, Subject::Project(_)) && amend.labels.is_empty()
     }
 
     /// Whether it concerns only what is public, or shared with the actor.
@@ -263,6 +278,11 @@ impl State {
             }
             Command::SetRecoveryKey(_) if self.keys.recovery_key.is_some() => {
                 (Guarded::Grant, subject, "replace the recovery code".into())
+            }
+            Command::ChangeSettings(change)
+                if change.requires_second_factor == Some(false) && self.settings.requires_second_factor =>
+            {
+                (Guarded::LoosenPolicy, subject, "allow logins without a second factor".into())
             }
             Command::DeleteResource(delete) if delete.key.kind == Kind::Alert => {
                 (Guarded::LoosenPolicy, subject, format!("delete {}", self.title(subject)))

@@ -49,6 +49,8 @@ pub struct TenancyTables {
     pub approvers: OrdMap<Option<ProjectId>, BTreeSet<UserId>>,
     /// Requests, approvals and emergency accesses, by their numbers.
     pub approvals: OrdMap<u64, Approval>,
+    /// Deleted objects, each with the index of its deletion. No new object gets such an id.
+    pub retired_ids: OrdMap<Subject, u64>,
 }
 
 impl TenancyTables {

@@ -33,6 +33,7 @@ use scp_model::{
         SetProtection, SetQuota, SetResourceQuota, SetTotp, SetTrashRetention, SetVmPower, UpdateUser,
     },
     resource::Spec,
+    secret::SecretHolder,
     tenancy::{CityRole, Quota},
 };
 use serde::{Deserialize, Serialize};
@@ -151,7 +152,9 @@ impl AuditNote {
 pub(crate) fn redacted(level: Level, proposal: &Proposal) -> Option<Vec<u8>> {
     let emptied = redact::emptied(&proposal.command);
     let digested = match level >= Level::THIRD {
-        true => Digester(proposal.request).command(emptied.as_ref().unwrap_or(&proposal.command)),
+        true => {
+            Digester { salt: proposal.request, level }.command(emptied.as_ref().unwrap_or(&proposal.command))
+        }
         false => None,
     };
     let command = digested.or(emptied)?;
@@ -174,7 +177,7 @@ fn previous(state: &State, proposal: &Proposal, command: &Command) -> Option<Aud
         Command::ChangeResource(it) => {
             let mut spec =
                 state.resources.get(&ResourceKey { kind: it.spec.kind(), id: it.id })?.spec.clone();
-            Digester(proposal.request).spec(&mut spec);
+            Digester { salt: proposal.request, level: state.level }.spec(&mut spec);
             AuditPrevious::Spec(Box::new(spec))
         }
         _ => return None,
@@ -218,7 +221,9 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) => Subject::City,
         Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) | Command::ChangeVault(_) => Subject::City,
-        Command::ChangeSettings(_) => Subject::City,
+        Command::ChangeSettings(_) | Command::ReplaceAuthority(_) => Subject::City,
+        Command::UseSecondFactor(it) => Subject::User(it.user),
+        Command::SealSecrets(it) => holder_subject(&it.holder),
         Command::HoldEvacuation(it) => Subject::Node(it.node),
         Command::ReportVault(it) => restored_from_vault(&it.report).map_or(Subject::City, Subject::Resource),
         Command::SetTwoPersonRule(it) => it.project.map_or(Subject::City, Subject::Project),
@@ -280,6 +285,15 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::StepApp(it) => resource(Kind::App, it.app),
         Command::RunTask(it) => resource(Kind::App, it.app),
         Command::CancelTask(it) => resource(Kind::App, it.app),
+    }
+}
+
+fn holder_subject(holder: &SecretHolder) -> Subject {
+    match holder {
+        SecretHolder::Resource(key) => Subject::Resource(*key),
+        SecretHolder::Vm(id) => Subject::Vm(*id),
+        SecretHolder::User(id) => Subject::User(*id),
+        SecretHolder::Credential(_) => Subject::City,
     }
 }
 

@@ -165,3 +165,14 @@ pub const ARCHIVES_UNUSED_MAX: usize = 100;
 pub const WRAPPED_KEY_BYTES_MAX: usize = 128;
 /// Earlier secrets in a dealing, which is one row of a snapshot. Only a dealing under which a project got its key adds one.
 pub const FORMER_SECRETS_MAX: usize = 5_000;
+
+/// [`TEMPLATE_BYTES_MAX`] with sealed secrets, which are a third longer.
+pub const SEALED_TEMPLATE_BYTES_MAX: usize = 64 << 10;
+
+/// Ids of deleted objects, some 8 MiB. Beyond it the older half is forgotten; servers have long removed what was stored under them.
+pub const RETIRED_IDS_MAX: usize = 1 << 18;
+
+/// Replaced CAs whose signatures can still be verified.
+pub const FORMER_AUTHORITIES_MAX: usize = 64;
+/// Of each part of a new CA. The city's record with all former ones fits a snapshot's frame.
+pub const NEW_CA_BYTES_MAX: usize = 4 << 10;

@@ -170,7 +170,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .iter()
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
-        Box::new(register_rows(&state.residency).chain(approval_rows(&state.tenancy))),
+        Box::new(register_rows(&state.residency).chain(tenancy_rows(&state.tenancy))),
         Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
@@ -189,9 +189,10 @@ fn register_rows(tables: &crate::ResidencyTables) -> impl Iterator<Item = RowOf<
     past.chain(outside).chain(left).chain(controller).chain(erasures).chain(vaults).chain(hosted)
 }
 
-fn approval_rows(tables: &crate::TenancyTables) -> impl Iterator<Item = RowOf<'_>> {
+fn tenancy_rows(tables: &crate::TenancyTables) -> impl Iterator<Item = RowOf<'_>> {
     let rules = tables.approvers.iter().map(|(project, approvers)| RowOf::Approvers(*project, approvers));
-    rules.chain(tables.approvals.iter().map(|(number, approval)| RowOf::Approval(*number, approval)))
+    let approvals = tables.approvals.iter().map(|(number, approval)| RowOf::Approval(*number, approval));
+    rules.chain(approvals).chain(tables.retired_ids.iter().map(|(id, index)| RowOf::RetiredId(*id, *index)))
 }
 
 fn key_rows(keys: &CityKeys) -> impl Iterator<Item = RowOf<'_>> {
@@ -387,6 +388,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Controller(text) => state.residency.controller.replace(text).is_none(),
         Row::Approvers(project, users) => state.tenancy.approvers.insert(project, users).is_none(),
         Row::Approval(number, it) => state.tenancy.approvals.insert(number, *it).is_none(),
+        Row::RetiredId(subject, index) => state.tenancy.retired_ids.insert(subject, index).is_none(),
         Row::Erasure(project, it) => state.residency.erasures.insert(project, *it).is_none(),
         Row::Vault(partner, it) => state.residency.vaults.insert(partner, *it).is_none(),
         Row::HostedVault(city, it) => state.residency.hosted_vaults.insert(city, it).is_none(),

@@ -35,8 +35,9 @@ impl State {
                 number(&(self.tenancy.projects.get(&id)?, quotas, self.residency.projects.get(&id), labels))
             }
             Subject::User(id) => {
+                let user = self.tenancy.users.get(&id)?.clone();
                 let user =
-                    User { ended_sessions: Default::default(), ..self.tenancy.users.get(&id)?.clone() };
+                    User { ended_sessions: Default::default(), second_factor: Default::default(), ..user };
                 number(&(user, labels))
             }
             Subject::ApiToken(id) => {

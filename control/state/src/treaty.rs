@@ -179,6 +179,7 @@ pub fn accept(
         until: document.terms.until.begins(),
         is_suspended: false,
         document: write(&document),
+        has_new_authority: false,
     };
     Ok(SignedTreaty { name: other.city, treaty })
 }

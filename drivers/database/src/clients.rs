@@ -28,7 +28,7 @@ pub(crate) const FINISHED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Connections pass through two processes, the proxy and the gate. Each holds this lock, shared.
 fn lock(running: &Path, how: FlockOperation) -> io::Result<fs::File> {
-    let file = fs::File::create(running.join("clients"))?;
+    let file = scp_host::file::create_private(&running.join("clients"))?;
     flock(&file, how)?;
     Ok(file)
 }

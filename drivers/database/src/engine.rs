@@ -219,10 +219,16 @@ pub(crate) fn moment(text: &str) -> io::Result<Timestamp> {
 /// The last part of a file.
 pub(crate) fn read_end(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
-    file.seek(io::SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes_max)))?;
+    let start = after_hole(&file, file.metadata()?.len().saturating_sub(bytes_max));
+    file.seek(io::SeekFrom::Start(start))?;
     let mut end = Vec::new();
     file.take(bytes_max).read_to_end(&mut end)?;
     Ok(end)
+}
+
+/// The first offset from `offset` on that was not freed. See [`crate::engine_log`].
+pub(crate) fn after_hole(file: &fs::File, offset: u64) -> u64 {
+    rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)).unwrap_or(offset)
 }
 
 /// Writes a file of settings whole or not at all. A full disk must not leave it empty: that would mean to wait for no replica.

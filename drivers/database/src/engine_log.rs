@@ -2,20 +2,83 @@
 //!
 //! The engine appends to the file and notices nothing. Space beyond the file's end is reserved, so lines are written while the
 //! disk is full, too.
+//!
+//! Errors quote rows. The log of an encrypted member is therefore a link to a file in memory, and only its end is stored, encrypted.
+//! The member's own disk is no place for it: the log is needed most when that disk is full or fails.
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::Path,
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
 };
 
 use rustix::fs::{FallocateFlags, fallocate};
+use scp_host::{file::write_private, keys::Keyring};
+use scp_model::keys::{KeyName, Wrapped};
+
+use crate::engine::read_end;
 
 const BYTES_MAX: u64 = 16 << 20;
 /// At least half of it is available when the disk fills up: some ten thousand lines.
 const RESERVED_BYTES: u64 = 8 << 20;
 /// The unit of `st_blocks`.
 const SECTOR_BYTES: u64 = 512;
+
+/// So much of a log in memory is kept. The sandbox is charged for it.
+const IN_MEMORY_BYTES: u64 = 1 << 20;
+/// So much of it outlasts a reboot.
+const STORED_BYTES: u64 = 64 << 10;
+
+/// The log of an encrypted member.
+pub(crate) struct Private<'a> {
+    pub(crate) log: PathBuf,
+    pub(crate) keys: &'a Keyring,
+    pub(crate) key: KeyName,
+}
+
+impl Private<'_> {
+    fn stored(&self) -> PathBuf {
+        self.log.with_extension("log.sealed")
+    }
+
+    /// While the engine is stopped: has the log lead to `memory`, with the end that it had before.
+    pub(crate) fn move_to(&self, memory: &Path) -> io::Result<()> {
+        if self.log.is_symlink() && self.log.exists() {
+            return Ok(());
+        }
+        let stored = || self.keys.open(self.key, &Wrapped(fs::read(self.stored()).ok()?)).ok()?;
+        write_private(memory, read_end(&self.log, STORED_BYTES).ok().or_else(stored).unwrap_or_default())?;
+        if !self.log.is_symlink() {
+            let link = self.log.with_extension("link");
+            let _ = (fs::remove_file(&link), fs::remove_file(self.log.with_extension("log.1")));
+            symlink(memory, &link)?;
+            fs::rename(link, &self.log)?;
+        }
+        Ok(())
+    }
+
+    /// Stores the end of the log if it has changed. It is not synced: a slow disk must not delay the member.
+    pub(crate) fn store(&self) -> io::Result<()> {
+        let changed_at = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+        if !self.log.is_symlink() || changed_at(&self.log) < changed_at(&self.stored()) {
+            return Ok(());
+        }
+        let sealed =
+            self.keys.wrap(self.key, &read_end(&self.log, STORED_BYTES)?).map_err(io::Error::other)?;
+        let new = self.log.with_extension("log.new");
+        write_private(&new, sealed.0)?;
+        fs::rename(new, self.stored())
+    }
+}
+
+/// Frees the start of a log in memory. Its length stays, so readers keep their offsets.
+fn trim(log: &fs::File, seen: &fs::Metadata) -> io::Result<()> {
+    if seen.blocks() * SECTOR_BYTES > 2 * IN_MEMORY_BYTES {
+        let start = seen.len().saturating_sub(IN_MEMORY_BYTES).max(1);
+        fallocate(log, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, start)?;
+    }
+    Ok(())
+}
 
 /// Moves a log that has grown large to `NAME.log.1`, and renews its reserve.
 pub(crate) fn maintain(log: &Path) -> io::Result<()> {
@@ -27,6 +90,9 @@ pub(crate) fn maintain(log: &Path) -> io::Result<()> {
         private(log)?;
     }
     let open = || fs::File::options().write(true).open(log);
+    if log.is_symlink() {
+        return trim(&open()?, &seen);
+    }
     if seen.len() > BYTES_MAX {
         let copied = fs::copy(log, log.with_extension("log.1"))?;
         remove_start(&open()?, (copied - 1) / seen.blksize() * seen.blksize())?;
@@ -59,6 +125,29 @@ mod tests {
             Command::new("umount").arg("--lazy").arg(dir.path().join("root")).status().unwrap().success()
         );
         test(Path::new(&format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&root))));
+    }
+
+    #[test]
+    fn a_private_log_is_stored_encrypted_and_outlasts_a_reboot() {
+        let (disk, run, keys) =
+            (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Keyring::for_tests());
+        let key = KeyName { project: Default::default(), resource: Default::default() };
+        let (log, memory) =
+            (Private { log: disk.path().join("engine.log"), keys: &keys, key }, run.path().join("out"));
+        fs::write(&log.log, "Failing row contains (Ana)").unwrap();
+        fs::write(disk.path().join("engine.log.1"), "Ana").unwrap();
+        log.move_to(&memory).and_then(|()| log.store()).unwrap();
+        fs::remove_file(&memory).unwrap();
+        for file in fs::read_dir(disk.path()).unwrap() {
+            assert!(!fs::read(file.unwrap().path()).unwrap_or_default().windows(3).any(|it| it == b"Ana"));
+        }
+        log.move_to(&memory).unwrap();
+        assert_eq!(fs::read_to_string(&log.log).unwrap(), "Failing row contains (Ana)");
+
+        fs::write(&memory, vec![b'x'; 3 << 20]).unwrap();
+        maintain(&log.log).unwrap();
+        assert!(fs::metadata(&memory).unwrap().blocks() * SECTOR_BYTES < 2 * IN_MEMORY_BYTES);
+        assert_eq!(read_end(&log.log, u64::MAX).unwrap(), vec![b'x'; IN_MEMORY_BYTES as usize]);
     }
 
     #[test]

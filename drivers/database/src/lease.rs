@@ -33,7 +33,7 @@ const GRANTED_TO: &str = "lease-granted-to";
 /// Atomic, and not synced: no lease outlives a boot, and a slow disk must not delay one.
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    fs::write(&temporary, content)?;
+    scp_host::file::write_private(&temporary, content)?;
     fs::rename(temporary, path)
 }
 

@@ -51,6 +51,9 @@ mod witness;
 pub use backup::{FetchedBackup, NewestBackup, sealed};
 pub use driver::{Config, Databases};
 pub use paths::Paths;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use session::fuzz;
 
 /// Runs the proxy, or stops the engines, if the command line says so.
 pub fn run(arguments: &[String]) -> Option<std::io::Result<()>> {

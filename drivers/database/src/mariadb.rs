@@ -182,7 +182,9 @@ impl MariaDb {
     }
 
     fn last_words(&self) -> io::Error {
-        let log = String::from_utf8_lossy(&fs::read(&self.site.log).unwrap_or_default()).into_owned();
+        let log =
+            String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
+                .into_owned();
         let last = log.lines().rfind(|line| line.contains("[ERROR]") && !line.ends_with("Aborting"));
         io::Error::other(last.or_else(|| log.lines().last()).unwrap_or("MariaDB ended at once").to_owned())
     }

@@ -55,6 +55,7 @@ use self::{
 use crate::{
     backup::{self, Keeper, Standby, aside},
     engine::{Engine, Mode, Seen, Site, engine_of},
+    engine_log,
     place::{MemberHome, Note},
     proof,
     secrets::Secrets,
@@ -193,7 +194,8 @@ impl Member {
         let engine = self.prepare(order).await?;
         self.watch_for_hang(order);
         self.verify_data(&*engine, order).await?;
-        if let Err(error) = crate::engine_log::maintain(&self.place.dir().join("engine.log")) {
+        let log = self.private_log(order);
+        if let Err(error) = engine_log::maintain(&log.log).and_then(|()| log.store()) {
             tracing::debug!(database = %order.database, %error, "the engine's log was not rotated");
         }
         self.bring_aside(order);
@@ -204,6 +206,11 @@ impl Member {
             Role::Replica { of, is_needed } => is_needed.then_some(of),
             Role::Primary { .. } | Role::Halted | Role::Dormant => None,
         })
+    }
+
+    fn private_log(&self, order: &EnsureMember) -> engine_log::Private<'_> {
+        let key = scp_model::keys::KeyName { project: order.project, resource: order.database };
+        engine_log::Private { log: self.place.dir().join("engine.log"), keys: &self.place.keys, key }
     }
 
     fn watch_for_hang(&mut self, order: &EnsureMember) {
@@ -313,6 +320,9 @@ impl Member {
     async fn prepare_sandbox(&mut self, order: &EnsureMember) -> io::Result<()> {
         let (sandbox, engine_pid) = (self.sandbox(order), self.place.running().join("engine.pid"));
         let is_stopped = process::find(&engine_pid).is_none();
+        if is_stopped && order.encryption.is_on() {
+            self.private_log(order).move_to(&self.place.running().join("engine.out"))?;
+        }
         let has_strays = std::mem::take(&mut self.may_have_strays) && is_stopped;
         if self.is_making || has_strays || is_stopped && self.place.sandboxes.has_other_limits(&sandbox) {
             // It may still be at it: it ends with the sandbox.

@@ -3,7 +3,7 @@
 //! ```text
 //! DATA/DATABASE/EPOCH/disk.img     the member's data, under the epoch of its placement
 //! DATA/DATABASE/EPOCH/note         the member's last state: see [`Note`](crate::place::Note)
-//! DATA/DATABASE/EPOCH/engine.log   the engine's output
+//! DATA/DATABASE/EPOCH/engine.log   the engine's output; of an encrypted member a link to RUN/DATABASE/engine.out
 //! DATA/DATABASE/EPOCH/disk.damaged a truncated `disk.img`, until the member has a new copy
 //! DATA/DATABASE/sequence-of-NODE   the highest sequence number of the member on another node
 //! DATA/../backups                  backups of other nodes' databases: see [`vault`](crate::backup::vault)

@@ -112,7 +112,7 @@ impl MemberHome {
     pub(crate) fn admit(&self, who: &str, is_admitted: bool) -> io::Result<()> {
         let mark = self.running().join(who);
         match is_admitted {
-            true => fs::write(mark, ""),
+            true => scp_host::file::write_private(mark, ""),
             false => match fs::remove_file(mark) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 Ok(()) | Err(_) => Ok(()),

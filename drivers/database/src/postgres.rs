@@ -141,7 +141,9 @@ impl Postgres {
     }
 
     fn last_words(&self) -> io::Error {
-        let log = String::from_utf8_lossy(&fs::read(&self.site.log).unwrap_or_default()).into_owned();
+        let log =
+            String::from_utf8_lossy(&crate::engine::read_end(&self.site.log, 1 << 20).unwrap_or_default())
+                .into_owned();
         let is_cause = |line: &&str| ["FATAL:", "PANIC:"].iter().any(|word| line.contains(word));
         // Each attempt to connect during a start or a stop is logged as fatal, too.
         let causes = log.lines().filter(|line| !line.contains("the database system is"));

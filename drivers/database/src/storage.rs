@@ -131,7 +131,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
     }
     if !image.exists() {
         let half = image.with_extension("half");
-        fs::File::create(&half)?.set_len(size)?;
+        scp_host::file::create_private(&half)?.set_len(size)?;
         match key {
             Some(_) => encrypted::make(&half).await?,
             None => drop(tool("mkfs.xfs", &["-q", text(&half)?]).await?),
@@ -150,6 +150,7 @@ pub(crate) async fn ensure(disk: &Disk<'_>) -> io::Result<Mounted> {
         make_dir(at)?;
         tool("mount", &["-o", &format!("loop,{MOUNT_OPTIONS}"), text(image)?, text(at)?]).await?;
         chown(at, Some(owner), Some(owner))?;
+        scp_host::file::make_private_dir(at)?;
     }
     if rustix::fs::statvfs(at)?.f_flag.bits() & ST_NOSYMFOLLOW == 0 {
         // Release 0.2 mounted it.

@@ -7,7 +7,7 @@
 //! called [`join`], or a server without a rate, has no limit.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -37,7 +37,7 @@ pub struct Budget {
 
 impl Budget {
     pub fn open(run: &Path) -> io::Result<Self> {
-        fs::create_dir_all(run)?;
+        crate::file::make_dir(run)?;
         let path = run.join("background");
         Ok(Self { file: open(&path)?, path })
     }

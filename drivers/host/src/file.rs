@@ -43,6 +43,22 @@ pub fn make_dir(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(DIR_MODE))
 }
 
+/// Creates a directory that only its owner can enter.
+pub fn make_private_dir(dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o700))
+}
+
+/// [`File::create`] for a file that only its owner reads.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(Readers::Owner.mode()).open(path)
+}
+
+/// [`fs::write`] for a file that only its owner reads. It is neither atomic nor durable.
+pub fn write_private(path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> io::Result<()> {
+    create_private(path.as_ref())?.write_all(content.as_ref())
+}
+
 /// [`make_dir`] for a directory that must survive a power cut. Its parent is durable already.
 pub fn make_durable_dir(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {

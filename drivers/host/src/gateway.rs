@@ -16,7 +16,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_mesh::{Identity, IdentityDirectory};
+use scp_mesh::{Identity, IdentityDirectory, Members};
 use scp_model::NodeId;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
@@ -28,6 +28,7 @@ use crate::{keepalive::Socket, patience::timeout};
 
 /// The time for each step before data flows: the handshake, the request, the answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const MEMBERS_CHECKED_EVERY: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 200;
 /// For each direction: a replica that is slow for a moment does not make its server look dead.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -48,32 +49,60 @@ struct Loaded {
     /// With the time of its last change.
     directory: (PathBuf, SystemTime),
     at: Instant,
-    identity: Arc<Identity>,
+    papers: Arc<Papers>,
+}
+
+struct Papers {
+    identity: Identity,
+    members: Option<Members>,
 }
 
 /// Certificates are renewed, so the identity is read again when its directory has changed, and after a second in any case. Reading
 /// verifies the certificate, which is too much for each of a web page's connections to its database.
-fn load_identity(path: &Path) -> io::Result<Arc<Identity>> {
+fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     static LOADED: Mutex<Option<Loaded>> = Mutex::new(None);
     let directory = (path.to_owned(), path.metadata()?.modified()?);
     let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(known) =
         loaded.as_ref().filter(|it| it.directory == directory && it.at.elapsed().as_secs() == 0)
     {
-        return Ok(known.identity.clone());
+        return Ok(known.papers.clone());
     }
-    let identity = IdentityDirectory::open(path).and_then(|directory| directory.load());
-    let identity =
-        identity.map_err(io::Error::other)?.ok_or_else(|| io::Error::other("this server is of no city"))?;
-    Ok(loaded.insert(Loaded { directory, at: Instant::now(), identity: Arc::new(identity) }).identity.clone())
+    // The members are stored before an identity that needs them, so they are read after it.
+    let read = IdentityDirectory::open(path).and_then(|it| Ok((it.load()?, it.load_members()?)));
+    let (identity, members) = read.map_err(io::Error::other)?;
+    let identity = identity.ok_or_else(|| io::Error::other("this server is of no city"))?;
+    let papers = Arc::new(Papers { identity, members });
+    Ok(loaded.insert(Loaded { directory, at: Instant::now(), papers }).papers.clone())
+}
+
+/// Returns when a node that is connected now is no longer a member.
+pub async fn excluded(identity: &Path, node: NodeId) {
+    let changed_at = || identity.metadata().and_then(|it| it.modified()).ok();
+    let (mut seen_at, mut before) = (changed_at(), load_identity(identity).ok());
+    loop {
+        tokio::time::sleep(MEMBERS_CHECKED_EVERY).await;
+        if std::mem::replace(&mut seen_at, changed_at()) == seen_at {
+            continue;
+        }
+        let Ok(now) = load_identity(identity) else { continue };
+        let lists = now.members.as_ref().zip(before.as_ref().and_then(|it| it.members.as_ref()));
+        if lists.is_some_and(|(now, before)| now.excludes(node, before)) {
+            return;
+        }
+        before = Some(now);
+    }
 }
 
 /// Connects to the gateway of another node.
 pub async fn reach(identity: &Path, node: NodeId, address: SocketAddr) -> io::Result<impl Stream + use<>> {
-    let identity = load_identity(identity)?;
+    let papers = load_identity(identity)?;
     let stream = TcpStream::connect(address).await?;
     let socket = Socket::of(&stream)?;
-    Ok(socket.monitor(scp_mesh::stream::connect_over(&identity, node, buffered(stream)?).await?))
+    Ok(socket.monitor(
+        scp_mesh::stream::connect_over(&papers.identity, papers.members.as_ref(), node, buffered(stream)?)
+            .await?,
+    ))
 }
 
 fn buffered(stream: TcpStream) -> io::Result<BufReader<TcpStream>> {
@@ -83,9 +112,11 @@ fn buffered(stream: TcpStream) -> io::Result<BufReader<TcpStream>> {
 
 /// Authenticates the node that has connected.
 pub async fn accept(identity: &Path, stream: TcpStream) -> io::Result<(NodeId, impl Stream + use<>)> {
-    let identity = load_identity(identity)?;
+    let papers = load_identity(identity)?;
     let socket = Socket::of(&stream)?;
-    let (node, stream) = timeout(STEP_TIMEOUT, scp_mesh::stream::accept_over(&identity, buffered(stream)?))
+    let accepted =
+        scp_mesh::stream::accept_over(&papers.identity, papers.members.as_ref(), buffered(stream)?);
+    let (node, stream) = timeout(STEP_TIMEOUT, accepted)
         .await
         .map_err(|_| io::Error::other("the peer did not finish the TLS handshake"))??;
     Ok((node, socket.monitor(stream)))

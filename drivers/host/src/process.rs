@@ -1,6 +1,7 @@
 //! Processes that outlive `scpd`, which finds them again by their pid files.
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::{self, Read, Seek, SeekFrom, Write},
     os::fd::OwnedFd,
@@ -11,10 +12,14 @@ use std::{
     },
     path::Path,
     process::{Command, Stdio},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
+};
 
 /// A killed process is gone in moments, unless its disk hangs.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
@@ -114,18 +119,34 @@ pub fn runs(file: &Path, command: &Command) -> bool {
 /// Notes in `file` who a process is.
 pub fn note(pid: u32, file: &Path) -> io::Result<()> {
     let began = began(pid).unwrap_or_default();
-    fs::write(file, format!("{pid} {began}"))
+    crate::file::write_private(file, format!("{pid} {began}"))
 }
 
 /// The process that a file names, if it lives.
 pub fn find(file: &Path) -> Option<Pid> {
-    let text = fs::read_to_string(file).ok()?;
-    let (pid, since) = text.trim().split_once(' ')?;
-    let (pid, since): (u32, u64) = (pid.parse().ok()?, since.parse().ok()?);
-    if began(pid)? != since {
-        return None;
+    let mut text = [0; 64];
+    let length = fs::File::open(file).ok()?.read(&mut text).ok()?;
+    let (number, since) = str::from_utf8(&text[..length]).ok()?.trim().split_once(' ')?;
+    let (number, since): (u32, u64) = (number.parse().ok()?, since.parse().ok()?);
+    let pid = Pid::from_raw(i32::try_from(number).ok()?)?;
+    let found = || FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    if found().get(&(number, since)).is_some_and(is_running) {
+        return Some(pid);
     }
-    Pid::from_raw(i32::try_from(pid).ok()?)
+    // Opened first, so that it cannot belong to a later process with the same number.
+    let handle = pidfd_open(pid, PidfdFlags::empty());
+    let is_found = began(number) == Some(since);
+    let mut found = found();
+    found.retain(|_, handle| is_running(handle));
+    found.extend(handle.ok().filter(|_| is_found).map(|handle| ((number, since), handle)));
+    is_found.then_some(pid)
+}
+
+/// The pidfd of each process that was found, by number and start time. Polling it is much cheaper than reading `/proc`.
+static FOUND: Mutex<BTreeMap<(u32, u64), OwnedFd>> = Mutex::new(BTreeMap::new());
+
+fn is_running(handle: &OwnedFd) -> bool {
+    poll(&mut [PollFd::new(handle, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
 }
 
 /// Ends it by force, and waits until it is gone.

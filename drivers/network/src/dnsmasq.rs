@@ -147,7 +147,7 @@ impl Dnsmasq {
     }
 
     fn write(&self, configuration: &Path, files: &Files, offered: &str) -> io::Result<()> {
-        make_readable_dir(&self.dir)?;
+        self.dir.parent().into_iter().chain([&*self.dir]).try_for_each(make_own_dir)?;
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let is_old = entry.file_name().to_string_lossy().starts_with("conf-");
             if is_old && entry.path() != configuration {
@@ -229,10 +229,23 @@ pub(crate) fn answers(from: IpAddr, listener: SocketAddr, limit: Duration) -> Re
     Ok(false)
 }
 
-/// For dnsmasq's user, whatever this process makes by itself.
-pub(crate) fn make_readable_dir(dir: &Path) -> io::Result<()> {
+/// A directory that only root and dnsmasq's user can enter. That takes an ACL: the user's only group is `nogroup`, and as the owner
+/// it could replace the configuration that root starts it with. Without ACLs, everybody can enter.
+fn make_own_dir(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, Permissions::from_mode(0o755))
+    let accounts = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let user =
+        accounts.lines().find_map(|line| line.strip_prefix("dnsmasq:")?.split(':').nth(1)?.parse().ok());
+    let set = |user: u32| {
+        // Linux's format: the version, then tag, permissions and id of the owner, the user, the group, the mask, and others.
+        let entries: [(u16, u16, u32); 5] =
+            [(1, 7, !0), (2, 5, user), (4, 0, !0), (0x10, 5, !0), (0x20, 0, !0)];
+        let encoded = entries
+            .map(|(tag, mode, id)| [&tag.to_le_bytes()[..], &mode.to_le_bytes(), &id.to_le_bytes()].concat());
+        let acl = [2u32.to_le_bytes().to_vec(), encoded.concat()].concat();
+        rustix::fs::setxattr(dir, "system.posix_acl_access", &acl, rustix::fs::XattrFlags::empty()).is_ok()
+    };
+    if user.is_some_and(set) { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(0o755)) }
 }
 
 /// Whether an address is another interface's than before: it is leased to the old one for up to an hour, and a new start

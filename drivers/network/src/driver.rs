@@ -19,7 +19,7 @@ use scp_model::{
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
-    Config, Counters, Missing, NetworkError, Repair, dnsmasq,
+    Config, Counters, Missing, NetworkError, Repair,
     lan::{self, Lans},
     metadata::Visit,
     missing, names,
@@ -105,8 +105,9 @@ pub(crate) struct Driver {
 impl Driver {
     /// Takes over what an earlier process left.
     pub(crate) fn open(config: Config, shared: Shared) -> Result<Self, NetworkError> {
-        std::fs::create_dir_all(&config.dir).map_err(|error| NetworkError::file(&config.dir, &error))?;
-        dnsmasq::make_readable_dir(&config.run_dir)
+        scp_host::file::make_private_dir(&config.dir)
+            .map_err(|error| NetworkError::file(&config.dir, &error))?;
+        scp_host::file::make_dir(&config.run_dir)
             .map_err(|error| NetworkError::file(&config.run_dir, &error))?;
         let home = Namespace::own().map_err(|error| NetworkError::namespace("of this process", &error))?;
         let (transport, mut routers) = (Transport::new(&config), BTreeMap::new());

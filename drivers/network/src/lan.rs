@@ -113,7 +113,7 @@ impl Lans {
             (!used.is_empty()).then(|| ours.iter().map(|name| format!("{name}\n")).collect::<String>());
         let stored = match &text {
             _ if text == recorded => Ok(()),
-            Some(text) => fs::write(&self.record, text),
+            Some(text) => scp_host::file::write_private(&self.record, text),
             None => fs::remove_file(&self.record),
         };
         stored.map_err(|error| NetworkError::file(&self.record, &error))?;

@@ -18,7 +18,7 @@ use crate::{
     Config, NetworkError,
     arp::{self, Speaker},
     conntrack, dns,
-    dnsmasq::{self, Dnsmasq},
+    dnsmasq::Dnsmasq,
     driver,
     entries::{Entries, Verbs, changes, differences},
     floating::{self, Claims, Ways},
@@ -106,7 +106,7 @@ impl NodeSide {
     /// Before any guest has a way to anywhere: the rules, and the end of what is no longer ordered.
     pub(crate) fn protect(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let mark = self.resolver.dir();
-        dnsmasq::make_readable_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
+        scp_host::file::make_dir(mark).map_err(|error| NetworkError::file(mark, &error))?;
         let rows = seen::links()?;
         let found = Found::of(order, &rows, self.config.own_address);
         // Before the rules that close it go: all of the server would be reachable at the address.

@@ -91,7 +91,8 @@ impl Transport {
     pub(crate) fn prepare(&mut self, order: &NodeNetwork) -> Result<Vec<String>, NetworkError> {
         let marker = &self.ovs_marker;
         match (&self.ovs, marker.exists()) {
-            (Some(_), false) => fs::write(marker, "").map_err(|error| NetworkError::file(marker, &error))?,
+            (Some(_), false) => scp_host::file::write_private(marker, "")
+                .map_err(|error| NetworkError::file(marker, &error))?,
             // An Open vSwitch that does not run holds no port. Its bridge is removed when it runs again.
             (None, true) if ovs::remove_bridge().is_ok() => {
                 fs::remove_file(marker).map_err(|error| NetworkError::file(marker, &error))?;

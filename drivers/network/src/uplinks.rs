@@ -135,7 +135,7 @@ pub(crate) fn open_up(
     // On record first: afterwards nothing tells whose doing it was.
     if opened != before {
         let text: String = opened.iter().map(|name| format!("{name}\n")).collect();
-        fs::write(&record, text).map_err(|error| NetworkError::file(&record, &error))?;
+        scp_host::file::write_private(&record, text).map_err(|error| NetworkError::file(&record, &error))?;
     }
     opened.iter().try_for_each(|name| settings::ensure(&setting(name), "1").map(drop))?;
     Ok(if settings::is("ipv4/ip_forward", "1")? { BTreeSet::new() } else { opened })

@@ -154,7 +154,8 @@ impl WireGuard {
     }
 
     fn set_up(&self, peers: &Peers) -> Result<(), NetworkError> {
-        fs::write(&self.marker, "").map_err(|error| NetworkError::file(&self.marker, &error))?;
+        scp_host::file::write_private(&self.marker, "")
+            .map_err(|error| NetworkError::file(&self.marker, &error))?;
         self.ip(&format!("route replace unreachable default metric 2000 table {TABLE}"))?;
         if !self.has_rule()? {
             self.ip(&format!("rule add {}", Self::rule()))?;

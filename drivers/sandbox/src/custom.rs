@@ -120,7 +120,7 @@ impl Sandboxes {
         let mut file = tempfile::NamedTempFile::new_in(&dir)?;
         serde_json::to_writer(&mut file, &described)?;
         let (pid, log) = (dir.join("exec.pid"), dir.join("exec.log"));
-        fs::write(&log, "")?;
+        scp_host::file::write_private(&log, "")?;
         let mut command = self.runc_in(name)?;
         command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid);
         command.arg("--process").arg(file.path()).kill_on_drop(true);
@@ -133,7 +133,7 @@ impl Sandboxes {
         if !command.arg(name).status().await?.success() {
             return Err(said(&log, "runc exec failed"));
         }
-        let pid = fs::read_to_string(pid)?.trim().parse().ok().and_then(Pid::from_raw);
+        let pid = i32::try_from(crate::read_pid(&pid)?).ok().and_then(Pid::from_raw);
         pid.ok_or_else(|| io::Error::other("runc exec reported no process"))
     }
 }

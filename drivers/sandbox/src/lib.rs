@@ -163,7 +163,7 @@ impl Sandboxes {
         // Only root can read it: the environment of the first process may have passwords.
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(dir.join("config.json"));
         file?.write_all(&serde_json::to_vec_pretty(config)?)?;
-        let mut log = OwnedFd::from(fs::File::create(dir.join("log"))?);
+        let mut log = OwnedFd::from(scp_host::file::create_private(&dir.join("log"))?);
         let raw = dir.join("runc.pid");
         let mut create = self.runc_in(name)?;
         if let Some(output) = output {
@@ -188,7 +188,7 @@ impl Sandboxes {
     fn register(&self, name: &str, config: &serde_json::Value) -> io::Result<Pid> {
         let dir = self.dir(name);
         let raw = dir.join("runc.pid");
-        process::note(fs::read_to_string(&raw)?.trim().parse().map_err(io::Error::other)?, &dir.join("pid"))?;
+        process::note(read_pid(&raw)?, &dir.join("pid"))?;
         let first = self.find(name).ok_or_else(|| said(&dir.join("log"), "the sandbox ended at once"))?;
         config::limit_swap_and_io(first, &config["linux"]["resources"]);
         Ok(first)
@@ -256,7 +256,7 @@ impl Sandboxes {
                 program.first().unwrap_or(&"nothing")
             )));
         }
-        process::note(fs::read_to_string(&raw)?.trim().parse().map_err(io::Error::other)?, pid)
+        process::note(read_pid(&raw)?, pid)
     }
 
     /// Ends all of it by force. Whether it is there or not, it is not afterwards.
@@ -281,6 +281,12 @@ impl Sandboxes {
             Ok(()) | Err(_) => Ok(()),
         }
     }
+}
+
+/// Reads a pid file of runc, which creates it for everybody.
+fn read_pid(file: &Path) -> io::Result<u32> {
+    fs::set_permissions(file, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+    fs::read_to_string(file)?.trim().parse().map_err(io::Error::other)
 }
 
 fn said(log: &Path, otherwise: &str) -> io::Error {

@@ -35,6 +35,9 @@
 mod append_lock;
 mod client;
 mod fuse;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzz;
 mod rpc;
 mod server;
 

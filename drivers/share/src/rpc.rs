@@ -193,7 +193,7 @@ impl Drop for Connection {
     }
 }
 
-async fn receive(
+pub(crate) async fn receive(
     mut from: impl AsyncRead + Unpin,
     waiting: &Waiting,
     changes: &watch::Sender<HashSet<u32>>,

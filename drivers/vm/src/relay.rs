@@ -139,7 +139,7 @@ async fn serve_from(dir: &Directory, node: NodeId, channel: &str, mut stream: im
         match socket {
             Some(socket) => return gateway::pass(stream, socket).await,
             None if channel == "offer" => stream.write_all(&serde_json::to_vec(&offer)?).await?,
-            None => fs::write(dir.connections(), read_all(&mut stream).await?)?,
+            None => scp_host::file::write_private(dir.connections(), read_all(&mut stream).await?)?,
         }
         stream.shutdown().await
     };

@@ -74,7 +74,7 @@ impl Turn {
         let dir = paths.running(volume);
         let taken = tokio::task::spawn_blocking(move || {
             make_dir(&dir)?;
-            let file = fs::File::create(dir.join("lock"))?;
+            let file = scp_host::file::create_private(&dir.join("lock"))?;
             flock(&file, FlockOperation::LockExclusive)?;
             Ok(Self(file))
         });
@@ -96,11 +96,14 @@ pub fn served(paths: &Paths, volume: ResourceId) -> Option<Serves> {
 /// Cuts everybody off, then serves the one who is named; under a [`Turn`].
 pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> io::Result<()> {
     let note = |head: Serves| {
-        fs::write(paths.running(volume).join("serves"), format!("{} {}", head.epoch.0, head.node))
+        scp_host::file::write_private(
+            paths.running(volume).join("serves"),
+            format!("{} {}", head.epoch.0, head.node),
+        )
     };
     if native::is_serving(paths, volume) {
         // Emptied and not removed: the driver reports a process that has ended only while this file exists.
-        fs::write(paths.running(volume).join("serves"), "")?;
+        scp_host::file::write_private(paths.running(volume).join("serves"), "")?;
         native::request(paths, volume, Request::Serve(head.map(|head| head.epoch))).await?;
         return head.map_or(Ok(()), note);
     }

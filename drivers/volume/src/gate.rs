@@ -166,7 +166,16 @@ impl Gate {
     }
 
     async fn remote(&self, stream: TcpStream) -> io::Result<()> {
-        let (node, mut stream) = gateway::accept(&self.config.identity, stream).await?;
+        let (node, stream) = gateway::accept(&self.config.identity, stream).await?;
+        tokio::select! {
+            served = self.serve(node, stream) => served,
+            () = gateway::excluded(&self.config.identity, node) => {
+                Err(io::Error::other(format!("node {node} was removed from the city")))
+            }
+        }
+    }
+
+    async fn serve(&self, node: NodeId, mut stream: impl Stream + 'static) -> io::Result<()> {
         match hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
             Hello::Switching(volume) => {

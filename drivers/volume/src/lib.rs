@@ -28,6 +28,9 @@ mod daemon;
 pub mod disks;
 pub mod driver;
 pub mod frozen;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzz;
 pub mod gate;
 pub mod head;
 mod marks;

@@ -414,7 +414,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 /// Replaces a file in `/run` atomically.
 pub(crate) fn write_volatile(path: &Path, value: &impl Serialize) -> io::Result<()> {
     let new = path.with_extension("new");
-    fs::write(&new, serde_json::to_vec(value)?)?;
+    scp_host::file::write_private(&new, serde_json::to_vec(value)?)?;
     fs::rename(new, path)
 }
 

@@ -61,7 +61,7 @@ struct End {
 impl Writer {
     /// Goes on behind what is there. An end that was cut off by a crash is removed: the log still has it.
     pub fn open(dir: PathBuf, trouble: Trouble) -> io::Result<Self> {
-        fs::create_dir_all(&dir)?;
+        scp_host::file::make_private_dir(&dir)?;
         let mut end = End { index: 0, head: Some(Digest::default()) };
         let mut open = None;
         for path in file::all(&dir)?.into_iter().rev() {

@@ -47,6 +47,8 @@ pub struct Proposer {
     pub clock: Arc<CityClock>,
     pub batcher: ProposalBatcher,
     pub release: Release,
+    /// None: this node holds no keys, as in simulations.
+    pub custody: Option<Arc<scp_keys::Custody>>,
 }
 
 /// Why one try did not give an answer.
@@ -66,6 +68,10 @@ pub enum Try {
 impl Proposer {
     pub fn me(&self) -> NodeId {
         self.transport.node()
+    }
+
+    pub fn keyring(&self) -> scp_host::keys::Keyring {
+        self.custody.as_ref().map(|custody| custody.keyring()).unwrap_or_default()
     }
 
     /// Proposes a command of this node's own.
@@ -100,7 +106,7 @@ impl Proposer {
         }
     }
 
-    /// A proposal as all members read it. Refused when not all of them can.
+    /// A proposal as all members read it, with its secrets sealed. Refused when not all of them can.
     pub async fn entry(&self, proposal: &Proposal) -> Result<Bytes, ClusterError> {
         let mut state = self.published.state();
         let admitted = |state: &State| self.release.admits(&proposal.command, state, self.clock.now());
@@ -111,9 +117,11 @@ impl Proposer {
             state = self.published.state();
             admitted(&state)?;
         }
+        let sealed = crate::secrets::sealed(self, &proposal.command).await?;
         self.clock.ready_to_propose(&state).await;
         let time = self.clock.bounded(proposal.time, &state);
-        let bounded = (time != proposal.time).then(|| Proposal { time, ..proposal.clone() });
+        let command = sealed.or_else(|| (time != proposal.time).then(|| proposal.command.clone()));
+        let bounded = command.map(|command| Proposal { time, command, ..*proposal });
         let entry = machine::to_entry(state.level, bounded.as_ref().unwrap_or(proposal));
         entry.map(Bytes::from).map_err(|error| internal(&error))
     }

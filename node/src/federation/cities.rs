@@ -34,9 +34,10 @@ use scp_api::{
     server::FromCity,
     v1,
 };
-use scp_mesh::{CityLink, Duplex, Mesh};
+use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
 use scp_model::{
-    Actor, Command, Kind, ResourceId, ResourceKey, command::ChangeResource, resource::Spec, treaty::Treaty,
+    Actor, Command, Kind, Level, ResourceId, ResourceKey, command::ChangeResource, resource::Spec,
+    treaty::Treaty,
 };
 use scp_state::State;
 use tokio::time::{sleep, timeout};
@@ -127,6 +128,7 @@ impl Service for TreatyLinks {
         for link in self.cities.links_but(&in_force) {
             link.close("the treaty was suspended or has ended");
         }
+        self.cities.close_outdated(&state);
         let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
         let mut cut = {
             let mut cut = lock(&self.cities.cut);
@@ -156,6 +158,11 @@ impl Cities {
         // Each is set once in the life of a member.
         let _ = (self.mesh.set(mesh), self.proposer.set(proposer));
         self.router.store(Some(Arc::new(router)));
+    }
+
+    /// Has other cities connect again, so that they see this node's new certificate.
+    pub fn reconnect(&self) {
+        self.links_but(&BTreeSet::new()).iter().for_each(|link| link.close("this city has replaced its CA"));
     }
 
     /// Answers no city any more.
@@ -312,6 +319,15 @@ impl Cities {
         TreatyLinks { cities: self, tended: BTreeMap::new(), contacts: None }
     }
 
+    /// Closes the links that only the CA of an earlier treaty vouched for.
+    fn close_outdated(&self, state: &State) {
+        for (id, links) in lock(&self.links).iter() {
+            let Some(treaty) = state.spec_of::<Treaty>(*id) else { continue };
+            let outdated = links.iter().filter(|link| link.relation_to(&treaty.authority).is_none());
+            outdated.for_each(|link| link.close("the treaty names a new CA"));
+        }
+    }
+
     fn links_but(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {
         let links = lock(&self.links);
         links.iter().filter(|(treaty, _)| !kept.contains(treaty)).flat_map(|(_, all)| all.clone()).collect()
@@ -349,10 +365,16 @@ impl Cities {
         let key = ResourceKey { kind: Kind::Treaty, id };
         let known = state.resources.get(&key).zip(state.spec_of::<Treaty>(id));
         let Some((resource, treaty)) = known else { return };
-        if addresses.is_empty() || treaty.addresses == addresses {
+        let addresses = if addresses.is_empty() { treaty.addresses.clone() } else { addresses };
+        let is_of_successor =
+            |link: &CityLink| link.relation_to(&treaty.authority) == Some(Vouching::ThroughSuccessor);
+        let has_successor = lock(&self.links).get(&id).is_some_and(|links| links.iter().any(is_of_successor));
+        let has_new_authority = treaty.has_new_authority || has_successor && state.level >= Level::FOURTH;
+        let noted = Treaty { addresses, has_new_authority, ..treaty.clone() };
+        if noted == *treaty {
             return;
         }
-        let spec = Spec::Treaty(Treaty { addresses, ..treaty.clone() });
+        let spec = Spec::Treaty(noted);
         let change =
             Command::ChangeResource(Box::new(ChangeResource { id, basis: resource.generation, spec }));
         // Refused when an administrator changed it meanwhile: the next round sees it as it is then.

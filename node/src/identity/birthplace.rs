@@ -66,7 +66,7 @@ pub fn is_copy(data_dir: &Path) -> Result<bool> {
 /// Remembers that the directory belongs here.
 fn renew(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(FILE);
-    let written = replace_with(&path, Readers::Everybody, |file| {
+    let written = replace_with(&path, Readers::Owner, |file| {
         file.write_all(&codec::encode(VERSION, &Birthplace::of(file)?).map_err(io::Error::other)?)
     });
     written.with_context(|| format!("cannot write {}", path.display()))

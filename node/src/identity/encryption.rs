@@ -131,7 +131,7 @@ pub async fn await_project_key(proposer: &Proposer, custody: &Arc<Custody>, proj
 pub fn start_services(core: &Core, custody: &Arc<Custody>) {
     let peers = Peers { proposer: core.proposer.clone(), custody: custody.clone() };
     core.start_service(Unlocking { peers: peers.clone(), seen: Arc::default() });
-    core.start_service(Wrapping { proposer: core.proposer.clone(), keys: custody.keyring() });
+    core.start_service(Wrapping { proposer: core.proposer.clone(), keys: custody.keyring(), searched: None });
     core.start_service(Dealing { peers, dealer: Dealer::default(), seen: None, share_fault: None });
 }
 

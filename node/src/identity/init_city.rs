@@ -101,6 +101,8 @@ pub fn prepare_again(
         id,
         ca_certificate: authority.certificate_pem().to_owned(),
         ca_key_sealed: authority.seal(&city_key)?,
+        // Documents of the lost city are verified with its own CA.
+        former_authorities: Vec::new(),
         ..before.clone()
     };
     let identity = Identity::new(key, &certificate, authority.certificate_pem())?;

@@ -9,7 +9,7 @@ use scp_mesh::{
     Authority, CityKey, HttpsPapers, IdentityDirectory, Refusal, RefusalKind, Transport, authority::Subject,
     https,
 };
-use scp_model::{NodeId, PublicKey, ResourceId, node::NodeProfile};
+use scp_model::{Digest, NodeId, PublicKey, ResourceId, node::NodeProfile, tenancy::City};
 use scp_raft::Raft;
 use scp_state::State;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     database_certificates::service,
     machine::Published,
-    wire::{self, GetCityKey},
+    wire::{self, GetCityKey, StoreCityKey},
 };
 
 /// How often a node looks whether it has become a voter and lacks the city key. Until it has it, the city
@@ -50,7 +50,45 @@ impl Issuer {
     /// A new certificate for a member.
     pub fn renew(&self, node: NodeId) -> Result<String, Refusal> {
         let subject = self.subject(node)?;
-        self.authority().map_err(not_here)?.issue(&subject, self.clock.now()).map_err(not_here)
+        let authority = self.authority().map_err(not_here)?;
+        let certificate = authority.issue(&subject, self.clock.now()).map_err(not_here)?;
+        // With cross-certificates, the node may not know the CA yet.
+        let has_successor = scp_mesh::certificate::all_from_pem(&certificate).is_ok_and(|all| all.len() > 1);
+        Ok(certificate + if has_successor { authority.certificate_pem() } else { "" })
+    }
+
+    /// A certificate of the CA for HTTPS that is valid only for these domains and for the city's servers.
+    pub fn limited(&self, domains: &[String]) -> Result<String, String> {
+        let state = self.published.state();
+        let servers: Vec<Subject> =
+            state.nodes.values().map(|it| Subject::of(it.public_key, &it.profile)).collect();
+        let authority = self.https_authority().map_err(|refusal| refusal.why)?;
+        authority.limited(domains, &servers, self.clock.now()).map_err(|error| error.to_string())
+    }
+
+    /// The CA of this node's certificates for the mesh and for HTTPS, if they have the same one.
+    pub fn authority_in_use(&self) -> Option<String> {
+        let (identity, https) = (self.directory.load().ok()??, self.directory.load_https().ok()??);
+        (identity.authority_der() == https.authority_der()).then(|| identity.authority_pem().to_owned())
+    }
+
+    /// Answers [`StoreCityKey`]: of voters only.
+    pub fn store_next_key(&self, from: NodeId, next: &StoreCityKey, raft: &Raft) -> Result<(), Refusal> {
+        self.is_voter(from, raft)?;
+        if self.directory.load_city_key_of(Some(next.authority)).is_ok_and(|key| key.is_some()) {
+            return Ok(());
+        }
+        self.directory
+            .store_city_key_of(Some(next.authority), &CityKey::from_bytes(next.key))
+            .map_err(not_here)
+    }
+
+    fn is_voter(&self, node: NodeId, raft: &Raft) -> Result<(), Refusal> {
+        let is_voter = raft.status().borrow().voters.contains(&node);
+        match is_voter && self.published.state().nodes.contains_key(&node) {
+            true => Ok(()),
+            false => Err(Refusal::new(RefusalKind::Forbidden, "only voters are given the city key")),
+        }
     }
 
     /// Certifies a member's key for HTTPS.
@@ -92,25 +130,26 @@ impl Issuer {
     }
 
     fn https_authority(&self) -> Result<Authority, Refusal> {
-        let key = self.city_key().map_err(not_here)?;
+        let key = self.city_key(&self.published.state()).map_err(not_here)?;
         https::https_authority(self.authority().map_err(not_here)?, &key).map_err(not_here)
     }
 
     /// Whether this node can issue.
     pub fn has_key(&self) -> bool {
-        matches!(self.directory.load_city_key(), Ok(Some(_)))
+        self.city_key(&self.published.state()).is_ok()
     }
 
-    fn authority(&self) -> Result<Authority, String> {
-        let key = self.city_key()?;
+    pub(crate) fn authority(&self) -> Result<Authority, String> {
         let state = self.published.state();
+        let key = self.city_key(&state)?;
         let city = state.city.as_ref().ok_or("the city is not initialised")?;
         Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, &key)
+            .map(|authority| authority.with_cross_certificates(city.cross_certificates()))
             .map_err(|error| error.to_string())
     }
 
-    fn city_key(&self) -> Result<CityKey, String> {
-        match self.directory.load_city_key() {
+    fn city_key(&self, state: &State) -> Result<CityKey, String> {
+        match self.directory.load_city_key_of(key_name(state)) {
             Ok(Some(key)) => Ok(key),
             Ok(None) => Err("this node is not a voter and cannot issue certificates".into()),
             Err(error) => Err(error.to_string()),
@@ -119,12 +158,8 @@ impl Issuer {
 
     /// Answers [`GetCityKey`]: to voters only.
     pub fn city_key_for(&self, asker: NodeId, raft: &Raft) -> Result<[u8; 32], Refusal> {
-        let voter = raft.status().borrow().voters.contains(&asker);
-        if !voter || !self.published.state().nodes.contains_key(&asker) {
-            return Err(Refusal::new(RefusalKind::Forbidden, "only voters are given the city key"));
-        }
-        let key = self.city_key().map_err(|why| Refusal::new(RefusalKind::NotHere, why))?;
-        Ok(*key.bytes())
+        self.is_voter(asker, raft)?;
+        Ok(*self.city_key(&self.published.state()).map_err(not_here)?.bytes())
     }
 
     /// Fetches the city key once this node has become a voter.
@@ -138,14 +173,19 @@ impl Issuer {
             if self.has_key() {
                 return;
             }
-            let voters = raft.status().borrow().voters.clone();
-            if voters.contains(&transport.node()) {
-                // Who held it may no longer vote: in a city of two the only vote moves from one to the other.
-                let others = self.published.state().nodes.keys().copied().collect::<Vec<_>>();
-                let others = others.into_iter().filter(|node| !voters.contains(node));
-                let askable: Vec<NodeId> = voters.iter().copied().chain(others).collect();
-                self.ask_for_key(&askable, &*transport).await;
-            }
+            self.fetch_key(&raft, &*transport).await;
+        }
+    }
+
+    /// On a voter, asks the other nodes for the city key once.
+    pub(crate) async fn fetch_key(&self, raft: &Raft, transport: &dyn Transport) {
+        let voters = raft.status().borrow().voters.clone();
+        if voters.contains(&transport.node()) {
+            // Who held it may no longer vote: in a city of two the only vote moves from one to the other.
+            let others = self.published.state().nodes.keys().copied().collect::<Vec<_>>();
+            let others = others.into_iter().filter(|node| !voters.contains(node));
+            let askable: Vec<NodeId> = voters.iter().copied().chain(others).collect();
+            self.ask_for_key(&askable, transport).await;
         }
     }
 
@@ -153,24 +193,41 @@ impl Issuer {
         let me = transport.node();
         for holder in askable.iter().copied().filter(|node| *node != me) {
             let Ok(bytes) = wire::call(transport, holder, GetCityKey {}, ASK_TIMEOUT).await else { continue };
-            let key = CityKey::from_bytes(bytes);
-            if !self.opens(&key) {
+            let (key, state) = (CityKey::from_bytes(bytes), self.published.state());
+            if !opens(&state, &key) {
                 tracing::warn!(%holder, "a node sent a city key that does not open the authority");
                 continue;
             }
-            match self.directory.store_city_key(&key) {
+            match self.directory.store_city_key_of(key_name(&state), &key) {
                 Ok(()) => tracing::info!(%holder, "received the city key"),
                 Err(error) => tracing::warn!(%error, "cannot keep the city key"),
             }
             return;
         }
     }
+}
 
-    fn opens(&self, key: &CityKey) -> bool {
-        self.published.state().city.as_ref().is_some_and(|city| {
-            Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, key).is_ok()
-        })
-    }
+fn opens(state: &State, key: &CityKey) -> bool {
+    let city = state.city.as_ref();
+    city.is_some_and(|city| {
+        Authority::unseal(city.id, &city.ca_certificate, &city.ca_key_sealed, key).is_ok()
+    })
+}
+
+/// The fingerprint under which the present CA's key is stored; none for the city's first CA.
+fn key_name(state: &State) -> Option<Digest> {
+    state.city.as_ref().filter(|city| !city.former_authorities.is_empty()).and(fingerprint(state))
+}
+
+/// The fingerprint of the city's CA.
+pub fn fingerprint(state: &State) -> Option<Digest> {
+    let der = scp_mesh::certificate::from_pem(&state.city.as_ref()?.ca_certificate).ok()?;
+    Some(scp_mesh::certificate::fingerprint(&der))
+}
+
+/// Whether certificates of this CA (PEM) must be renewed, because the city has replaced it.
+pub fn is_replaced(state: &State, authority: &str) -> bool {
+    state.city.as_ref().is_some_and(|city| city.has_replaced(authority))
 }
 
 fn not_here(why: impl ToString) -> Refusal {
@@ -179,6 +236,11 @@ fn not_here(why: impl ToString) -> Refusal {
 
 /// The keys of the city's members, for the mesh; none before the state knows the city.
 pub fn members(state: &State) -> Option<Arc<scp_mesh::Members>> {
-    state.city.as_ref()?;
-    Some(Arc::new(state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect()))
+    let city = state.city.as_ref()?;
+    let former = city.former_authorities.iter().take(City::CROSS_CERTIFICATES_MAX).map(|it| &*it.certificate);
+    let members: scp_mesh::Members = state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect();
+    // Who is not in it may have joined later than this state ends, if it is an old one.
+    Some(Arc::new(
+        members.known_until(state.time).with_authorities([&*city.ca_certificate].into_iter().chain(former)),
+    ))
 }

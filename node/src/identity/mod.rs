@@ -11,4 +11,6 @@ pub mod log_owner;
 pub mod removal;
 pub mod renewal;
 pub mod second_server;
+pub mod secrets;
+pub(crate) mod succession;
 mod wrapping;

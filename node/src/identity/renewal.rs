@@ -1,15 +1,24 @@
-//! Renews this node's identity and HTTPS certificates at half of their lifetime, or when the node's name or address changes.
+//! Renews this node's identity and HTTPS certificates at half of their lifetime, or when the node's name or address, or the
+//! city's CA, changes. Also keeps the list of members for the processes of the data paths.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use anyhow::anyhow;
 use bytes::Bytes;
 use scp_api::requests::Request;
-use scp_mesh::{HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Mesh, certificate, renew};
+use scp_mesh::{
+    HttpsIdentity, HttpsKey, HttpsPapers, Identity, IdentityDirectory, Members, Mesh, certificate, renew,
+};
 use scp_model::Name;
+use scp_state::State;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{
-    issuer::Issuer,
+    freshness,
+    issuer::{self, Issuer, is_replaced},
     proposer::Proposer,
     serve,
     services::Service,
@@ -19,6 +28,8 @@ use crate::{
 /// How often it is looked at, which costs next to nothing. Validity is days; but when a city comes back from
 /// a long outage, nodes hear each other again only when all have renewed.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Between two looks at a state that keeps changing.
+const PAUSE: Duration = Duration::from_millis(100);
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without a majority to confirm it, the own clock has to do.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(20);
@@ -29,7 +40,10 @@ pub struct Renewal {
     pub issuer: Arc<Issuer>,
     pub directory: IdentityDirectory,
     pub mesh: Mesh,
+    pub cities: Arc<crate::cities::Cities>,
     pub https: serve::Certificate,
+    /// When this node last knew itself up to date.
+    pub fresh: watch::Receiver<Option<Instant>>,
 }
 
 /// What a certificate was issued for.
@@ -42,19 +56,31 @@ pub struct NodeCertificates {
     issued_for: Names,
     https: Option<HttpsIdentity>,
     https_issued_for: Names,
+    /// The state of the last round, and the members that are stored.
+    seen: Arc<State>,
+    members: Option<Arc<Members>>,
 }
 
 impl Service for NodeCertificates {
     const NAME: &str = "node-certificates";
 
     async fn reconcile(&mut self) -> anyhow::Result<()> {
-        let clock = &self.renewal.proposer.clock;
+        let stored = self.store_members();
+        let Renewal { proposer, issuer, .. } = &self.renewal;
+        let (clock, state) = (&proposer.clock, self.seen.clone());
+        if state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty()) && !issuer.has_key() {
+            issuer.fetch_key(&proposer.raft, &*proposer.transport).await;
+        }
         // A clock that is wrong would have certificates made that nobody accepts.
         clock.confirmed(CONFIRMED_WITHIN).await;
         let (names, now) = (self.renewal.names(), clock.now());
         // They may have changed before this service started, and a voter that signs may not know them yet.
         let addresses: Vec<IpAddr> = names.iter().flat_map(|(_, mesh, api)| [*mesh, *api]).collect();
-        let is_due = |https: &HttpsIdentity| https.is_due(now) || !https.has_addresses(&addresses);
+        let is_due = |https: &HttpsIdentity| {
+            https.is_due(now)
+                || !https.has_addresses(&addresses)
+                || is_replaced(&state, &https.authority_pem())
+        };
         if names.is_some() && (names != self.https_issued_for || self.https.as_ref().is_none_or(is_due)) {
             match self.renewal.renew_https().await {
                 Ok(renewed) => (self.https, self.https_issued_for) = (Some(renewed), names.clone()),
@@ -64,24 +90,58 @@ impl Service for NodeCertificates {
         }
         let renamed = self.issued_for.is_some() && names != self.issued_for
             || !certificate::has_addresses(self.identity.chain()[0].as_ref(), &addresses);
-        if renamed || renew::is_due(self.identity.certificate(), clock.now()) {
+        if renamed
+            || is_replaced(&state, self.identity.authority_pem())
+            || renew::is_due(self.identity.certificate(), clock.now())
+        {
             let renewed = self.renewal.renew(&self.identity).await;
-            self.identity = renewed.map_err(|why| anyhow!("the certificate was not renewed: {why}"))?;
+            let renewed = renewed.map_err(|why| anyhow!("the certificate was not renewed: {why}"))?;
+            if std::mem::replace(&mut self.identity, renewed).authority_der() != self.identity.authority_der()
+            {
+                self.renewal.cities.reconnect();
+            }
             tracing::info!("the certificate was renewed");
         }
         self.issued_for = names;
-        Ok(())
+        stored
     }
 
     async fn wait(&mut self) {
-        tokio::time::sleep(INTERVAL).await;
+        let (published, seen) = (&self.renewal.proposer.published, &self.seen);
+        let mut applied = published.applied();
+        let authority = |state: &State| {
+            state.city.as_ref().map(|city| city.former_authorities.first().map(|it| it.replaced_at))
+        };
+        let is_same =
+            |state: &State| state.nodes.len() == seen.nodes.len() && authority(state) == authority(seen);
+        let changed = async {
+            while is_same(&published.state()) && applied.changed().await.is_ok() {
+                sleep(PAUSE).await;
+            }
+        };
+        let _ = tokio::join!(timeout(INTERVAL, changed), sleep(PAUSE));
+    }
+}
+
+impl NodeCertificates {
+    fn store_members(&mut self) -> anyhow::Result<()> {
+        self.seen = self.renewal.proposer.published.state();
+        let is_new = |now: &Arc<Members>| self.members.as_ref().is_none_or(|stored| !stored.is_same(now));
+        // After a start, the state is older than the stored list until the log is replayed.
+        let is_current = self.members.is_some() || freshness::is_caught_up(&self.renewal.fresh);
+        if let Some(members) = issuer::members(&self.seen).filter(|now| is_current && is_new(now)) {
+            self.renewal.directory.store_members(&members)?;
+            self.members = Some(members);
+        }
+        Ok(())
     }
 }
 
 impl Renewal {
     pub fn into_service(self, identity: Identity) -> NodeCertificates {
         let (issued_for, https) = (self.names(), self.stored_https());
-        NodeCertificates { renewal: self, identity, https_issued_for: issued_for.clone(), issued_for, https }
+        let (https_issued_for, seen) = (issued_for.clone(), Arc::default());
+        NodeCertificates { renewal: self, identity, https_issued_for, issued_for, https, seen, members: None }
     }
 
     fn names(&self) -> Names {
@@ -117,7 +177,7 @@ impl Renewal {
     async fn renew(&self, identity: &Identity) -> Result<Identity, String> {
         let renewed = if self.issuer.has_key() {
             let pem = self.issuer.renew(self.proposer.me()).map_err(|refusal| refusal.why)?;
-            Identity::new(identity.key.clone(), &pem, identity.authority_pem()).map_err(|e| e.to_string())?
+            identity.renewed(&pem).map_err(|error| error.to_string())?
         } else {
             let mut askable: Vec<_> = self.proposer.raft.status().borrow().voters.iter().copied().collect();
             // After a long absence the voters that this node knows may all be gone; whoever has found it

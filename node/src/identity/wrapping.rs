@@ -1,12 +1,12 @@
 //! On the leader, completes what encryption has left unprotected: it wraps the secrets that the state has in the clear, and
 //! releases the images of flattened volumes.
 //!
-//! A secret in the clear is the key of a backup schedule from before encryption was enabled, or the secret of a converted
+//! A secret in the clear is a tenant's, or the key of a backup schedule, from before encryption was enabled; or the secret of a converted
 //! database, which the databases that were restored from it have too.
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, anyhow, bail};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Rejection,
@@ -15,17 +15,52 @@ use scp_model::{
     database::{Database, Encryption},
     keys::{KeyName, WrappedSecret},
     resource::{Resource, Spec},
+    secret::SecretHolder,
     volume::{Flattening, Volume},
 };
-use scp_state::State;
+use scp_state::{State, audit::subject_of};
+use tokio::time::Instant;
 
-use crate::{proposer::Proposer, services::Service};
+use crate::{encryption::await_project_key, proposer::Proposer, secrets, services::Service};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Once all are sealed, a clear secret comes only from a server that has not heard of the encryption yet.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(30);
+const SEALED_A_ROUND_MAX: usize = 100;
 
 pub(super) struct Wrapping {
     pub(super) proposer: Proposer,
     pub(super) keys: Keyring,
+    /// The index of a state without clear secrets, and when it was searched.
+    pub(super) searched: Option<(u64, Instant)>,
+}
+
+impl Wrapping {
+    async fn seal_secrets(&mut self, state: &State) -> Result<()> {
+        let is_known = |(index, at): (u64, Instant)| index == state.index || at.elapsed() < SEARCH_INTERVAL;
+        let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.seals_secrets()) else {
+            return Ok(());
+        };
+        if self.searched.is_some_and(is_known) {
+            return Ok(());
+        }
+        let holders: Vec<SecretHolder> = state.holders_of_clear_secrets().collect();
+        self.searched = holders.is_empty().then(|| (state.index, Instant::now()));
+        let mut outcome = Ok(());
+        for holder in holders.into_iter().take(SEALED_A_ROUND_MAX) {
+            let Some((key, _)) = state.secrets_of(&holder) else { continue };
+            await_project_key(&self.proposer, custody, key.project).await;
+            let command = Command::SealSecrets(Box::new(secrets::sealing(state, &self.keys, holder)?));
+            let title = state.title(subject_of(&command));
+            match self.proposer.command(Actor::Leader(self.proposer.me()), command).await?.result {
+                Ok(()) | Err(Rejection::StalePlan { .. }) => {}
+                Err(rejection) => {
+                    outcome = Err(anyhow!("the secrets of {title} are not encrypted: {rejection}"))
+                }
+            }
+        }
+        outcome
+    }
 }
 
 impl Service for Wrapping {
@@ -36,6 +71,7 @@ impl Service for Wrapping {
         if !state.keys.is_enabled() || self.proposer.raft.status().borrow().leader != Some(me) {
             return Ok(());
         }
+        let sealed = self.seal_secrets(&state).await;
         let kinds = [Kind::BackupSchedule, Kind::Database, Kind::Volume];
         let resources = kinds.into_iter().flat_map(|kind| state.resources_of(kind));
         let changes: Vec<ChangeResource> =
@@ -49,7 +85,7 @@ impl Service for Wrapping {
                 Err(rejection) => refused = Some(rejection),
             }
         }
-        let Some(rejection) = refused else { return Ok(()) };
+        let Some(rejection) = refused else { return sealed };
         bail!("a secret is not wrapped yet, or an image is not released: {rejection}")
     }
 

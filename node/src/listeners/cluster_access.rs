@@ -286,6 +286,10 @@ impl Cluster for ClusterAccess {
         self.cities.ask(question).await
     }
 
+    fn open_secret(&self, key: scp_model::keys::KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
+        Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
+    }
+
     fn certificate(&self) -> Result<String, ClusterError> {
         // From its file: it is renewed every few days.
         let identity = self.issuer.directory.load().map_err(|error| internal(error.to_string()))?;
@@ -455,11 +459,15 @@ impl Cluster for ClusterAccess {
     }
 
     fn join_hint(&self) -> JoinHint {
-        self.join_hint.clone()
+        let present = crate::issuer::fingerprint(&self.proposer.published.state());
+        JoinHint {
+            ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |it| it.0),
+            ..self.join_hint
+        }
     }
 
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
-        let authority = Digest(self.join_hint.ca_fingerprint);
+        let authority = Digest(self.join_hint().ca_fingerprint);
         scp_mesh::JoinToken { id, secret: scp_mesh::token::JoinSecret(*secret), authority }.to_string()
     }
 }

@@ -13,11 +13,12 @@ use rustls::{
     sign::CertifiedKey,
 };
 use scp_api::server::{Bundle, listen};
+use scp_host::keys::Keyring;
 use scp_mesh::{HttpsIdentity, Identity};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
-use crate::machine::Published;
+use crate::{machine::Published, secrets};
 
 /// The web console that is built into this program.
 pub static CONSOLE: Bundle =
@@ -33,6 +34,7 @@ pub struct Certificate {
     node: Arc<ArcSwap<CertifiedKey>>,
     https: Arc<ArcSwapOption<CertifiedKey>>,
     published: Published,
+    keyring: Keyring,
     /// The console's certificate as it was last parsed, with its chain in PEM.
     console: Arc<ArcSwapOption<(String, Arc<CertifiedKey>)>>,
 }
@@ -42,12 +44,18 @@ impl Certificate {
     pub fn new(identity: &Identity) -> Result<Self> {
         let node = certified(identity.chain(), identity.key.to_tls())?;
         let node = Arc::new(ArcSwap::from_pointee(node));
-        Ok(Self { node, https: Arc::default(), published: Published::default(), console: Arc::default() })
+        Ok(Self {
+            node,
+            https: Arc::default(),
+            published: Published::default(),
+            keyring: Keyring::default(),
+            console: Arc::default(),
+        })
     }
 
     /// Follows the console's certificate in this state.
-    pub fn with_console(self, published: Published) -> Self {
-        Self { published, ..self }
+    pub fn with_console(self, published: Published, keyring: Keyring) -> Self {
+        Self { published, keyring, ..self }
     }
 
     fn of_console(&self, host: &str) -> Option<Arc<CertifiedKey>> {
@@ -59,7 +67,10 @@ impl Certificate {
             return Some(parsed.1.clone());
         }
         // The same parser has accepted it before it was stored.
-        let key = Arc::new(scp_router::load_certificate(&issued.chain, &issued.key).ok()?);
+        let key =
+            secrets::open(&state, &self.keyring, scp_model::secret::key_of(None), issued.key.as_bytes())
+                .ok()?;
+        let key = Arc::new(scp_router::load_certificate(&issued.chain, str::from_utf8(&key).ok()?).ok()?);
         self.console.store(Some(Arc::new((issued.chain.clone(), key.clone()))));
         Some(key)
     }

@@ -19,6 +19,10 @@ use crate::machine::Published;
 /// The mesh's address book.
 pub type SetAddress = Arc<dyn Fn(NodeId, Option<SocketAddr>) + Send + Sync>;
 
+fn authority(state: &State) -> Option<&String> {
+    state.city.as_ref().map(|city| &city.ca_certificate)
+}
+
 /// Where the followers listen.
 pub struct Follow {
     pub published: Published,
@@ -43,7 +47,10 @@ impl Follow {
                 (status.leader, status.voters.clone())
             };
             // A pointer comparison in the common case: most commands leave the nodes alone.
-            if !seen.nodes.ptr_eq(&state.nodes) || leader != now_leading {
+            if !seen.nodes.ptr_eq(&state.nodes)
+                || leader != now_leading
+                || authority(&seen) != authority(&state)
+            {
                 self.addresses(&seen, &state);
                 self.tell(&state, now_leading, voters);
                 seen = (*state).clone();
@@ -73,9 +80,7 @@ impl Follow {
         if state.city.is_none() {
             return;
         }
-        let members: Members = state.nodes.iter().map(|(id, node)| (*id, node.public_key)).collect();
-        // Who is not in it may have joined later than this state ends, if it is an old one.
-        self.members.send_replace(Some(Arc::new(members.known_until(state.time))));
+        self.members.send_replace(crate::issuer::members(state));
         let seat = |node: &Node| Seat { node: node.id, zone: node.profile.zone.clone(), is_up: node.is_up() };
         let seats = state.nodes.values().map(seat).collect();
         self.watchlist.send_replace(Arc::new(Watchlist { seats, leader }));

@@ -211,7 +211,7 @@ impl Service for NodeService {
 
 impl Parts {
     fn keyring(&self) -> scp_host::keys::Keyring {
-        self.custody.as_ref().map(|custody| custody.keyring()).unwrap_or_default()
+        self.admitter.proposer.keyring()
     }
 
     fn custody(&self) -> Result<&Arc<Custody>, Refusal> {
@@ -236,6 +236,7 @@ impl Parts {
             PeerRequest::Propose(it) => it.reply(&propose_here(raft, it.entry.clone()).await),
             PeerRequest::ProposeMany(it) => it.reply(&propose_many_here(raft, it.entries.clone()).await),
             PeerRequest::GetCityKey(it) => it.reply(&self.issuer.city_key_for(from, raft)?),
+            PeerRequest::StoreCityKey(it) => it.reply(&self.issuer.store_next_key(from, &it, raft)?),
             PeerRequest::HoldsCityKey(it) => it.reply(&self.issuer.has_key()),
             PeerRequest::Admit(it) => {
                 let stranger = Stranger { public_key: it.public_key, address: it.address };
@@ -324,6 +325,11 @@ impl Parts {
             }
             NodeRequest::RunProbes(it) => it.reply(&probes::answer(&self.probes, engines, &it).await),
             NodeRequest::GetKeyStanding(it) => it.reply(&encryption::standing(proposer, self.custody()?)),
+            NodeRequest::PrepareAuthority(it) => {
+                it.reply(&crate::succession::prepare(proposer, &self.issuer, it.stolen).await)
+            }
+            NodeRequest::GetAuthorityInUse(it) => it.reply(&self.issuer.authority_in_use()),
+            NodeRequest::LimitAuthority(it) => it.reply(&self.issuer.limited(&it.domains)),
             NodeRequest::UseHostedVault(it) => {
                 it.reply(&self.vaults()?.use_hosted(it.city.clone(), it.request.clone()).await)
             }

@@ -63,6 +63,8 @@ scp_api::requests! {
         [115] StoreShare { share: scp_keys::Share } -> ();
         /// The node's share of the secret of that dealing, or the secret.
         [116] GetKeyPart { check: Digest } -> Option<scp_keys::Part>;
+        /// Stores the key of a CA that is about to replace the city's.
+        [119] StoreCityKey { authority: Digest, key: [u8; 32] } -> ();
     }
 }
 

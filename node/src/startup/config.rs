@@ -133,6 +133,8 @@ pub struct Config {
     pub mesh_address: SocketAddr,
     pub api_address: SocketAddr,
     pub socket: PathBuf,
+    /// Starts the process that reads tenants' files. Only `scpd` itself can be one.
+    pub reader: Option<scp_api::server::reader::Program>,
     /// As configured; what is not keeps the value that the city has for this node.
     pub names: Names,
     pub accelerator: Accelerator,
@@ -184,6 +186,7 @@ impl Config {
         let port = |flag: Option<u16>, file: Option<u16>, default| flag.or(file).unwrap_or(default);
         Ok(Self {
             file: flags.config,
+            reader: None,
             data_dir: flags.data_dir.or(file.data_dir).unwrap_or_else(|| "/var/lib/scp".into()),
             mesh_address: (listen, port(flags.mesh_port, file.mesh_port, MESH_PORT)).into(),
             api_address: (listen, port(flags.api_port, file.api_port, API_PORT)).into(),

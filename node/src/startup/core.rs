@@ -116,6 +116,7 @@ impl Core {
             published: ports.published.clone(),
             clock: ports.clock.clone(),
             release: ports.release,
+            custody: ports.custody.clone(),
         };
         let (fresh, failing, live) =
             (watch::Sender::new(None), watch::Sender::default(), LiveNodes::default());

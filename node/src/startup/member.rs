@@ -120,8 +120,13 @@ impl Member {
             post: Post::new(start.config.sendmail.clone()),
             audit: audit.clone(),
         });
-        let https = serve::Certificate::new(&start.identity)?.with_console(proposer.published.clone());
-        let options = Options { staging_dir: start.config.data_dir.clone(), ..Options::default() };
+        let https = serve::Certificate::new(&start.identity)?
+            .with_console(proposer.published.clone(), proposer.keyring());
+        let options = Options {
+            staging_dir: start.config.data_dir.clone(),
+            reader: start.config.reader,
+            ..Options::default()
+        };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
         core.open_to_clients(Native::new(cluster.clone()));
         let vaults = start_vaults(&start, &core, &cluster, &cities);
@@ -135,7 +140,9 @@ impl Member {
             issuer: issuer.clone(),
             directory,
             mesh: mesh.clone(),
+            cities: cities.clone(),
             https,
+            fresh: core.fresh.clone(),
         };
         core.start_service(renewal.into_service(identity));
         core.start_service(cities.service().reporting_to(core.contacts.clone()));
@@ -190,7 +197,8 @@ async fn start_core(
     let addresses = mesh.clone();
     let mut engines = start.server.engines.clone();
     let (driver, removals) = firmware::before_removals(engines.driver);
-    engines.driver = driver;
+    let keyring = start.server.custody.keyring();
+    engines.driver = Arc::new(crate::secrets::OpensSecrets { driver, keyring, published: published.clone() });
     let ports = CorePorts {
         transport: Arc::new(mesh.clone()) as Arc<dyn Transport>,
         service,

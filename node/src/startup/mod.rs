@@ -5,6 +5,7 @@ pub mod config;
 pub mod core;
 pub mod daemon;
 pub mod member;
+pub mod private_files;
 pub mod release;
 pub mod server;
 pub mod services;

@@ -8,7 +8,13 @@ use scp_mesh::{HttpsIdentity, HttpsKey, authority::Service};
 use scp_model::{Kind, ResourceId, ResourceKey, database::Database, resource::Of};
 use scp_state::State;
 
-use crate::{issuer::Issuer, proposer::Proposer, renewal::ask_voters, services, wire::CertifyDatabase};
+use crate::{
+    issuer::{Issuer, is_replaced},
+    proposer::Proposer,
+    renewal::ask_voters,
+    services,
+    wire::CertifyDatabase,
+};
 
 /// Less than it takes to make a database.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -47,11 +53,11 @@ impl services::Service for DatabaseCertificates {
         let wanted: Vec<_> =
             state.storage.databases.keys().filter_map(|id| Some((*id, service(&state, *id)?))).collect();
         for (id, mut wanted) in wanted {
-            if self
-                .issued
-                .get(&id)
-                .is_some_and(|(service, certificate)| *service == wanted && !certificate.is_due(now))
-            {
+            if self.issued.get(&id).is_some_and(|(service, certificate)| {
+                *service == wanted
+                    && !certificate.is_due(now)
+                    && !is_replaced(&state, &certificate.authority_pem())
+            }) {
                 continue;
             }
             match self.renew(id).await {

@@ -87,7 +87,7 @@ pub async fn serve(visits: &mut Visits, proposer: &Proposer, stop: CancellationT
                 let proposer = proposer.clone();
                 async move {
                     if request.method() != Method::POST || !is_password(request.uri().path()) {
-                        return Ok::<_, Infallible>(answer(&proposer.published.state(), vm, &request));
+                        return Ok::<_, Infallible>(answer(&proposer, vm, &request));
                     }
                     let mut response = Response::new(Body::empty());
                     *response.status_mut() = store_password(&proposer, vm, request.into_body()).await;
@@ -131,7 +131,8 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     }
 }
 
-fn answer(state: &State, vm: VmId, request: &Request<Incoming>) -> Response<Body> {
+fn answer(proposer: &Proposer, vm: VmId, request: &Request<Incoming>) -> Response<Body> {
+    let state = &*proposer.published.state();
     let reply = |status, media, content: Vec<u8>| {
         let response = Response::builder().status(status).header(header::CONTENT_TYPE, media);
         response.body(Body::from(content)).expect("status and media type are valid")
@@ -140,8 +141,15 @@ fn answer(state: &State, vm: VmId, request: &Request<Incoming>) -> Response<Body
     if request.method() != Method::GET {
         return reply(StatusCode::METHOD_NOT_ALLOWED, text, Vec::new());
     }
-    let found = state.compute.vms.get(&vm).and_then(|vm| find(&files(state, vm), request.uri().path()));
-    match found {
+    let Some(vm) = state.compute.vms.get(&vm) else { return reply(StatusCode::NOT_FOUND, text, Vec::new()) };
+    let key = scp_model::secret::key_of(Some(vm.spec.project));
+    let user_data = match crate::secrets::open(state, &proposer.keyring(), key, &vm.spec.user_data) {
+        Err(crate::secrets::Unreadable::Locked) => {
+            return reply(StatusCode::SERVICE_UNAVAILABLE, text, Vec::new());
+        }
+        opened => opened.unwrap_or_default(),
+    };
+    match find(&files(state, vm, &user_data), request.uri().path()) {
         Some(Found::File(content)) if content.starts_with(b"{") => {
             reply(StatusCode::OK, "application/json", content)
         }
@@ -178,7 +186,7 @@ fn find(files: &Files, path: &str) -> Option<Found> {
 }
 
 /// Everything that there is to read, by path.
-fn files(state: &State, vm: &Vm) -> Files {
+fn files(state: &State, vm: &Vm, user_data: &[u8]) -> Files {
     let mut files = Files::new();
     let openstack = openstack(state, vm);
     let password = state.annotations(Subject::Vm(vm.id)).attribute(PASSWORD_ATTRIBUTE).unwrap_or_default();
@@ -186,8 +194,8 @@ fn files(state: &State, vm: &Vm) -> Files {
         files.insert(format!("openstack/{version}/meta_data.json"), openstack.clone());
         files.insert(format!("openstack/{version}/vendor_data.json"), b"{}".to_vec());
         files.insert(format!("openstack/{version}/password"), password.into());
-        if !vm.spec.user_data.is_empty() {
-            files.insert(format!("openstack/{version}/user_data"), vm.spec.user_data.clone());
+        if !user_data.is_empty() {
+            files.insert(format!("openstack/{version}/user_data"), user_data.to_vec());
         }
     }
     for version in VERSIONS_EC2 {
@@ -195,8 +203,8 @@ fn files(state: &State, vm: &Vm) -> Files {
         files.extend(
             known.into_iter().map(|(name, text)| (format!("{version}/meta-data/{name}"), text.into_bytes())),
         );
-        if !vm.spec.user_data.is_empty() {
-            files.insert(format!("{version}/user-data"), vm.spec.user_data.clone());
+        if !user_data.is_empty() {
+            files.insert(format!("{version}/user-data"), user_data.to_vec());
         }
     }
     files

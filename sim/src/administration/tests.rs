@@ -26,13 +26,15 @@ played! {
         RecordVmSnapshot RevertVm AcceptReplica ControlVm
         RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
         MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
-        CreateArchive RunTask CancelTask EndSession SetTotp;
+        CreateArchive RunTask CancelTask EndSession SetTotp UseSecondFactor;
     city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
     // The simulation in `scp-keys` plays these, with the real cryptography.
     keys: SetRecoveryKey DealSecret AddProjectKey;
     // Not simulated: golden scripts play these, and the table `erasure` on real servers.
     oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
+    // Not simulated: a golden script plays these, and the theft demo on real servers.
+    theft: SealSecrets ReplaceAuthority;
     // `crate::migration` plays it, with a finer model of guests than the cities have.
     migration: MigrateVm;
     // Not simulated: the table `audit` exchanges these between two real cities.

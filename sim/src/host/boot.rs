@@ -97,12 +97,15 @@ impl Boot {
             Err(error) => return drop(failed.set(format!("{error:#}"))),
         };
         let mesh = self.ends.papers.as_ref().filter(|_| self.site.has_partner).map(|(mesh, _)| mesh.clone());
+        let cities = Arc::<Cities>::default();
         if let Some((mesh, identity)) = self.ends.papers {
             let renewal = Renewal {
                 proposer: core.proposer.clone(),
                 issuer: issuer.clone(),
                 directory: self.directory,
                 mesh,
+                cities: cities.clone(),
+                fresh: core.fresh.clone(),
                 https: serve::Certificate::new(&identity).expect("the mesh took the same papers"),
             };
             core.start_service(renewal.into_service(identity));
@@ -114,7 +117,6 @@ impl Boot {
             compute: hypervisor::settled(Compute::Tcg),
         };
         core.start_service(profile.into_service());
-        let cities = Arc::<Cities>::default();
         let cluster: Arc<dyn Cluster> = Arc::new(ClusterAccess {
             proposer: core.proposer.clone(),
             engines: self.engines,

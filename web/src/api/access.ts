@@ -19,11 +19,15 @@ export async function loadViewer(): Promise<void> {
   if (JSON.stringify(next) !== JSON.stringify(viewer.get())) viewer.set(next);
 }
 
+/** The id of the user, while the city requires a second factor that the login lacks. */
+export const enrolling = store<string | undefined>(undefined);
+
 async function enter(opened: Api["Session"]): Promise<void> {
   sessionExpiry.set(opened.expires_at);
   isLogoutPending.set(false);
-  await loadStatus();
-  await loadViewer();
+  const me = await get<Api["Whoami"]>("/v1/whoami");
+  enrolling.set(me.needs_second_factor ? (me.user ?? undefined) : undefined);
+  if (!enrolling.get()) await Promise.all([loadStatus(), loadViewer()]);
   session.set(opened);
 }
 

@@ -86,6 +86,8 @@ export const catalog: Catalog = {
   "Change the hardware": "Αλλαγή υλικού",
   "Changes and failovers wait.": "Οι αλλαγές και οι μεταγωγές αναμένουν.",
   "Closing this form does not stop the request.": "Το κλείσιμο της φόρμας δεν διακόπτει το αίτημα.",
+  "Code from your authenticator app, or a recovery code":
+    "Κωδικός από την εφαρμογή ελέγχου ταυτότητας ή κωδικός ανάκτησης",
   "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
   "Ctrl+Alt+Shift leaves the screen.": "Με Ctrl+Alt+Shift βγαίνετε από την οθόνη.",
   "Disk bus": "Δίαυλος δίσκων",
@@ -123,6 +125,8 @@ export const catalog: Catalog = {
   "One on each line, such as SITE_NAME=Market.": "Μία σε κάθε γραμμή, όπως SITE_NAME=Market.",
   "Only this server has: {names}.": "Μόνο αυτός ο διακομιστής έχει: {names}.",
   "Overwrite data of no known format": "Αντικατάσταση δεδομένων άγνωστης μορφής",
+  "Recovery codes left": "Υπόλοιποι κωδικοί ανάκτησης",
+  "Recovery codes: each replaces the app once": "Κωδικοί ανάκτησης: ο καθένας αντικαθιστά την εφαρμογή μία φορά",
   "Removing it destroys its keys.": "Η αφαίρεσή του καταστρέφει τα κλειδιά του.",
   "Scale to fit": "Προσαρμογή στο παράθυρο",
   Screen: "Οθόνη",
@@ -150,6 +154,8 @@ export const catalog: Catalog = {
   "The LUN is formatted if it is empty.": "Το LUN διαμορφώνεται αν είναι κενό.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "Το χρονολόγιο καθυστερεί έως πέντε λεπτά. Για μεταγενέστερη στιγμή, πληκτρολογήστε τη στη φόρμα.",
+  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
+    "Αυτή η πόλη απαιτεί σύνδεση δύο παραγόντων. Ενεργοποιήστε την, αποσυνδεθείτε και συνδεθείτε με κωδικό.",
   "Traffic between servers": "Κίνηση μεταξύ διακομιστών",
   Upgrading: "Σε αναβάθμιση",
   "Volumes and databases without a backup outside the servers: {count}.":

@@ -84,6 +84,8 @@ export const catalog: Catalog = {
   "Change the hardware": "Cambiar el hardware",
   "Changes and failovers wait.": "Los cambios y las conmutaciones quedan en espera.",
   "Closing this form does not stop the request.": "Cerrar este formulario no detiene la solicitud.",
+  "Code from your authenticator app, or a recovery code":
+    "Código de su aplicación de autenticación, o un código de recuperación",
   "Correct the marked fields.": "Corrija los campos marcados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Mayús sale de la pantalla.",
   "Disk bus": "Bus de los discos",
@@ -121,6 +123,8 @@ export const catalog: Catalog = {
   "One on each line, such as SITE_NAME=Market.": "Una por línea, como SITE_NAME=Market.",
   "Only this server has: {names}.": "Solo este servidor tiene: {names}.",
   "Overwrite data of no known format": "Sobrescribir datos de formato desconocido",
+  "Recovery codes left": "Códigos de recuperación restantes",
+  "Recovery codes: each replaces the app once": "Códigos de recuperación: cada uno sustituye a la aplicación una vez",
   "Removing it destroys its keys.": "Quitarlo destruye sus claves.",
   "Scale to fit": "Ajustar a la ventana",
   Screen: "Pantalla",
@@ -148,6 +152,8 @@ export const catalog: Catalog = {
   "The LUN is formatted if it is empty.": "El LUN se formatea si está vacío.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "La línea de tiempo lleva hasta cinco minutos de retraso. Para un momento posterior, escríbalo en el formulario.",
+  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
+    "Esta ciudad exige la verificación en dos pasos. Actívela, cierre la sesión e iníciela con un código.",
   "Traffic between servers": "Tráfico entre servidores",
   Upgrading: "En actualización",
   "Volumes and databases without a backup outside the servers: {count}.":

@@ -40,6 +40,8 @@ export function eventTone({ kind, details }: Api["Event"]): Tone {
 
 function happened({ kind, details }: Api["Event"]): string | undefined {
   if (kind === "vm_phase_changed") return phase(String(details.to)).text;
+  // Only the English sentence has the new value.
+  if (kind === "app_sources_changed") return undefined;
   const label = KINDS.find(([pattern]) => pattern.test(kind))?.[1];
   const node = details.node as { name?: string } | undefined;
   const facts = [node?.name, details.instance, details.release && `#${details.release}`, details.disk].filter(

@@ -84,6 +84,8 @@ export const catalog: Catalog = {
   "Change the hardware": "Alterar o hardware",
   "Changes and failovers wait.": "As alterações e as comutações ficam em espera.",
   "Closing this form does not stop the request.": "Fechar este formulário não interrompe o pedido.",
+  "Code from your authenticator app, or a recovery code":
+    "Código da aplicação de autenticação, ou um código de recuperação",
   "Correct the marked fields.": "Corrija os campos assinalados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Shift sai do ecrã.",
   "Disk bus": "Barramento dos discos",
@@ -121,6 +123,8 @@ export const catalog: Catalog = {
   "One on each line, such as SITE_NAME=Market.": "Uma por linha, como SITE_NAME=Market.",
   "Only this server has: {names}.": "Só este servidor tem: {names}.",
   "Overwrite data of no known format": "Substituir dados de formato desconhecido",
+  "Recovery codes left": "Códigos de recuperação restantes",
+  "Recovery codes: each replaces the app once": "Códigos de recuperação: cada um substitui a aplicação uma vez",
   "Removing it destroys its keys.": "Removê-lo destrói as suas chaves.",
   "Scale to fit": "Ajustar à janela",
   Screen: "Ecrã",
@@ -148,6 +152,8 @@ export const catalog: Catalog = {
   "The LUN is formatted if it is empty.": "O LUN é formatado se estiver vazio.",
   "The timeline lags up to five minutes. For a later moment, type it in the form.":
     "A linha do tempo tem até cinco minutos de atraso. Para um momento posterior, escreva-o no formulário.",
+  "This city requires two-factor login. Turn it on, then log out and log in with a code.":
+    "Esta cidade exige a autenticação de dois fatores. Ative-a, termine a sessão e inicie-a com um código.",
   "Traffic between servers": "Tráfego entre servidores",
   Upgrading: "Em atualização",
   "Volumes and databases without a backup outside the servers: {count}.":

@@ -50,7 +50,7 @@ function TotpOffer({ offer }: { offer: Promise<Api["TotpOffer"]> }) {
   );
 }
 
-function enableTotp(path: string) {
+export function enableTotp(path: string) {
   return action(t("Turn on two-factor login"), () => {
     const offer = send<Api["TotpOffer"]>("POST", `${path}/totp`);
     return {
@@ -61,12 +61,14 @@ function enableTotp(path: string) {
         password: currentPassword(),
       },
       command: () => ["user", "totp", "enable"],
-      run: async ({ code, password }) =>
-        send("PUT", `${path}/totp`, {
+      async run({ code, password }) {
+        const { recovery_codes } = await send<Api["User"]>("PUT", `${path}/totp`, {
           secret: (await offer).secret,
           code: code.replaceAll(" ", ""),
           password,
-        } satisfies Api["TotpEnable"]),
+        } satisfies Api["TotpEnable"]);
+        return recovery_codes && showSecret(t("Recovery codes: each replaces the app once"), recovery_codes.join(" "));
+      },
     };
   });
 }
@@ -94,6 +96,7 @@ function Account() {
           [t("User name"), me.name],
           [t("Roles"), rolesOf(me)],
           [t("Two-factor login"), me.has_totp ? t("Yes") : t("No")],
+          !!me.has_totp && [t("Recovery codes left"), String(me.recovery_codes_left ?? 0)],
           !!me.expires_at && [t("This session ends"), <Time time={me.expires_at} />],
         ]}
       />

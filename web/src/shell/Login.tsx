@@ -66,9 +66,9 @@ export function Login() {
           {(id) => <input id={id} name="password" type="password" required autocomplete="current-password" />}
         </Labelled>
         {needsCode && (
-          <Labelled label={t("Code from your authenticator app")}>
+          <Labelled label={t("Code from your authenticator app, or a recovery code")}>
             {(id) => (
-              <input id={id} name="code" required inputMode="numeric" autocomplete="one-time-code" ref={focus} />
+              <input id={id} name="code" required autocapitalize="none" autocomplete="one-time-code" ref={focus} />
             )}
           </Labelled>
         )}

@@ -91,4 +91,10 @@ impl Client {
     pub async fn router_authority(&self) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"])).await
     }
+
+    /// The same CA, valid only for the applications' domain, these further domains, and the city's servers.
+    pub async fn browser_authority(&self, domains: &[String]) -> Result<Bytes> {
+        let query = crate::v1::AuthorityQuery { browsers: true, domains: domains.join(",") };
+        self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"]).query(&query)).await
+    }
 }

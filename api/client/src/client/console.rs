@@ -126,6 +126,18 @@ impl Client {
         self.socket(&["v1", "databases", database, "connect"], &pairs(&query)).await
     }
 
+    /// The same for loading a dump, which is not recorded as an export.
+    pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
+        let query = [("import".to_owned(), "true".to_owned())];
+        match self.socket(&["v1", "databases", database, "connect"], &query).await {
+            // Release 0.3 does not know the parameter.
+            Err(error) if error.code() == crate::problem::Code::Invalid.text() => {
+                self.connect_database(database, None).await
+            }
+            other => other,
+        }
+    }
+
     /// Opens the terminal of a task that waits for one.
     pub async fn task_terminal(&self, app: &str, project: Option<&str>, task: u64) -> Result<Console> {
         let query = OneQuery { project: project.map(Into::into), consistency: None };

@@ -44,6 +44,8 @@ codes! {
     LoginFailed = "login_failed", 401, "The user name or the password is wrong";
     TotpRequired = "totp_required", 401, "A code from the authenticator is needed";
     TotpRefused = "totp_refused", 401, "The code is not accepted";
+    FreshLoginRequired = "fresh_login_required", 403, "A recent login with a code is needed";
+    SecondFactorRequired = "second_factor_required", 403, "The user must enable a second factor first";
     CrossOrigin = "cross_origin", 403, "The session cannot be used from another origin";
     Forbidden = "forbidden", 403, "Not permitted";
     ApprovalNeeded = "approval_needed", 403, "Two people must agree first";

@@ -321,3 +321,17 @@ pub struct DatabaseUser {
     pub name: String,
     pub password: String,
 }
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseConnectQuery {
+    /// Project in which the name is looked up; needed only where several projects have that name.
+    pub project: Option<String>,
+    /// `linearizable` (default) or `stale`.
+    #[param(inline)]
+    pub consistency: Option<Consistency>,
+    /// The connection loads a dump. It is not recorded as an export unless it returns much more than it is sent.
+    #[serde(default)]
+    pub import: bool,
+}

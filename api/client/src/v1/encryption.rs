@@ -1,9 +1,9 @@
 //! Encryption at rest.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
-use super::Reference;
+use super::{Reference, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Encryption {
@@ -66,4 +66,47 @@ pub struct RecoveryKeySet {
     /// The city's latest key, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
+}
+
+/// The city's CA.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Authority {
+    /// The CA in PEM, followed by the former ones in a form that TLS clients ignore.
+    pub certificates: String,
+    /// When the last former CA was replaced.
+    pub replaced_at: Option<Time>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthorityReplace {
+    /// Name or id of a server that is down. It is removed in the same step.
+    pub stolen: Option<String>,
+}
+
+/// What remains to be done after a theft.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Exposure {
+    /// Servers that have not renewed their certificates yet, or do not answer.
+    pub servers_with_former_authority: Vec<Reference>,
+    pub steps: Vec<ExposureStep>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExposureStep {
+    pub code: String,
+    /// What a thief can read or misuse.
+    pub what: String,
+    pub remedy: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct AuthorityQuery {
+    /// A certificate of the same CA that is valid only for the applications' domain, for `domains` and for the servers.
+    #[serde(default)]
+    pub browsers: bool,
+    /// Further domains of the town, separated by commas.
+    #[serde(default)]
+    pub domains: String,
 }

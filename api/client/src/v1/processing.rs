@@ -35,6 +35,9 @@ pub struct ProcessingActivity {
     pub outside_copies: Vec<String>,
     /// Those that may see what is in the project.
     pub partner_cities: Vec<String>,
+    /// The server that receives the mail of its applications.
+    #[serde(default)]
+    pub mail_relay: Option<String>,
     pub retention: Vec<String>,
     /// Of each database and each volume with backups.
     pub last_test_restores: Vec<String>,

@@ -30,7 +30,7 @@ pub struct SessionCreate {
     /// The user's name.
     pub user: String,
     pub password: String,
-    /// The six digits from the authenticator, for a user with TOTP.
+    /// The six digits from the authenticator, or a recovery code, for a user with TOTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct TokenRequestWithCode {
     /// The user's name.
     pub user: String,
     pub password: String,
-    /// The six digits from the authenticator, for a user with TOTP.
+    /// The six digits from the authenticator, or a recovery code, for a user with TOTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
     /// The token's lifetime in seconds, at most 90 days; 12 hours when absent.

@@ -17,6 +17,9 @@ pub struct CitySettings {
     pub shutdown_timeout_s: u32,
     /// The end of the current maintenance, if there is one.
     pub maintenance_until: Option<Time>,
+    /// A login without a second factor can only enable one. API tokens are not affected.
+    #[serde(default)]
+    pub requires_second_factor: bool,
 }
 
 /// An omitted setting keeps its value.
@@ -33,4 +36,7 @@ pub struct SettingsChange {
     pub shutdown_timeout_s: Option<u32>,
     /// The duration of maintenance from now on, at most three days; 0 ends maintenance.
     pub maintenance_s: Option<u32>,
+    /// Only an administrator changes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_second_factor: Option<bool>,
 }

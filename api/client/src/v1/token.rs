@@ -62,6 +62,11 @@ pub struct Whoami {
     /// A login needs a code from an authenticator.
     #[serde(default)]
     pub has_totp: bool,
+    #[serde(default)]
+    pub recovery_codes_left: u64,
+    /// The city requires a second factor, and this login can only enable one.
+    #[serde(default)]
+    pub needs_second_factor: bool,
     /// When the token ends; absent over the local socket.
     pub expires_at: Option<Time>,
     /// The API token that was sent; absent after a login.

@@ -66,6 +66,9 @@ pub struct User {
     /// A login needs a code from an authenticator.
     #[serde(default)]
     pub has_totp: bool,
+    /// Each replaces the authenticator for one login. Only the response that enables TOTP has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recovery_codes: Vec<String>,
     /// By what users sort it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,

@@ -1,6 +1,9 @@
 //! Routes for login and the caller's identity.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
 
 use axum::extract::FromRequest;
 use axum::{
@@ -15,12 +18,13 @@ use crate::{
     server::{
         Code, Server, attempts,
         authorize::Identity,
-        body::Body,
+        body::{self, Body},
         call::{Answer, Call},
         invalid::Invalid,
         json_text,
         throttle::too_many,
         token::{self, Claims, Purpose},
+        totp::Standing,
         view,
     },
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
@@ -34,7 +38,7 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn login(State(server): State<Server>, request: Request) -> Answer {
     let address = client_address(&request);
-    let Body(body) = Body::from_request(request, &server).await?;
+    let Body(body) = Body::from_request(body::of_stranger(request), &server).await?;
     let (token, claims) = authenticate(&server, body, address, Purpose::Bearer).await?;
     let body = v1::Token { token, expires_at: claims.expires_at.into(), user: claims.user.to_string() };
     let mut response = json_text(serde_json::to_string(&body).expect("a token is plain data"));
@@ -62,34 +66,50 @@ pub(super) async fn authenticate(
     invalid.finish()?;
     let Snapshot { state, .. } = freshest(server).await?;
     let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
-    let user = check_login(server, user, login, address).await?;
-    Ok(token::issue(&*server.shared.cluster, &state, user, lifetime_s, purpose))
+    let login = check_login(server, (&state, user), login, address).await?;
+    Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose))
+}
+
+/// A login whose password and second factor were right.
+pub(crate) struct CheckedLogin<'a> {
+    /// As it was when the password was checked.
+    pub(crate) user: &'a User,
+    /// With the login's own entries, unless the user's logins were revoked meanwhile.
+    pub(crate) state: Arc<scp_state::State>,
+    pub(crate) standing: Standing,
 }
 
 /// Checks the password and the second factor of the user that `login` names, if there is one, and records the attempt.
 pub(crate) async fn check_login<'a>(
     server: &Server,
-    user: Option<&'a User>,
+    (state, user): (&Arc<scp_state::State>, Option<&'a User>),
     login: v1::TokenRequestWithCode,
     address: IpAddr,
-) -> Result<&'a User, Problem> {
+) -> Result<CheckedLogin<'a>, Problem> {
     let typed = login.user.clone();
-    let checked = check_factors(server, user, login, address).await;
+    let checked = check_factors(server, (state, user), login, address).await;
     attempts::login(server, user, &typed, address, checked.as_ref().err()).await;
-    checked
+    let (user, standing) = checked?;
+    // The time of a city stands still between its changes, and a token's age counts from it.
+    let later = server.shared.cluster.read(Consistency::Stale).await?.state;
+    let is_same = |it: &User| {
+        (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
+    };
+    let state = if later.tenancy.users.get(&user.id).is_some_and(is_same) { later } else { state.clone() };
+    Ok(CheckedLogin { user, state, standing })
 }
 
 async fn check_factors<'a>(
     server: &Server,
-    user: Option<&'a User>,
+    (state, user): (&scp_state::State, Option<&'a User>),
     login: v1::TokenRequestWithCode,
     address: IpAddr,
-) -> Result<&'a User, Problem> {
+) -> Result<(&'a User, Standing), Problem> {
     let name = user.map_or(login.user.as_str(), |user| user.name.as_str());
     check_password(server, name, address, user.map(|it| it.password_hash.clone()), login.password).await?;
     let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
-    server.shared.codes.check(user, login.code.as_deref(), server.shared.cluster.now())?;
-    Ok(user)
+    let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
+    Ok((user, codes.check(cluster, (state, user), login.code.as_deref(), address).await?))
 }
 
 /// One can log in without a quorum, to see what is wrong.
@@ -147,12 +167,17 @@ pub(crate) async fn whoami(call: Call) -> Answer {
             city_roles,
             grants,
             has_totp: false,
+            recovery_codes_left: 0,
+            needs_second_factor: false,
             expires_at,
             api_token,
         });
     };
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
+    let needs_second_factor = call.state.settings.requires_second_factor
+        && user.totp.is_none()
+        && call.identity.api_token().is_none();
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
     let (id, name) = (Some(user.id.to_string()), user.name.to_string());
@@ -162,6 +187,8 @@ pub(crate) async fn whoami(call: Call) -> Answer {
         city_roles,
         grants,
         has_totp: user.totp.is_some(),
+        recovery_codes_left: user.second_factor.recovery_codes.len() as u64,
+        needs_second_factor,
         expires_at,
         api_token,
     })

@@ -21,7 +21,8 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// Change the description or the metadata of an object. It requires the permission to change the object.
+/// Change the description or the metadata of an object. It requires the permission to change the object; a project's
+/// managers describe their project.
 #[utoipa::path(patch, path = "/v1/annotations/{kind}/{name}", tag = "annotations", request_body = v1::AnnotationsChange,
     params(
         ("kind", description = "vm, image, keypair, flavor, project, user, or a kind of resource such as network or volume"),
@@ -37,7 +38,11 @@ pub(crate) async fn annotate(
     Body(body): Body<v1::AnnotationsChange>,
 ) -> Answer {
     let subject = find(&call, &kind, &name, query.project.as_deref())?;
-    call.may_annotate(subject)?;
+    match subject {
+        // Its purpose and legal basis, for the record of processing activities.
+        Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
+        _ => call.may_annotate(subject)?,
+    }
     let v1::AnnotationsChange { description, metadata } = body;
     call.annotations = Some(Box::new(AnnotationChange { description, metadata, ..Default::default() }));
     call.commit_labels(subject).await?;

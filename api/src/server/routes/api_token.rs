@@ -69,6 +69,7 @@ pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQu
 pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTokenCreate>) -> Answer {
     let user = owner(&call, body.user.as_deref())?;
     call.may(Action::ApiTokenManage, Scope::User(user))?;
+    call.has_fresh_proof()?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), ApiTokenId(call.made_id()));
     let name = invalid.name("name", &body.name);

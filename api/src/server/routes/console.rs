@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{ClusterError, Duplex, node_of},
+    cluster::{Duplex, node_of},
     requests::{GetConsoleLog, QUICK},
     server::{
         Code,
@@ -80,11 +80,8 @@ pub(crate) async fn screen(
 ) -> Answer {
     let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
     // Below that level, the audit log cannot record the access.
-    let (state, needed) = (&call.state, Level::THIRD);
-    if state.level < needed {
-        let behind = state.held_back_by(needed, state.time).map(|node| node.profile.name.to_string());
-        return Err(ClusterError::LevelTooLow { needed, level: state.level, behind: behind.collect() }.into());
-    }
+    call.needs_level(Level::THIRD)?;
+    let state = &call.state;
     call.look(Access::Screen, Subject::Vm(vm)).await?;
     let screen = call.cluster().screen(vm).await.map_err(|error| {
         let mut problem = Problem::from(error);
@@ -143,7 +140,7 @@ fn admitted(
     Ok((vm.id, place(call, upgrade)?))
 }
 
-fn stopped(vm: &Vm) -> Problem {
+pub(super) fn stopped(vm: &Vm) -> Problem {
     let name = &vm.spec.name;
     Problem::new(Code::WrongState, format!("VM {name} is stopped"))
         .remedy(format!("Start it: scpctl vm start {name}"))

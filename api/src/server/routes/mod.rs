@@ -5,6 +5,7 @@ mod annotation;
 mod api_token;
 mod approval;
 mod audit;
+pub(crate) mod authority;
 mod batch;
 mod console;
 mod directory;
@@ -78,6 +79,8 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(settings::show_city_settings, settings::change_city_settings))
         .routes(routes!(encryption::show_encryption))
         .routes(routes!(encryption::set_recovery_key))
+        .routes(routes!(authority::show_authority, authority::replace_authority))
+        .routes(routes!(authority::show_exposure))
         .routes(routes!(tunnels::show_tunnels, tunnels::set_tunnels))
         .routes(routes!(event::list))
         .routes(routes!(event::watch))

@@ -54,13 +54,16 @@ pub(crate) async fn show_project_export(call: Call, Path(project): Path<String>)
     let classes = classes.filter(|(subject, _)| state.project_of(**subject) == Some(project));
     let classes = classes.filter_map(|(subject, class)| Some((classified(*subject)?, class.to_string())));
     let user_data = state.vms_of(project).filter(|vm| !vm.spec.user_data.is_empty());
-    let user_data = user_data.map(|vm| (vm.spec.name.to_string(), BASE64.encode(&vm.spec.user_data)));
+    let user_data = user_data.map(|vm| {
+        let plain = call.opened(scp_model::secret::key_of(Some(project)), &vm.spec.user_data)?;
+        Ok((vm.spec.name.to_string(), BASE64.encode(&plain)))
+    });
     call.ok(&v1::ProjectExport {
         city: reference(city),
         authority: city.ca_certificate.clone(),
         roles: roles.collect(),
         data_classes: classes.collect(),
-        user_data_base64: user_data.collect(),
+        user_data_base64: user_data.collect::<Result<_, Problem>>()?,
     })
 }
 

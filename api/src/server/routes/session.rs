@@ -12,7 +12,7 @@ use super::access::{authenticate, client_address};
 use crate::{
     server::{
         Code, Server,
-        body::Body,
+        body::{self, Body},
         call::{Answer, Call},
         credential::Credential,
         session,
@@ -35,7 +35,7 @@ pub(crate) async fn create_session(State(server): State<Server>, request: Reques
     let (parts, body) = request.into_parts();
     // Otherwise another site could log the browser in to an account of its own.
     session::check_origin(&parts)?;
-    let request = Request::from_parts(parts, body);
+    let request = body::of_stranger(Request::from_parts(parts, body));
     let address = client_address(&request);
     let Body(v1::SessionCreate { user, password, code }) = Body::from_request(request, &server).await?;
     let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };

@@ -12,7 +12,7 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// The city's settings for failover, background work and maintenance.
+/// The city's settings for failover, background work, maintenance and logins.
 #[utoipa::path(get, path = "/v1/settings", tag = "city",
     responses(
         (status = 200, body = v1::CitySettings),
@@ -29,12 +29,17 @@ pub(crate) async fn show_city_settings(call: Call) -> Answer {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::SettingsChange>) -> Answer {
     call.may(Action::NodeManage, Scope::City)?;
+    if body.requires_second_factor.is_some() {
+        call.may(Action::UserManage, Scope::City)?;
+        call.has_fresh_proof()?;
+    }
     let change = SettingsChange {
         evacuation_delay_s: body.evacuation_delay_s,
         rebuild_delay_s: body.rebuild_delay_s,
         background_mib_s: body.background_mib_s,
         shutdown_timeout_s: body.shutdown_timeout_s,
         maintenance_s: body.maintenance_s,
+        requires_second_factor: body.requires_second_factor,
     };
     let mut invalid = Invalid::default();
     for (field, value, range) in change.values() {
@@ -53,6 +58,7 @@ fn respond(call: &Call) -> Answer {
         background_mib_s: settings.background_mib_s,
         shutdown_timeout_s: settings.shutdown_timeout_s,
         maintenance_until: settings.maintenance_until.filter(|end| now < *end).map(Into::into),
+        requires_second_factor: settings.requires_second_factor,
     };
     call.one(Subject::City, &view)
 }

@@ -402,6 +402,9 @@ pub(crate) async fn explain(
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn stats(call: Call, Path(vm): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    if vm.status.phase == scp_model::vm::VmPhase::Stopped {
+        return Err(super::console::stopped(vm));
+    }
     let stats = call.cluster().call(node_of(vm)?, GetVmStats { vm: vm.id }, QUICK).await?;
     call.ok(&view::stats(stats))
 }

@@ -13,7 +13,7 @@ use scp_model::{
     image::Image,
     volume::{Flattening, Volume},
 };
-use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor, manifest};
+use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
 use scp_state::{apply::root_volume_id, audit::subject_of};
 
 use super::{image::action_for, resource, vm};
@@ -25,7 +25,7 @@ use crate::{
         body::Body,
         call::{Answer, Call, derived},
         invalid::{Invalid, Unusable, valid},
-        problem::shown,
+        reader::jobs::{DIGEST_MISMATCH, Job},
         view,
     },
     v1::{self, IMPORT_NAME_BYTES_MAX, Problem},
@@ -39,22 +39,16 @@ use crate::{
 pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -> Answer {
     let project = call.projects(Action::VmManage).into_iter().next();
     call.may(Action::VmManage, project.map_or(Scope::City, Scope::Project))?;
-    let name = shown(&body.file_name);
-    let bytes = BASE64.decode(body.descriptor_base64.as_bytes());
-    let bytes = bytes.map_err(|_| Problem::invalid_field("descriptor_base64", "is not base64"))?;
-    let digests = manifest::read(body.manifest.as_deref().unwrap_or_default())
-        .map_err(|why| Problem::new(Code::BadContent, format!("the manifest cannot be read: {why}")))?;
-    if digests.get(&body.file_name).is_some_and(|digest| !digest.matches(&bytes[..]).unwrap_or_default()) {
-        return Err(Problem::new(
-            Code::BadContent,
-            format!("{name} does not match its digest in the manifest"),
-        )
-        .remedy("Copy or export it again. If you edited it, remove its line from the .mf file."));
-    }
-    let vm = descriptor::read(&descriptor::text(&bytes), body.configuration.as_deref())
-        .map_err(|why| Problem::new(Code::BadContent, format!("{name} cannot be imported: {why}")))?;
-    let checksums = digests.into_iter().map(|(name, digest)| (name, digest.to_string())).collect();
-    call.ok(&v1::OvfContents { vm, checksums })
+    let is_base64 = BASE64.decode(body.descriptor_base64.as_bytes()).is_ok();
+    is_base64.then_some(()).ok_or_else(|| Problem::invalid_field("descriptor_base64", "is not base64"))?;
+    let read =
+        call.server.shared.staging.read::<v1::OvfContents>(Job::ReadDescriptor(body), None, None).await;
+    call.ok(&read.map_err(|problem| match problem.detail.ends_with(DIGEST_MISMATCH) {
+        true => {
+            problem.remedy("Copy or export it again. If you edited it, remove its line from the .mf file.")
+        }
+        false => problem,
+    })?)
 }
 
 /// Create a VM with a volume for each of its disks, from uploaded images.

@@ -151,6 +151,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
         (Access::Environment, _) => format!("read variables of {on}"),
         (Access::DatabaseLog | Access::AppLog, _) => format!("read log of {on}"),
         (Access::DatabaseConnection, _) => format!("connect to {on}"),
+        (Access::DatabaseImport, _) => format!("import into {on}"),
     }
 }
 
@@ -191,6 +192,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
         | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
+        | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_)
         | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::AddProjectKey(_) => protection_verb(command),
         Command::ChangeSettings(_) => "change settings of",
         Command::HoldEvacuation(_) => "hold evacuation of",
@@ -250,6 +252,9 @@ fn protection_verb(command: &Command) -> &'static str {
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
         Command::SetRecoveryKey(_) => "set recovery code of",
         Command::DealSecret(_) => "deal secret of",
+        Command::UseSecondFactor(_) => "use second factor of",
+        Command::SealSecrets(_) => "encrypt secrets of",
+        Command::ReplaceAuthority(_) => "replace CA of",
         Command::AddProjectKey(_) => "create encryption key of",
         Command::SetLegalBasis(_) => "set legal basis in",
         Command::ConfirmErasure(_) => "confirm erasure of copies outside",

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use scp_model::{
     Command, ProjectId,
+    app::settings::AppSettings,
     command::{Amend, CreateApiToken, ImageChange, UpdateUser},
+    resource::Spec,
     tenancy::{CityRole, ProjectRole},
 };
 use scp_state::{
@@ -35,6 +37,13 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             // A spec is an object with one key, its kind.
             let inner = |spec: Value| spec.as_object().and_then(|it| it.values().next().cloned());
             compared(&inner(json(before)).unwrap_or_default(), &inner(json(&it.spec)).unwrap_or_default())
+        }
+        (Command::CreateResource(it), _) => match &it.spec {
+            Spec::AppSettings(settings) => compared(&json(&AppSettings::default()), &json(settings)),
+            _ => Vec::new(),
+        },
+        (Command::ReplaceAuthority(it), _) => {
+            it.stolen.iter().map(|node| format!("remove node {node}")).collect()
         }
         (Command::SetQuota(it), Some(AuditPrevious::Quota(before))) => {
             compared(&json(before), &json(&it.quota.of(*before)))
@@ -208,6 +217,8 @@ fn compare(path: &str, before: &Value, after: &Value, all: &mut Vec<String>) {
 
 fn shown(value: &Value) -> Option<String> {
     let is_bytes = value.as_array().is_some_and(|items| items.iter().any(Value::is_number));
-    Some(value.to_string())
+    // The URL of a relay or a mirror is followed by the digest of its login.
+    let url = value.as_str().and_then(|text| text.split_once(&format!(" {DIGEST_PREFIX}")));
+    Some(url.map_or_else(|| value.to_string(), |(url, _)| Value::from(url).to_string()))
         .filter(|text| !is_bytes && text.len() <= VALUE_BYTES_MAX && !text.contains(DIGEST_PREFIX))
 }

@@ -67,6 +67,7 @@ fn word(kind: &EventKind) -> &'static str {
         | EventKind::ProjectDeleted => project_word(kind),
         EventKind::UserCreated { .. } => "user_created",
         EventKind::UserChanged => "user_changed",
+        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => security_word(kind),
         EventKind::UserDeleted => "user_deleted",
         EventKind::KeypairCreated { .. } => "keypair_created",
         EventKind::KeypairDeleted => "keypair_deleted",
@@ -116,6 +117,22 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
         EventKind::DiskChanged { to, .. } => disk_word(to),
+    }
+}
+
+fn security_word(kind: &EventKind) -> &'static str {
+    match kind {
+        EventKind::Rerouted { .. } => "app_sources_changed",
+        EventKind::AuthorityReplaced => "authority_replaced",
+        _ => "recovery_code_used",
+    }
+}
+
+fn security_clause(kind: &EventKind) -> String {
+    match kind {
+        EventKind::Rerouted { what } => format!("is affected by a new setting of the city: {what}"),
+        EventKind::AuthorityReplaced => "has a new CA".into(),
+        _ => "logged in with a recovery code".into(),
     }
 }
 
@@ -221,6 +238,7 @@ fn clause(state: &State, kind: &EventKind) -> String {
         EventKind::Trash(event) => trash::clause(event),
         EventKind::Approval(event) => super::access::approval_clause(event),
         EventKind::ProjectErasureStarted => "is being erased".into(),
+        EventKind::Rerouted { .. } | EventKind::AuthorityReplaced | EventKind::RecoveryCodeUsed => security_clause(kind),
         EventKind::Vm(event) => super::vm_control::event_clause(event),
         EventKind::App(event) => app_notices::clause(state, event),
         EventKind::RouterAddressMoved { node } => format!("has its router's address on node {}", node_reference(state, *node).name),

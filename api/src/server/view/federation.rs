@@ -17,6 +17,15 @@ use crate::cluster::{Contact, CutLink, NO_TREATY_HERE};
 
 /// The leader keeps the links, and reports those that are cut.
 pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
+    for (city, _) in state.each::<Treaty>().filter(|(_, it)| it.has_new_authority).take(WARNINGS_EACH) {
+        let city = &city.name;
+        out.add(
+            "partner_replaced_ca",
+            format!("{city} has replaced its CA, as after a theft, and the treaty still trusts the old one"),
+            format!("Telephone its administrator, and accept a new treaty: scpctl federate accept FILE. Until then: scpctl federate suspend {city}"),
+        )
+        .about(city);
+    }
     let standings = seen.contacts.values().filter_map(|contact| match contact {
         Contact::Answers(standing) => standing.as_ref(),
         Contact::Silent(_) => None,

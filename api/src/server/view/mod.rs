@@ -29,6 +29,7 @@ pub(crate) mod services;
 mod status;
 mod storage;
 mod tenancy;
+pub(crate) mod theft;
 mod trash;
 pub(crate) mod tunnels;
 pub(crate) mod vaults;

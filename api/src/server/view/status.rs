@@ -134,6 +134,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .chain([super::encryption::note(state)])
         .flatten()
         .map(str::to_owned)
+        .chain(super::theft::note(state))
         .chain(redundancy::note(state, seen))
         .chain(safeguards::notes(state, seen))
         .collect()

@@ -97,6 +97,7 @@ pub(crate) fn user(state: &State, user: &User) -> v1::User {
         grants,
         enabled: user.enabled,
         has_totp: user.totp.is_some(),
+        recovery_codes: Vec::new(),
         labels: labels_of(state, Subject::User(user.id)),
         annotations: annotations_of(state, Subject::User(user.id)),
         created_at: user.created_at.into(),

@@ -143,7 +143,16 @@ impl Native {
                 self.visit_commands(scope, source, PHP_RUN.find_iter(&source.code).filter(is_call));
             }
             Syntax::Plain | Syntax::Xml if path::file_name(source.file) == "Aptfile" => {
-                for name in source.text.split_whitespace().filter(|name| !name.contains(':')) {
+                // As Debian's policy has it. Other words would be options of apt in the VM's first boot.
+                let is_package = |name: &&str| {
+                    name.starts_with(|c: char| c.is_ascii_alphanumeric())
+                        && name.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
+                };
+                let words = source
+                    .text
+                    .lines()
+                    .flat_map(|line| line.split('#').next().unwrap_or(line).split_whitespace());
+                for name in words.filter(is_package) {
                     let message = format!(
                         "the application asks for the system package {name}, which builds do not install"
                     );

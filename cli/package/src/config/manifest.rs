@@ -107,6 +107,7 @@ pub(crate) fn parse_vars(file: &str, text: &str) -> Result<BTreeMap<String, Stri
 }
 
 fn document(text: &str) -> Checked<Mapping> {
+    super::yaml_limits::check(text)?;
     let mut value: Value = serde_yaml_ng::from_str(text).map_err(|error| {
         let has_tabs = text.lines().any(|line| line.trim_start_matches(' ').starts_with('\t'));
         let hint =

@@ -6,6 +6,7 @@ mod procfile;
 mod scp_toml;
 mod settings;
 mod values;
+mod yaml_limits;
 
 use std::{fs::File, io::Read, path::Path};
 

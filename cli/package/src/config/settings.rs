@@ -13,7 +13,7 @@ use crate::{Error, Overlay, Result};
 
 /// `None` and a missing key of a map mean "not stated". An empty command or list means "none", and so overrides a
 /// lower source.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Settings {
     pub name: Option<Name>,
     pub runtime: Option<RuntimeChoice>,
@@ -47,20 +47,20 @@ pub struct Settings {
 }
 
 /// `php`, or `php7.4` for PHP in the root file system of that name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct RuntimeChoice {
     pub runtime: Runtime,
     pub root: Option<Name>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Instances {
     pub min: u32,
     pub max: u32,
 }
 
 /// At least one of `name` and `engine` is set.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Database {
     /// Without an engine, the database must exist.
     pub name: Option<Name>,
@@ -71,7 +71,7 @@ pub struct Database {
     pub any_login: Option<bool>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SharedDirectory {
     /// Relative to the package, or absolute.
     pub path: String,
@@ -79,7 +79,7 @@ pub struct SharedDirectory {
     pub share: Option<Name>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CronJob {
     pub name: Name,
     /// Five fields, or a word such as `@daily`. Only its shape is checked here.

@@ -45,7 +45,7 @@ pub struct Detection {
     pub(crate) php: php::version::Versions,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Finding {
     pub topic: Topic,
     /// The evidence. A directory ends with `/`.
@@ -56,7 +56,7 @@ pub struct Finding {
     pub reason: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Topic {
     Runtime,
     DocumentRoot,

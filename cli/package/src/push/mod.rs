@@ -31,7 +31,7 @@ pub struct Refusal {
 }
 
 /// How a package is run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct Plan {
     /// The stated settings, over those that the application keeps, over the detected ones.
     pub settings: Settings,

@@ -12,7 +12,7 @@ const FREE_MIB: u64 = 512;
 /// For installed dependencies, whose size is not known before the build.
 const BUILD_MIB: u64 = 2048;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Mode {
     /// Instances lose what they write outside shared directories.
     Disposable,

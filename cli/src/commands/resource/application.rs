@@ -94,7 +94,14 @@ pub enum Command {
     #[command(flatten)]
     Protection(super::Protection),
     /// Print the certificate of the city's CA, which clients must trust for routes without a certificate of their own
-    Ca,
+    Ca {
+        /// For browsers: valid only for the applications' domain, the servers, and each --domain
+        #[arg(long)]
+        browsers: bool,
+        /// A further domain of the town, with all names below it; can be repeated
+        #[arg(long, value_name = "DOMAIN", requires = "browsers")]
+        domain: Vec<String>,
+    },
     /// Show the city's settings for applications, or change them; an empty value removes one
     Settings(Box<settings::Args>),
     /// The languages that applications can be written in
@@ -125,10 +132,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Install(args) => catalog::install(args, app).await,
         Command::Tasks(command) => tasks::run(command, app).await,
         Command::Route(command) => route::run(command, app).await,
-        Command::Ca => {
-            let pem = app.client().await?.router_authority().await?;
-            app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
-        }
+        Command::Ca { browsers, domain } => settings::authority(*browsers, domain, app).await,
         Command::Settings(args) => settings::run(args, app).await,
         Command::Runtime(command) => settings::runtime(command, app).await,
     }

@@ -200,7 +200,7 @@ pub async fn provide(
             CertificateSource::Wildcard => return Ok(None),
             CertificateSource::CityAuthority => {
                 app.out.talk(format!(
-                    "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca"
+                    "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca --browsers --domain {host}"
                 ));
                 return Ok(None);
             }

@@ -325,7 +325,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             backups::restore(name, *to, *aside, new.as_deref(), *storage, *members, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
-            let who = Who { name, user: user.as_deref(), database: database.as_deref() };
+            let who = Who { name, user: user.as_deref(), database: database.as_deref(), imports: false };
             programs::connect(who, *listen, arguments, app).await
         }
         Command::Url { name } => show_url(name, app).await,

@@ -36,6 +36,22 @@ pub fn relay_url(stated: &str) -> String {
     format!("smtp://{server}{port}{path}?tls=required")
 }
 
+/// A URL without its login and its query, either of which may be a secret.
+pub fn without_login(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
+    // An unescaped password may contain any delimiter.
+    let place = rest.rsplit_once('@').map_or(rest, |(_, place)| place);
+    let place = place.split(['?', '#']).next().unwrap_or(place);
+    let host = rest.split(['/', '?', '#']).next().unwrap_or(rest);
+    let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
+    // An `@` in the path must not hide the host that a client connects to.
+    if place.starts_with(host) && place[host.len()..].chars().next().is_none_or(|next| next == '/') {
+        format!("{scheme}://{place}")
+    } else {
+        format!("{scheme}://{}", host.split(':').next().unwrap_or(host))
+    }
+}
+
 /// A city has one such resource at most. The first application or load balancer creates it with the defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSettings {
@@ -117,7 +133,20 @@ pub struct AppSupport {
 
 #[cfg(test)]
 mod tests {
-    use super::relay_url;
+    use super::{relay_url, without_login};
+
+    #[test]
+    fn a_url_is_shown_with_its_real_host_and_without_secrets() {
+        for (url, shown) in [
+            ("smtp://a:b@mail:587?tls=required", "smtp://mail:587"),
+            ("https://token@mirror/simple/?key=1", "https://mirror/simple/"),
+            ("https://other.example/@mirror.town.example/", "https://other.example"),
+            ("https://other.example?@mirror.town.example/", "https://other.example"),
+            ("smtp://user:pass/word@mail", "smtp://user"),
+        ] {
+            assert_eq!(without_login(url), shown);
+        }
+    }
 
     #[test]
     fn a_login_is_never_sent_to_a_relay_without_tls() {

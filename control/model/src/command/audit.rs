@@ -42,6 +42,8 @@ pub enum Access {
     Export,
     /// The graphical console of a VM.
     Screen,
+    /// A connection that loads a dump into a database. From the fourth level on.
+    DatabaseImport,
 }
 
 /// The other side of a treaty.

@@ -186,6 +186,9 @@ commands! {
         ReportVault(Box<ReportVault>) = 231,
         ChangeSettings(SettingsChange) = 232,
         HoldEvacuation(HoldEvacuation) = 233,
+        UseSecondFactor(UseSecondFactor) = 234,
+        SealSecrets(Box<SealSecrets>) = 235,
+        ReplaceAuthority(Box<ReplaceAuthority>) = 236,
     }
 }
 

@@ -1,8 +1,10 @@
 //! Commands for browser sessions and second factors.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{SessionId, Timestamp, UserId, tenancy::TotpSecret};
+use crate::{Digest, SessionId, Since, Timestamp, UserId, tenancy::TotpSecret};
 
 /// A logout. A session is a signed token, so the state records only the sessions that ended before their expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,4 +20,32 @@ pub struct SetTotp {
     pub user: UserId,
     /// None: the password is enough from now on.
     pub secret: Option<TotpSecret>,
+    /// Hashes of the new recovery codes.
+    #[serde(default, with = "Since::<4>")]
+    pub recovery_codes: BTreeSet<Digest>,
+    /// The time step of the code that proved the secret.
+    #[serde(default, with = "Since::<4>")]
+    pub step: u64,
+}
+
+impl SetTotp {
+    /// Without recovery codes, as cities below the fourth level store it.
+    pub fn plain(user: UserId, secret: Option<TotpSecret>) -> Self {
+        Self { user, secret, recovery_codes: BTreeSet::new(), step: 0 }
+    }
+}
+
+/// Consumes the code of a login. Refused as stale when the code was used before.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseSecondFactor {
+    pub user: UserId,
+    pub code: UsedCode,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UsedCode {
+    /// The authenticator's code for this time step.
+    Step(u64),
+    /// The hash of a recovery code.
+    Recovery(Digest),
 }

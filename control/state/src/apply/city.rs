@@ -44,6 +44,8 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         requires_join_approval: None,
         database_extensions: Default::default(),
         tunnel_encryption: Default::default(),
+        former_authorities: Vec::new(),
+        had_clear_secrets_until: None,
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;

@@ -121,8 +121,9 @@ fn same(existing: &VmSpec, asked: &VmSpec) -> bool {
 
 fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
     resources_within_bounds(spec.resources)?;
-    if spec.user_data.len() > USER_DATA_BYTES_MAX {
-        let why = format!("has {} bytes, at most {USER_DATA_BYTES_MAX} fit", spec.user_data.len());
+    let user_data_bytes = scp_model::secret::plain_len(&spec.user_data);
+    if user_data_bytes > USER_DATA_BYTES_MAX {
+        let why = format!("has {user_data_bytes} bytes, at most {USER_DATA_BYTES_MAX} fit");
         return Err(invalid("user_data", why));
     }
     if spec.ssh_keys.len() > SSH_KEYS_MAX {

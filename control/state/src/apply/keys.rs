@@ -8,9 +8,10 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Rejection, Subject,
+    Level, Rejection, Subject,
     command::{AddProjectKey, DealSecret, SetRecoveryKey},
     keys::{Dealing, HOLDERS_MAX, Wrapped},
+    secret::CITY_KEY,
 };
 
 use super::{
@@ -54,7 +55,9 @@ impl Effect for DealSecret {
 
 impl Effect for AddProjectKey {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        change.state.known_project(self.project)?;
+        if self.project != CITY_KEY || change.state.level < Level::FOURTH {
+            change.state.known_project(self.project)?;
+        }
         is_a_key(&self.key.wrapped)?;
         let keys = &change.state.keys;
         if keys.projects.contains_key(&self.project) {

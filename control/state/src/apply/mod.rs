@@ -43,6 +43,7 @@ mod app_step;
 mod approval;
 mod archive;
 mod assign_image;
+mod authority;
 mod backup;
 pub mod begin_again;
 mod bind_vm;
@@ -83,6 +84,7 @@ mod residency;
 mod resource;
 mod restore;
 mod routing;
+mod secrets;
 mod session;
 mod time;
 mod trash;
@@ -101,6 +103,7 @@ use scp_model::{
 pub use self::connect::{default_group, derived_id, root_volume_id};
 use crate::{
     State,
+    approvals::unamended,
     audit::{AuditNote, Audited, Chain, is_routine, redacted},
     invariants, limits,
 };
@@ -146,6 +149,12 @@ impl Change<'_> {
         made
     }
 
+    fn tell_projects(&mut self, kind: &EventKind) {
+        for project in self.state.tenancy.projects.keys().copied().collect::<Vec<_>>() {
+            self.event(Subject::Project(project), Some(project), kind.clone());
+        }
+    }
+
     fn event(&mut self, subject: Subject, project: Option<ProjectId>, kind: EventKind) {
         let sequence = self.state.next_event + self.events.len() as u64;
         let (index, time, actor) = (self.index, self.state.time, self.actor);
@@ -181,18 +190,22 @@ impl State {
         let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
 
         let actor = proposal.actor.without_address();
+        let rerouting = self.rerouting(unamended(&proposal.command));
         let mut change = Change { state: self, index, actor, events: Vec::new() };
         let result = is_one_of_its_key(change.state, proposal)
             .and_then(|()| permit::permit(&change, &proposal.command))
             .and_then(|()| api_token::permit(change.state, proposal, &note))
             .and_then(|()| change.state.respects_erasures(actor, &proposal.command))
+            .and_then(|()| change.state.takes_no_retired_id(&proposal.command))
             .and_then(|()| change.apply_approved(proposal));
         change.advance_erasures();
         if result.is_ok() {
             change.settle_migrations();
+            rerouting.into_iter().for_each(|what| change.tell_projects(&EventKind::Rerouted { what }));
         }
         let events = change.events;
         self.forget_labels(&events);
+        self.retire_ids(&events);
         self.update_annotations(&events);
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
 
@@ -270,10 +283,10 @@ fn effect(command: &Command) -> &dyn Effect {
         AllowDatabaseExtension CorrectTime SetDataClass SetLegalBasis RemoveDisk RevokeApiToken
         RecordApiTokenUse ApproveJoin SetJoinApproval RevertVm AcceptReplica MoveToTrash
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
-        CancelTask ServeShare MoveRouterAddress EndSession SetTotp;
+        CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault
-        DealSecret
+        DealSecret SealSecrets ReplaceAuthority
         RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource

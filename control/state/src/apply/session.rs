@@ -1,12 +1,16 @@
 //! Logouts and second factors.
 
 use scp_model::{
-    EventKind, Rejection, Subject,
-    command::{EndSession, SetTotp},
-    tenancy::TotpSecret,
+    EventKind, Level, Rejection, Subject,
+    command::{EndSession, SetTotp, UseSecondFactor, UsedCode},
+    secret::plain_len,
+    tenancy::{SecondFactor, TotpSecret},
 };
 
-use super::{Change, Effect, Verdict};
+use super::{
+    Change, Effect, Verdict,
+    check::{at_most, stale},
+};
 use crate::limits::{ENDED_SESSION_MARGIN_MS, ENDED_SESSIONS_MAX};
 
 impl Effect for EndSession {
@@ -28,13 +32,40 @@ impl Effect for EndSession {
 impl Effect for SetTotp {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.user);
-        if self.secret.as_ref().is_some_and(|secret| !TotpSecret::BYTES.contains(&secret.0.len())) {
+        if self.secret.as_ref().is_some_and(|secret| !TotpSecret::BYTES.contains(&plain_len(&secret.0))) {
             return Err(Rejection::Invalid { field: "secret".into(), why: "has 16 to 64 bytes".into() });
         }
+        at_most("recovery codes", self.recovery_codes.len(), SecondFactor::RECOVERY_CODES)?;
+        let (enabled_at, is_recorded) = (change.now(), change.state.level >= Level::FOURTH);
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
-        if user.totp != self.secret {
-            user.totp.clone_from(&self.secret);
-            change.event(subject, None, EventKind::UserChanged);
+        if user.totp == self.secret && user.second_factor.recovery_codes == self.recovery_codes {
+            return Ok(());
+        }
+        let used = if user.totp == self.secret { user.second_factor.last_step } else { 0 };
+        let (last_step, recovery_codes) = (self.step.max(used), self.recovery_codes.clone());
+        user.totp.clone_from(&self.secret);
+        user.second_factor = match self.secret.is_some() && is_recorded {
+            true => SecondFactor { enabled_at, last_step, recovery_codes },
+            false => SecondFactor::default(),
+        };
+        change.event(subject, None, EventKind::UserChanged);
+        Ok(())
+    }
+}
+
+impl Effect for UseSecondFactor {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let subject = Subject::User(self.user);
+        let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
+        if user.totp.is_none() || !user.second_factor.accepts(self.code) {
+            return Err(stale("the code was used already"));
+        }
+        match self.code {
+            UsedCode::Step(step) => user.second_factor.last_step = step,
+            UsedCode::Recovery(hash) => {
+                user.second_factor.recovery_codes.remove(&hash);
+                change.event(subject, None, EventKind::RecoveryCodeUsed);
+            }
         }
         Ok(())
     }

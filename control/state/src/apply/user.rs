@@ -1,7 +1,7 @@
 //! Users and their roles.
 
 use scp_model::{
-    EventKind, ProjectId, Rejection, Subject,
+    EventKind, Level, ProjectId, Rejection, Subject,
     command::{CreateUser, DeleteUser, UpdateUser},
     directory::Target,
     tenancy::{CityRole, User},
@@ -43,6 +43,7 @@ impl Effect for CreateUser {
             created_at: change.now(),
             totp: None,
             ended_sessions: Default::default(),
+            second_factor: Default::default(),
         };
         change.state.derived.names.insert((NameScope::Users, self.name.clone()), subject);
         change.state.tenancy.users.insert(self.id, user);
@@ -75,7 +76,8 @@ impl Effect for UpdateUser {
         }
         at_most("roles of one user", changed.grants.len(), GRANTS_MAX)?;
         changed.enabled = self.enabled.unwrap_or(changed.enabled);
-        if self.revoke_tokens {
+        let is_enabled_again = changed.enabled && !user.enabled && change.state.level >= Level::FOURTH;
+        if self.revoke_tokens || is_enabled_again {
             changed.tokens_valid_from = change.now();
         }
         let is_changed = changed != *user;

@@ -19,6 +19,7 @@ use scp_model::{
     keys::WrappedSecret,
     outside::{CopyContent, CopyPlace},
     resource::Spec,
+    secret::CITY_KEY,
     vault::{
         ChangeVault, EVERY_S_MIN, FAILURES_MAX, HostedVault, KEEP_S_MAX, ReportVault, RestoreRequest, Vault,
         VaultChange, VaultFailure, VaultReport, VaultRun, VaultSettings,
@@ -321,7 +322,7 @@ impl State {
         state.events.clear();
         state.requests = Default::default();
         let keys = &mut Arc::make_mut(&mut state.keys).projects;
-        keys.retain(|project, _| state.tenancy.projects.contains_key(project));
+        keys.retain(|project, _| *project == CITY_KEY || state.tenancy.projects.contains_key(project));
         crate::invariants::check(&state).map_err(inconsistent)?;
         Ok(state)
     }

@@ -4,17 +4,21 @@
 //! |---|---|---|
 //! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
+//! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
 //!
-//! The first row occurs only in commands of level 3. The chain hashes the result, so these rules are a stored format: once a level
+//! The first row occurs only in commands of level 3 and above. The chain hashes the result, so these rules are a stored format: once a level
 //! is released, a new rule for its commands needs the next level.
 
 use std::collections::BTreeMap;
 
 use scp_model::{
-    Command, Digest, Name, Report, RequestId,
+    Command, Digest, Level, Name, Report, RequestId,
     annotation::AnnotationChange,
-    app::{App, CronJob, Program, settings::AppSettings},
-    command::{Amend, ChangeDirectory, SetTotp},
+    app::{
+        App, CronJob, Program,
+        settings::{AppSettings, without_login},
+    },
+    command::{Amend, ChangeDirectory, SealSecrets, SetTotp},
     keys::Wrapped,
     resource::Spec,
     tenancy::TotpSecret,
@@ -30,8 +34,18 @@ const DIGEST_DIGITS: usize = 32;
 /// The command with an empty secret, if it has one.
 pub(super) fn emptied(command: &Command) -> Option<Command> {
     match command {
-        Command::SetTotp(SetTotp { user, secret: Some(_) }) => {
-            Some(Command::SetTotp(SetTotp { user: *user, secret: Some(TotpSecret(Vec::new())) }))
+        Command::SetTotp(set @ SetTotp { secret: Some(_), .. }) => {
+            let (secret, recovery_codes) = (Some(TotpSecret(Vec::new())), Default::default());
+            Some(Command::SetTotp(SetTotp { secret, recovery_codes, ..*set }))
+        }
+        Command::SealSecrets(seal) => Some(Command::SealSecrets(Box::new(SealSecrets {
+            sealed: Vec::new(),
+            ..SealSecrets::clone(seal)
+        }))),
+        Command::ReplaceAuthority(replace) => {
+            let mut replace = replace.clone();
+            replace.key_sealed.clear();
+            Some(Command::ReplaceAuthority(replace))
         }
         Command::ChangeDirectory(change) => {
             let entry = Some(change.entry.as_ref().filter(|entry| entry.blob().is_some())?.redacted());
@@ -81,7 +95,10 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
 
 /// Replaces values with digests. The request's id is their salt, so equal values look equal only within one entry.
 #[derive(Clone, Copy)]
-pub(super) struct Digester(pub(super) RequestId);
+pub(super) struct Digester {
+    pub(super) salt: RequestId,
+    pub(super) level: Level,
+}
 
 impl Digester {
     /// The command with digests, if it is of a kind that has any.
@@ -164,11 +181,19 @@ impl Digester {
 
     fn settings(self, settings: &mut AppSettings) {
         settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
-        settings.mail.iter_mut().for_each(|relay| self.text(&mut relay.url));
+        settings.mail.iter_mut().for_each(|relay| self.url(&mut relay.url));
         settings.acme.iter_mut().for_each(|acme| self.optional(&mut acme.account));
         let registries = &mut settings.registries;
         for url in [&mut registries.pypi, &mut registries.npm, &mut registries.composer] {
-            self.optional(url);
+            url.iter_mut().for_each(|url| self.url(url));
+        }
+    }
+
+    /// From level 4 on, where a URL leads stays readable.
+    fn url(self, url: &mut String) {
+        match self.level >= Level::FOURTH {
+            true => *url = format!("{} {}", without_login(url), self.short(url.as_bytes())),
+            false => self.text(url),
         }
     }
 
@@ -192,6 +217,6 @@ impl Digester {
     }
 
     fn digest(self, content: &[u8]) -> Digest {
-        Digest(Sha256::new().chain_update(self.0.0.as_bytes()).chain_update(content).finalize().into())
+        Digest(Sha256::new().chain_update(self.salt.0.as_bytes()).chain_update(content).finalize().into())
     }
 }

@@ -12,13 +12,14 @@ use scp_model::{
     database::Database,
     resource::Spec,
     sandbox::Power,
+    secret::{HasSecrets, plain_len},
     site::check_url_path,
 };
 
 use super::{Draft, invalid, quota_suffices, restored::has, site};
 use crate::{
     State,
-    limits::{COMMAND_BYTES_MAX, CRON_JOBS_MAX, RELEASES_MAX, TEMPLATE_BYTES_MAX},
+    limits::{COMMAND_BYTES_MAX, CRON_JOBS_MAX, RELEASES_MAX, SEALED_TEMPLATE_BYTES_MAX, TEMPLATE_BYTES_MAX},
 };
 
 /// In MiB: a web server with one process, and a large Java heap.
@@ -140,12 +141,7 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
             ));
         }
     }
-    if scp_codec::to_payload(asked).map_or(true, |bytes| bytes.len() > TEMPLATE_BYTES_MAX) {
-        return Err(invalid(
-            "env",
-            format!("and the other settings have more than {TEMPLATE_BYTES_MAX} bytes"),
-        ));
-    }
+    template_fits(asked)?;
     let is_variable = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
@@ -165,6 +161,19 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
         }
     }
     mounts(state, asked)
+}
+
+pub(crate) fn template_fits(template: &Template) -> Result<(), Rejection> {
+    let bytes = scp_codec::to_payload(template).map_or(usize::MAX, |bytes| bytes.len());
+    let sealing: usize = template.secrets().into_iter().map(|it| it.len() - plain_len(it)).sum();
+    let why = match () {
+        () if bytes - sealing > TEMPLATE_BYTES_MAX => format!("{TEMPLATE_BYTES_MAX} bytes"),
+        () if bytes > SEALED_TEMPLATE_BYTES_MAX => {
+            format!("{SEALED_TEMPLATE_BYTES_MAX} bytes when encrypted")
+        }
+        () => return Ok(()),
+    };
+    Err(invalid("env", format!("and the other settings have more than {why}")))
 }
 
 fn program(state: &State, asked: &Program) -> Result<(), Rejection> {

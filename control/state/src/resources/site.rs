@@ -138,7 +138,9 @@ pub(super) fn certificate(
 }
 
 pub(super) fn issued_fits(issued: &Issued) -> Result<(), Rejection> {
-    match issued.chain.len() + issued.key.len() + issued.issuer.len() > CA_BYTES_MAX {
+    match issued.chain.len() + scp_model::secret::plain_len(issued.key.as_bytes()) + issued.issuer.len()
+        > CA_BYTES_MAX
+    {
         true => Err(invalid("chain", format!("and key have more than {CA_BYTES_MAX} bytes"))),
         false => Ok(()),
     }

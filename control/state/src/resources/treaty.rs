@@ -14,7 +14,10 @@ pub(super) fn treaty(state: &State, draft: &Draft<'_>, asked: Treaty) -> Result<
         return Err(invalid("document", "is a treaty of this city with itself"));
     }
     let before = draft.own::<Treaty>();
-    if before.is_some_and(|before| (before.city, &before.authority) != (asked.city, &asked.authority)) {
+    let is_another = |before: &Treaty| {
+        before.city != asked.city || before.authority != asked.authority && !before.has_new_authority
+    };
+    if before.is_some_and(is_another) {
         return Err(invalid("document", "is of another city, or of another key: leave the old treaty first"));
     }
     let mut others = state.each::<Treaty>().filter(|(other, _)| other.id != draft.id);

@@ -95,6 +95,7 @@ pub(super) enum Row {
     Erasure(ProjectId, Box<ProjectErasure>),
     Vault(Name, Box<Vault>),
     HostedVault(Name, HostedVault),
+    RetiredId(Subject, u64),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -166,6 +167,7 @@ pub(super) enum RowOf<'a> {
     Erasure(ProjectId, &'a ProjectErasure),
     Vault(&'a Name, &'a Vault),
     HostedVault(&'a Name, &'a HostedVault),
+    RetiredId(Subject, u64),
 }
 
 /// What is there once.

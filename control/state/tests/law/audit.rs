@@ -14,8 +14,7 @@ use crate::support::World;
 #[test]
 fn a_link_holds_no_totp_secret_and_no_blob() {
     let secret = vec![b'x'; 20];
-    let set =
-        Command::SetTotp(SetTotp { user: Default::default(), secret: Some(TotpSecret(secret.clone())) });
+    let set = Command::SetTotp(SetTotp::plain(Default::default(), Some(TotpSecret(secret.clone()))));
     let amend = Amend {
         subject: Subject::City,
         tag: Some(1),

@@ -37,6 +37,8 @@ fn beginning() -> NewBeginning {
         requires_join_approval: None,
         database_extensions: Default::default(),
         tunnel_encryption: Default::default(),
+        former_authorities: Vec::new(),
+        had_clear_secrets_until: None,
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

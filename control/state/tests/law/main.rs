@@ -10,5 +10,6 @@ mod limits;
 mod properties;
 mod queries;
 mod residency;
+mod retired_ids;
 mod support;
 mod trash;

@@ -34,7 +34,8 @@ use crate::{
 
 const NAME: &str = "trial";
 const IMAGE: &str = "trial.img";
-const LOG: &str = "trial.log";
+/// In the run directory, which is memory: errors quote rows.
+const LOG: &str = "trial.out";
 /// Below those of members.
 const FIRST_ID: u32 = 0x4000_0000 - IDS;
 const EVERY_MS: u64 = 7 * 24 * HOUR_MS;
@@ -126,7 +127,7 @@ impl Trial {
         let _turn = self.vaults.trials.lock().await;
         self.clean().await?;
         self.check_capacity()?;
-        remove_file(&self.vaults.vault.join(LOG))?;
+        remove_file(&self.site.run.join(LOG))?;
         let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
         let tried = tokio::select! {
             tried = timeout(within, self.restore_and_check()) => {
@@ -179,7 +180,7 @@ impl Trial {
         let (logs, password) = (data.join("restore"), site.password());
         let (to, encryption) = (Some(self.moment), database::Encryption::default());
         let from = Restore { of: site.database, secret: site.secret, to, aside: None, encryption };
-        let (pid, log) = (site.run.join("trial.pid"), vaults.vault.join(LOG));
+        let (pid, log) = (site.run.join("trial.pid"), site.run.join(LOG));
         let engine = engine_of(
             self.engine,
             Site { name: sandbox.name, data, owner, pid, log, ..site.clone() }.with_default_settings(),
@@ -225,7 +226,9 @@ pub(crate) async fn remove_remains(
     if vaults.vault.join(IMAGE).try_exists()? {
         remove_disk(sandboxes, me, run, &vaults.vault).await?;
     }
-    remove_file(&vaults.vault.join(LOG)).map(|()| true)
+    // Release 0.3 wrote it to the disk.
+    remove_file(&vaults.vault.join("trial.log"))?;
+    remove_file(&run.join(LOG)).map(|()| true)
 }
 
 fn postponed(why: &str) -> io::Error {

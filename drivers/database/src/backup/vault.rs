@@ -86,7 +86,7 @@ fn prepare(vault: &Path, id: ResourceId) -> io::Result<()> {
     if SWEPT_IN_HOUR.swap(hour, Ordering::Relaxed) != hour {
         forget_old(vault);
     }
-    make_dir(vault)?;
+    scp_host::file::make_private_dir(vault)?;
     make_dir(&vault.join(id.to_string()))
 }
 
@@ -161,7 +161,9 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
     half.push(format!(".{:08x}{HALF}", rand::random::<u32>()));
     let half = PathBuf::from(half);
     let mut from = BufReader::new(from);
-    let mut to = BufWriter::new(tokio::fs::File::create(&half).await?);
+    let mut to = BufWriter::new(
+        tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(&half).await?,
+    );
     let taken = async {
         let mut bytes = vec![0; NONCE_BYTES];
         from.read_exact(&mut bytes).await?;

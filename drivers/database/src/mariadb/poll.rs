@@ -23,8 +23,8 @@ use super::{
 };
 use crate::engine::{Engine, Seen};
 
-/// A replica that has not reported for this long does not count as following. An idle one reports every second.
-const FOLLOWED_WITHIN: Duration = Duration::from_millis(2_500);
+/// A replica that has not reported for this long does not count as following. An idle one reports every 2 s.
+const FOLLOWED_WITHIN: Duration = Duration::from_millis(3_500);
 /// A replica cannot report while it syncs. It gets the time of so many commits in addition, up to [`SLACK_MAX`].
 const SLACK_COMMITS: u32 = 3;
 const SLACK_MAX: Duration = Duration::from_secs(15);

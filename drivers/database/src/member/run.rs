@@ -61,7 +61,8 @@ pub(super) async fn run(
             Some(turn) => turn.unwrap_or_else(|error| MemberRun::Failing(error.to_string())),
         };
         let holds_clients = member.held_since.is_some() && matches!(run, MemberRun::Serving { .. });
-        let pause = if holds_clients { HURRIED } else { member.pace.pause_after(&run, &order.role) };
+        let pause =
+            if holds_clients { HURRIED } else { member.pace.pause_after(&run, &order.role, order.level) };
         report(member, &order, run, &tells);
         tokio::select! {
             changed = orders.changed() => if changed.is_err() { return },

@@ -104,6 +104,7 @@ impl Log {
 
 /// Adds the ports of the warnings from `offset` on. Returns the offset after the last complete line.
 fn scan(mut file: &fs::File, mut offset: u64, ports: &mut BTreeSet<u16>) -> io::Result<u64> {
+    offset = crate::engine::after_hole(file, offset);
     file.seek(SeekFrom::Start(offset))?;
     let (mut lines, mut line) = (BufReader::new(file), Vec::new());
     loop {

@@ -12,6 +12,8 @@
 //! - A session with state that cannot move stays, and ends with its member. All sessions of a failed member end, too.
 //! - Messages of any size pass through buffers of bounded size.
 
+#[cfg(fuzzing)]
+pub mod fuzz;
 mod mysql;
 mod postgres;
 mod wire;

@@ -85,6 +85,7 @@ async fn mount(image: &Path, at: &Path, key: &VolumeKey, owner: u32) -> io::Resu
         }
         unlock(&data, key).await?;
         chown(&data, Some(owner), Some(owner))?;
+        scp_host::file::make_private_dir(&data)?;
         tool("flock", &[image, "mount", "--bind", text(&data)?, text(at)?]).await
     };
     let bound = bound.await;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Mutex,
     time::{Duration, UNIX_EPOCH},
@@ -88,7 +88,7 @@ fn append(dir: &Path, lines: &[u8]) -> io::Result<()> {
             fs::rename(&path, dir.join("router.log.1"))?;
         }
         Ok(_) => {}
-        Err(_) => fs::create_dir_all(dir)?,
+        Err(_) => fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?,
     }
     let mut file = File::options().create(true).append(true).mode(0o600).open(&path)?;
     let length = file.metadata()?.len();

@@ -4,7 +4,7 @@ mod cache;
 mod caller;
 mod filesystem;
 mod inodes;
-mod locks;
+pub(crate) mod locks;
 mod nfs;
 mod operations;
 mod writes;

@@ -35,7 +35,7 @@ pub fn run(files: &Files) -> io::Result<()> {
     let (root, disk) = (files.0.join("root"), files.export().mount_point);
     let report = |files: &Files, error: io::Error| {
         // It is also returned.
-        let _ = fs::write(files.problem(), error.to_string());
+        let _ = scp_host::file::write_private(files.problem(), error.to_string());
         error
     };
     check_installed().map_err(|error| report(files, error))?;
@@ -62,7 +62,7 @@ pub fn run(files: &Files) -> io::Result<()> {
     let files = Files("/state".into());
     start_rpcbind(&files).map_err(|error| report(&files, error))?;
     fs::write("/run/ganesha.conf", configuration(&name))?;
-    fs::write(files.device(), device.as_os_str().as_encoded_bytes())?;
+    scp_host::file::write_private(files.device(), device.as_os_str().as_encoded_bytes())?;
     // Clients recognise a new server by this number, and send again what it may have lost. The default is a time in seconds.
     let instance = (crate::random() >> 1).to_string();
     let options =
@@ -82,7 +82,7 @@ fn check_installed() -> io::Result<()> {
 }
 
 fn make_root(root: &Path, files: &Files) -> io::Result<()> {
-    fs::create_dir_all(root)?;
+    scp_host::file::make_dir(root)?;
     mount("tmpfs", root, "tmpfs", MountFlags::NOSUID, c"mode=755")?;
     for dir in ["dev", "proc", "run/rpcbind", "share", "state", "tmp", RECOVERY_ROOT] {
         fs::create_dir_all(root.join(dir))?;

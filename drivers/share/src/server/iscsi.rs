@@ -222,7 +222,7 @@ impl IscsiTargets {
             ))
         })?;
         self.start_portal(target, user, files).await?;
-        fs::write(files.device(), "")
+        scp_host::file::write_private(files.device(), "")
     }
 
     async fn start_portal(&self, target: &IscsiTarget, user: u32, files: &Files) -> io::Result<()> {

@@ -67,7 +67,7 @@ impl Files {
         if process::find(&self.local()).is_some() {
             return Ok(());
         }
-        fs::create_dir_all(self.users())?;
+        scp_host::file::make_dir(&self.users())?;
         scp_host::file::replace(&self.local(), &fs::read(self.ganesha())?)
     }
 

@@ -289,7 +289,7 @@ impl Shares {
         let (socket_inode, is_only_local) =
             (rustix::fs::fstat(&socket)?.st_ino, server.local_use == LocalUse::Only);
         let record = Record { epoch: server.epoch, size, socket_inode, is_only_local };
-        scp_host::file::make_dir(&files.0)?;
+        files.0.parent().into_iter().chain([&*files.0]).try_for_each(scp_host::file::make_dir)?;
         scp_host::file::replace(&files.0.join("server.json"), &serde_json::to_vec(&record)?)?;
         let namespace = share_namespace(server.volume);
         // It stays when the server is replaced: the router may hold it open.

@@ -70,7 +70,10 @@ async fn relay(mut initiator: TcpStream, address: Ipv4Addr) -> io::Result<()> {
     }
 }
 
-async fn pass_requests(from: impl AsyncRead + Unpin, to: impl AsyncWrite + Unpin) -> io::Result<()> {
+pub(crate) async fn pass_requests(
+    from: impl AsyncRead + Unpin,
+    to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     loop {

@@ -166,7 +166,7 @@ fn scrub(store: &Store, index: &Index) -> io::Result<ScrubReport> {
     }
     demote_damaged(store, &mut report)?;
     index.begin_anew();
-    File::create(store.dir().join(LAST_SCRUB))?;
+    scp_host::file::create_private(&store.dir().join(LAST_SCRUB))?;
     Ok(report)
 }
 

@@ -195,7 +195,8 @@ pub fn disk_error(doing: &str, dir: &Path, error: &io::Error) -> DriverError {
 impl Store {
     /// Opens the store, makes its directories and removes what a crash left half-written.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
-        let directories = [("chunks", 0o700), ("base", 0o711), ("held", 0o700), ("wanted", 0o700)];
+        let directories =
+            [("chunks", 0o700), ("base", 0o711), ("held", 0o700), ("wanted", 0o700), ("index", 0o700)];
         for (name, mode) in directories {
             fs::create_dir_all(dir.join(name))?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(mode))?;

@@ -4,7 +4,7 @@
 //! <dir>/vms/<vm>/<epoch>/base.img        hard link to the image's base file: the instance keeps its backing
 //!                                        file even if the image is removed from this node
 //!                        overlay.qcow2   the guest's writes; its backing file is `base.img` beside it
-//!                        seed.img        cloud-init's seed
+//!                        seed.img        cloud-init's seed; with user data a link to `<run>/<vm>-<epoch>.seed`, in memory
 //!                        cd-<digest>.iso hard link to the image in the CD drive
 //!                        variables-*, tpm-*   markers of [`crate::firmware`]
 //!                        console.log*    the guest's console output; rotated by virtlogd
@@ -146,7 +146,20 @@ impl Files {
         for kind in [StoreKind::Variables, StoreKind::Tpm] {
             stores.restore(kind, order.devices.stores.get(kind))?;
         }
-        replace(&self.seed(order.vm, order.epoch), seed)
+        let path = self.seed(order.vm, order.epoch);
+        if order.seed.user_data.is_empty() {
+            return replace(&path, seed);
+        }
+        let (memory, link) = (self.seed_in_memory(order.vm, order.epoch), path.with_extension("link"));
+        replace(&memory, seed)?;
+        let _ = fs::remove_file(&link);
+        std::os::unix::fs::symlink(memory, &link)?;
+        fs::rename(link, path)
+    }
+
+    /// User data often has passwords. Every start writes the seed again.
+    fn seed_in_memory(&self, vm: VmId, epoch: Epoch) -> PathBuf {
+        self.run.join(format!("{vm}-{}.seed", epoch.0))
     }
 
     /// Links the image in the CD drive, and removes the links to earlier ones. QEMU keeps reading a file that it has open.
@@ -197,6 +210,7 @@ impl Files {
     /// Removes every file of the VM at or below the epoch.
     pub(super) fn remove(&self, vm: VmId, epoch: Epoch) -> io::Result<()> {
         for old in self.epochs(vm)?.into_iter().filter(|old| *old <= epoch) {
+            let _ = fs::remove_file(self.seed_in_memory(vm, old));
             fs::remove_dir_all(self.dir(vm, old))?;
         }
         match fs::remove_dir(self.vm_dir(vm)) {

@@ -123,7 +123,7 @@ impl Agent<'_> {
         let Some(instance) = self.instance().ok().flatten().filter(|_| self.is_thawed()) else {
             return Ok(());
         };
-        let _lock = lock(fs::File::create(marker)?, marker)?;
+        let _lock = lock(scp_host::file::create_private(marker)?, marker)?;
         let count = self.request("guest-fsfreeze-freeze", FREEZE_MAX).and_then(|count| count.as_u64());
         let was_released = count.is_some_and(|count| count > 0) && print(FROZEN) && wait_for_release();
         // Also after a failed freeze: it may still finish in the guest.

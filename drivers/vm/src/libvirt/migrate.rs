@@ -174,7 +174,8 @@ impl Libvirt {
             return Err(DriverError::retryable(doing, "its file systems are frozen for a snapshot"));
         }
         // Not synced: a power cut also ends the guest.
-        fs::write(&marker, epoch.0.to_string()).map_err(|error| disk_error(&doing, &error))?;
+        scp_host::file::write_private(&marker, epoch.0.to_string())
+            .map_err(|error| disk_error(&doing, &error))?;
         let identity = self.config.dir.with_file_name("identity");
         let sender = Sender {
             order,

@@ -162,7 +162,7 @@ fn recall(path: &Path) -> Option<Remembered> {
 }
 
 fn remember(path: &Path, found: &Remembered) -> io::Result<()> {
-    scp_host::file::replace_public(path, &serde_json::to_vec_pretty(found)?)
+    scp_host::file::replace(path, &serde_json::to_vec_pretty(found)?)
 }
 
 fn kernel() -> String {

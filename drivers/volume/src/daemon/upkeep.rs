@@ -101,7 +101,7 @@ pub(super) async fn scrub(daemon: Rc<Daemon>) {
 /// The node's lock, if a scrub is due and no other replica has the lock.
 fn weekly_turn(daemon: &Daemon, scrub: Scrub) -> Option<fs::File> {
     let is_due = scrub.offset > 0 || now_s().abs_diff(scrub.ended_at) >= SCRUB_INTERVAL_S;
-    let lock = is_due.then(|| fs::File::create(&daemon.config.scrub_lock))?.ok()?;
+    let lock = is_due.then(|| scp_host::file::create_private(&daemon.config.scrub_lock))?.ok()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive).ok().map(|()| lock)
 }
 

@@ -34,7 +34,7 @@ impl Volumes {
         process::kill(&self.head_pid(order.volume)).await?;
         self.ensure_gate().await?;
         scp_host::file::make_dir(&self.paths().running(order.volume))?;
-        fs::write(self.waiting_note(order.volume), order.epoch.0.to_string())?;
+        scp_host::file::write_private(self.waiting_note(order.volume), order.epoch.0.to_string())?;
         self.start_head(order).await
     }
 

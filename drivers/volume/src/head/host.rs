@@ -91,7 +91,7 @@ async fn request(paths: &Paths, config: &Config) -> io::Result<Option<(Turn, Ope
         return Ok(None);
     }
     scp_host::keys::forbid_core_dumps();
-    fs::write(paths.switching(volume), "")?;
+    scp_host::file::write_private(paths.switching(volume), "")?;
     let opening = control::send(&paths.copy_control(volume), &Request::HandOver(config.epoch)).await;
     if opening.is_err() {
         fs::remove_file(paths.switching(volume))?;

@@ -251,7 +251,7 @@ impl Conversion {
         }
         let head = copy::served(paths, volume);
         let last_round = async {
-            fs::write(paths.switching(volume), "")?;
+            scp_host::file::write_private(paths.switching(volume), "")?;
             copy::serve(paths, volume, None).await?;
             source.next_round().await?;
             self.copy(&source, &store).await?;

@@ -19,7 +19,11 @@ use scp_router::acme::{Account, Directory};
 use scp_state::{State, limits::MESSAGE_BYTES_MAX};
 
 use super::inspect_certificate;
-use crate::{proposer::Proposer, services::Service};
+use crate::{
+    proposer::Proposer,
+    secrets::{self, Unreadable},
+    services::Service,
+};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Followers apply a commit, and configure their routers, within this.
@@ -89,7 +93,11 @@ impl AcmeOrders {
         let directory =
             Directory { url: acme.directory.clone(), contact: acme.contact.clone(), root: acme.root.clone() };
         if let Some(credentials) = &acme.account {
-            return Ok(Account::restore(&directory, credentials).await?);
+            let (state, key) = (self.0.published.state(), scp_model::secret::key_of(None));
+            match secrets::opened(&state, &self.0.keyring(), key, credentials).await {
+                Err(Unreadable::Lost) => {}
+                opened => return Ok(Account::restore(&directory, &opened?).await?),
+            }
         }
         let account = Account::create(&directory).await?;
         let stored = |settings: &AppSettings| {

@@ -10,10 +10,12 @@ use std::{
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use scp_agent::routing::{certified_names, is_same, routing};
+use scp_host::keys::Keyring;
 use scp_mesh::{HttpsIdentity, HttpsKey};
 use scp_model::{
     Kind, NodeId,
     routing::{HostCertificate, Routing},
+    secret::{HasSecrets, key_of},
 };
 use scp_state::State;
 use tokio::{
@@ -23,8 +25,14 @@ use tokio::{
 
 use super::Applications;
 use crate::{
-    freshness, issuer::Issuer, machine::Published, proposer::Proposer, renewal::ask_voters,
-    services::Service, wire::CertifyRouter,
+    freshness,
+    issuer::{Issuer, is_replaced},
+    machine::Published,
+    proposer::Proposer,
+    renewal::ask_voters,
+    secrets::{self, Unreadable},
+    services::Service,
+    wire::CertifyRouter,
 };
 
 /// Each round is also the router's health check.
@@ -38,6 +46,7 @@ pub(super) struct RouterConfiguration {
     apps: Arc<Applications>,
     me: NodeId,
     published: Published,
+    keyring: Keyring,
     applied: watch::Receiver<u64>,
     fresh: watch::Receiver<Option<Instant>>,
     certificate: watch::Receiver<Vec<HostCertificate>>,
@@ -60,12 +69,30 @@ impl RouterConfiguration {
             me: proposer.me(),
             applied: published.applied(),
             published,
+            keyring: proposer.keyring(),
             fresh,
             certificate,
             order: None,
             holds_address: false,
         }
     }
+}
+
+/// Decrypts the keys of these certificates, and drops those whose key is lost. While the server is locked, the router keeps what it has.
+async fn open_keys(state: &State, keyring: &Keyring, certificates: &mut Vec<HostCertificate>) -> Result<()> {
+    let holders = state.resources_of(Kind::Certificate).chain(state.resources_of(Kind::AppSettings));
+    let owners: BTreeMap<&[u8], _> = holders
+        .flat_map(|it| it.spec.secrets().into_iter().map(|secret| (secret, key_of(it.project))))
+        .collect();
+    for certificate in certificates.iter_mut() {
+        let Some(key) = owners.get(certificate.key.as_bytes()) else { continue };
+        certificate.key = match secrets::opened(state, keyring, *key, &certificate.key).await {
+            Err(Unreadable::Lost) => String::new(),
+            opened => opened?,
+        };
+    }
+    certificates.retain(|certificate| !certificate.key.is_empty());
+    Ok(())
 }
 
 impl Service for RouterConfiguration {
@@ -82,6 +109,7 @@ impl Service for RouterConfiguration {
             let is_known = self.order.as_ref().is_some_and(|(known, _)| is_same(known, &state));
             if !is_known || self.certificate.has_changed().unwrap_or(false) {
                 let mut order = routing(&state, self.me);
+                open_keys(&state, &self.keyring, &mut order.certificates).await?;
                 let certificates = self.certificate.borrow_and_update().clone();
                 if order.https.is_some() {
                     order.certificates.extend(certificates);
@@ -179,7 +207,11 @@ impl Service for RouterCertificates {
             return Ok(());
         }
         let names = certified_names(&state);
-        let is_due = |name: &&String| self.identities.get(*name).is_none_or(|it| it.is_due(now));
+        let is_due = |name: &&String| {
+            self.identities
+                .get(*name)
+                .is_none_or(|it| it.is_due(now) || is_replaced(&state, &it.authority_pem()))
+        };
         let due: Vec<&String> = names.iter().filter(is_due).take(CERTIFIED_A_ROUND_MAX).collect();
         let (mut issued, mut outcome) = (Vec::new(), Ok(()));
         for name in due {

@@ -72,7 +72,7 @@ impl Service for Upkeep {
             return Ok(());
         }
         let state = self.published.state();
-        if self.ca_pem.is_none() {
+        if self.ca_pem.as_ref().is_none_or(|pem| crate::issuer::is_replaced(&state, pem)) {
             self.ca_pem = self.issuer.directory.load_https()?.map(|https| https.authority_pem());
         }
         if state.resources_of(Kind::AppSettings).next().is_some() {

@@ -89,6 +89,7 @@ impl Site {
         let address = self.subnet.address(number);
         Config {
             file: None,
+            reader: None,
             data_dir: dir.path().join("data"),
             mesh_address: (address, 7600).into(),
             api_address: (address, 8443).into(),

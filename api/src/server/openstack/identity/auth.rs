@@ -1,6 +1,6 @@
 //! Authentication: a password (with a TOTP code if the user has one), a token or an application credential for a token.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use axum::{
     extract::{FromRequest, FromRequestParts, Request, State as Shared},
@@ -100,7 +100,8 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
     let (mut parts, body) = request.into_parts();
     let (Origin(origin), query) = (Origin::of(&parts), Query::from_request_parts(&mut parts, &()).await?);
     let catalog = tokens::catalog_origin(query, &origin)?;
-    let auth: Auth = Envelope::from_request(Request::from_parts(parts, body), &()).await?.open("auth")?;
+    let request = crate::server::body::of_stranger(Request::from_parts(parts, body));
+    let auth: Auth = Envelope::from_request(request, &()).await?.open("auth")?;
     let (state, cluster) = (freshest(server).await?.state, &server.shared.cluster);
     let login = authenticate(server, &state, auth.identity, address).await?;
     let has_role =
@@ -124,7 +125,7 @@ pub(super) async fn issue(Shared(cloud): Shared<Cloud>, request: Request) -> Rep
 
 async fn authenticate<'a>(
     server: &Server,
-    state: &'a State,
+    state: &'a Arc<State>,
     given: Methods,
     address: IpAddr,
 ) -> Result<Login<'a>> {
@@ -149,7 +150,7 @@ async fn authenticate<'a>(
 
 async fn with_password<'a>(
     server: &Server,
-    state: &'a State,
+    state: &'a Arc<State>,
     named: NamedUser,
     totp: Option<NamedUser>,
     address: IpAddr,
@@ -165,18 +166,23 @@ async fn with_password<'a>(
         code,
         lifetime_s: None,
     };
-    let user = check_login(server, user, login, address).await.map_err(|problem| match Fault::from(problem) {
+    let login = check_login(server, (state, user), login, address).await.map_err(|problem| match Fault::from(problem) {
         fault if fault.is(crate::server::Code::TotpRequired) => Fault::unauthorized(
             "This user has a second factor. Add the totp method, or use an application credential: scpctl openstack config",
         ),
         fault => fault,
     })?;
+    let (user, cluster) = (login.user, &*server.shared.cluster);
+    if user.totp.is_none() && state.settings.requires_second_factor {
+        return Err(Problem::from(token::TokenError::NotEnrolled).into());
+    }
     if has_code && user.totp.is_none() {
         return Err(Fault::unauthorized("This user has no second factor. Remove the totp method."));
     }
     let methods = if user.totp.is_some() { PASSWORD | TOTP } else { PASSWORD };
     let scoped = Scoped { methods, scope: default_scope(state, user.id), api_token: None };
-    Ok(Login { user, claims: claims(server, state, user, None), scoped, is_confined: false })
+    let claims = Claims::of_login(cluster, &login, cluster.now().plus_ms(LIFETIME_MS));
+    Ok(Login { user, claims, scoped, is_confined: false })
 }
 
 /// The new token has the id and the expiry of the old one, so it ends with it.

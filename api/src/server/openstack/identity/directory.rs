@@ -90,8 +90,14 @@ pub(super) async fn store(
     }
 }
 
-fn fields_of(entry: &Entry) -> Value {
-    json!(entry)[entry.kind().word()].take()
+/// The entry with its blob decrypted. On a locked server the blob stays sealed, so that an update keeps it.
+pub(super) fn opened(os: &Os, entry: &Entry) -> Entry {
+    let Entry::Credential(credential) = entry else { return entry.clone() };
+    os.opened(scp_model::secret::key_of_user(credential.user_id), entry).unwrap_or_else(|_| entry.clone())
+}
+
+fn fields_of(os: &Os, entry: &Entry) -> Value {
+    json!(opened(os, entry))[entry.kind().word()].take()
 }
 
 impl Collection {
@@ -121,7 +127,7 @@ impl Collection {
     }
 
     pub(super) fn view(self, os: &Os, id: &str, entry: &Entry) -> Value {
-        let mut view = merged(fields_of(entry), json!({ "id": id }));
+        let mut view = merged(fields_of(os, entry), json!({ "id": id }));
         if let Entry::Credential(it) = entry {
             view["user_id"] = hex(it.user_id.0).into();
             view["project_id"] = it.project_id.map(|project| hex(project.0)).into();
@@ -251,7 +257,7 @@ impl Collection {
     async fn update(self, mut os: Os, id: String, body: Envelope) -> Reply {
         os.may(Action::UserManage, Scope::City)?;
         let given = self.given(body)?;
-        ok(&self.write(&mut os, &id, &given, |os| self.find(os, &id).map(fields_of)).await?)
+        ok(&self.write(&mut os, &id, &given, |os| self.find(os, &id).map(|it| fields_of(os, it))).await?)
     }
 
     async fn delete(self, mut os: Os, id: String) -> Reply {

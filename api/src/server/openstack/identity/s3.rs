@@ -67,7 +67,7 @@ pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     let signed: Signed = body.open("credentials")?;
     let (state, now) = (&*os.state, os.cluster().now());
     let view = state.entries(EntryKind::Credential).find_map(|(_, entry)| {
-        let Entry::Credential(credential) = entry else { return None };
+        let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
         signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
         let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
         let scope = TokenScope::Project(credential.project_id?);

@@ -2,6 +2,7 @@
 
 pub(super) mod activity;
 pub(super) mod extensions;
+mod import;
 mod restore;
 mod settings;
 mod users;
@@ -17,7 +18,7 @@ use axum::{
     response::IntoResponse,
 };
 use scp_model::{
-    Command, Digest, Kind, Name, ResourceId, Resources, Subject, Timestamp,
+    Command, Digest, Kind, Level, Name, ResourceId, Resources, Subject, Timestamp,
     command::{Access, ReplacePrimary},
     database::{
         Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
@@ -292,21 +293,24 @@ impl Made for Database {
 
 /// A connection to the primary, in the engine's own protocol: WebSocket, binary both ways. It waits while one is chosen.
 #[utoipa::path(get, path = "/v1/databases/{name}/connect", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
+    params(("name", description = "id or name"), v1::DatabaseConnectQuery),
     responses(
         (status = 101, description = "a WebSocket"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn connect(
     call: Call,
     Path(name): Path<String>,
-    Params(query): Params<v1::OneQuery>,
+    Params(query): Params<v1::DatabaseConnectQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
     let admitted = console::place(&call, upgrade)?;
-    call.look(Access::DatabaseConnection, Subject::Resource(database.key())).await?;
+    let (subject, is_import) =
+        (Subject::Resource(database.key()), query.import && call.state.level >= Level::FOURTH);
+    call.look(if is_import { Access::DatabaseImport } else { Access::DatabaseConnection }, subject).await?;
     let connection = call.cluster().connect_database(database.id).await?;
+    let connection = if is_import { import::watched(call.clone(), subject, connection) } else { connection };
     Ok(console::relayed(&call, connection, admitted))
 }
 

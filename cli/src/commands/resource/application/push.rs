@@ -391,7 +391,7 @@ pub fn report(pushed: &Application, app: &App) -> Result<()> {
     if let Some(host) = it.routes.first().and_then(|route| route.split('/').next()) {
         app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
         app.out
-            .talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca");
+            .talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca --browsers");
     } else if !it.default_route {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }

@@ -223,3 +223,16 @@ async fn build_root(name: &Name, mirror: Option<String>, file: &Path, app: &App)
     let built = tokio::task::spawn_blocking(build).await.expect("building does not panic");
     built.map_err(|error| CliError::failed(error.to_string()))
 }
+
+pub async fn authority(is_for_browsers: bool, domains: &[String], app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let pem = match is_for_browsers {
+        true => client.browser_authority(domains).await?,
+        false => {
+            app.out
+                .talk("This CA can vouch for any site. For browsers and PCs use: scpctl app ca --browsers");
+            client.router_authority().await?
+        }
+    };
+    app.out.data(&String::from_utf8_lossy(&pem).into_owned(), Clone::clone)
+}

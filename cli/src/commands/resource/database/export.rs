@@ -59,7 +59,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let part =
         tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
     let output = part.as_file().try_clone().map_err(failed)?;
-    let who = Who { name: &args.name, user: args.user.as_deref(), database: args.database.as_deref() };
+    let who = Who {
+        name: &args.name,
+        user: args.user.as_deref(),
+        database: args.database.as_deref(),
+        imports: false,
+    };
     let exporting = programs::through_tunnel(who, app, move |target| export(target, &output));
     let exported = tokio::select! {
         exported = exporting => exported,
@@ -86,7 +91,7 @@ pub async fn dump(
     output: File,
     app: &App,
 ) -> Result<()> {
-    let who = Who { name: &database.id, user: Some(&user.name), database: Some(inner) };
+    let who = Who { name: &database.id, user: Some(&user.name), database: Some(inner), imports: false };
     let (name, password) = (database.name.clone(), Some(user.password.clone()));
     programs::through_tunnel(who, app, move |target| {
         export(&Target { name, password, ..target.clone() }, &output)

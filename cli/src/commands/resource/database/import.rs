@@ -49,7 +49,7 @@ pub struct Args {
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let who = Who { name: &args.name, user: None, database: args.database.as_deref() };
+    let who = Who { name: &args.name, user: None, database: args.database.as_deref(), imports: true };
     let (owned, out, flags) = (args.clone(), app.out, args.flags(app));
     let report = programs::through_tunnel(who, app, move |target| import(&owned, flags, target, out)).await?;
     summarise(args, &report, app);

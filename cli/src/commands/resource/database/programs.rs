@@ -19,6 +19,8 @@ pub struct Who<'a> {
     pub user: Option<&'a str>,
     /// Of those in it.
     pub database: Option<&'a str>,
+    /// The connection only loads a dump, so the city does not record an export.
+    pub imports: bool,
 }
 
 /// What a client program needs to connect through the tunnel.
@@ -107,18 +109,24 @@ pub async fn through_tunnel<T: Send + 'static>(
     let mut working = tokio::task::spawn_blocking(move || work(&target));
     let ended = tokio::select! {
         ended = &mut working => ended,
-        () = carry(&database, tunnel, app) => working.await,
+        () = carry(&database, tunnel, who.imports, app) => working.await,
     };
     ended.expect("the work does not panic")
 }
 
-async fn carry(database: &Resource<Database>, tunnel: tunnel::Tunnel, app: &App) {
+async fn carry(database: &Resource<Database>, tunnel: tunnel::Tunnel, imports: bool, app: &App) {
     let Ok(client) = app.client().await else { return };
     let (client, id) = (client.clone(), database.id.clone());
     tunnel
         .serve(move || {
             let (client, id) = (client.clone(), id.clone());
-            async move { client.connect_database(&id, None).await }
+            async move {
+                if imports {
+                    client.connect_for_import(&id).await
+                } else {
+                    client.connect_database(&id, None).await
+                }
+            }
         })
         .await;
 }
@@ -146,6 +154,6 @@ pub async fn connect(who: Who<'_>, listen: Option<u16>, arguments: &[String], ap
     let database = find(who.name, app).await?;
     let tunnel = tunnel::Tunnel::open(port).await?;
     app.out.talk(format!("{} is at 127.0.0.1:{} until Ctrl-C.", database.name, tunnel.port));
-    carry(&database, tunnel, app).await;
+    carry(&database, tunnel, false, app).await;
     Ok(())
 }

@@ -50,7 +50,7 @@ pub enum Interrupted {
 
 pub async fn seed(seed: Seed<'_>, app: &App) -> Result<()> {
     let Seed { database, schema, user, file, interrupted } = seed;
-    let who = Who { name: &database.id, user: Some(&user.name), database: Some(schema) };
+    let who = Who { name: &database.id, user: Some(&user.name), database: Some(schema), imports: true };
     let args = import::Args::of(&database.name, schema, file);
     let (name, password) = (database.name.clone(), user.password.clone());
     let (owned, out, flags) = (args.clone(), app.out, args.flags(app));
@@ -74,7 +74,7 @@ pub async fn seed(seed: Seed<'_>, app: &App) -> Result<()> {
 /// Returns the settings that the engine refused.
 pub async fn seed_settings(seed: Seed<'_>, app: &App) -> Result<Vec<String>> {
     let Seed { database, schema, user, file, .. } = seed;
-    let who = Who { name: &database.id, user: Some(&user.name), database: Some(schema) };
+    let who = Who { name: &database.id, user: Some(&user.name), database: Some(schema), imports: true };
     let (name, password) = (database.name.clone(), user.password.clone());
     let mut archive = std::fs::File::open(file).map_err(|error| CliError::file(file, &error))?;
     let mut magic = [0; ARCHIVE_MAGIC.len()];

@@ -2,9 +2,10 @@
 
 use scp_model::{
     Actor, Command, Digest, ProjectId, PublicKey,
-    command::{AddProjectKey, DealSecret, SetRecoveryKey},
+    command::{AddProjectKey, DealSecret, ReplaceAuthority, SealSecrets, SetRecoveryKey},
     database::Encryption,
     keys::{Dealing, ProjectKey, Wrapped, WrappedSecret},
+    secret,
 };
 
 use super::{Line, World};
@@ -56,6 +57,34 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
             let key = ProjectKey { generation: line.number("generation").unwrap_or(1), wrapped: wrapped() };
             (Command::AddProjectKey(AddProjectKey { node, project, key }), Actor::Node(node))
         }
+        "seal" => (seal(world, line), Actor::Leader(world.node("a"))),
+        "replace-authority" => {
+            let present =
+                world.state.city.as_ref().map(|city| city.ca_certificate.clone()).unwrap_or_default();
+            let replace = ReplaceAuthority {
+                replaces: line.setting("replaces").map_or(present, str::to_owned),
+                certificate: line.subject(0).to_owned(),
+                cross_certificate: format!("leads to {}", line.subject(0)),
+                key_sealed: vec![7; 60],
+                stolen: line.setting("stolen").map(|name| world.node(name)),
+            };
+            (Command::ReplaceAuthority(Box::new(replace)), root)
+        }
         _ => return None,
     })
+}
+
+/// `seal`, `seal basis=9` or `seal count=1`: the secrets of the first record that has clear ones.
+fn seal(world: &World, line: &Line<'_>) -> Command {
+    let holder = world.state.holders_of_clear_secrets().next().expect("a secret is clear");
+    let clear = world.state.clear_secrets_of(&holder);
+    // As long as the base64 of a nonce, the value and a tag.
+    let sealed =
+        |plain: &&[u8]| secret::PREFIX.to_owned() + &"A".repeat(((plain.len() + 28) * 4).div_ceil(3));
+    Command::SealSecrets(Box::new(SealSecrets {
+        basis: line.number("basis").unwrap_or(world.state.secrets_basis(&holder)),
+        count: line.number("count").unwrap_or(clear.len() as u64),
+        sealed: clear.iter().map(sealed).collect(),
+        holder,
+    }))
 }

@@ -93,6 +93,7 @@ fn failover(world: &mut World, line: &Line<'_>) -> Option<Command> {
             background_mib_s: number("background"),
             shutdown_timeout_s: number("shutdown"),
             maintenance_s: number("maintenance"),
+            requires_second_factor: line.setting("second-factor").map(|word| word == "required"),
         }),
         "hold-evacuation" => Command::HoldEvacuation(HoldEvacuation {
             node: world.node(line.subject(0)),

@@ -463,6 +463,7 @@ fn treaty(line: &Line<'_>) -> Treaty {
         until: Timestamp(line.number("until").unwrap_or(u64::MAX)),
         is_suspended: line.setting("suspended") == Some("yes"),
         document: "Treaty".into(),
+        has_new_authority: false,
     }
 }
 

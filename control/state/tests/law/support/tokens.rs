@@ -41,6 +41,15 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "totp" => Command::SetTotp(SetTotp {
             user: UserId::from_u128(world.number("user", line.subject(0))),
             secret: line.number("bytes").map(|count| TotpSecret((0..count).map(|_| 7).collect())),
+            recovery_codes: (0..line.number("recovery-codes").unwrap_or(0)).map(recovery_code).collect(),
+            step: line.number("step").unwrap_or(0),
+        }),
+        "use-code" => Command::UseSecondFactor(UseSecondFactor {
+            user: UserId::from_u128(world.number("user", line.subject(0))),
+            code: match line.number("recovery") {
+                Some(number) => UsedCode::Recovery(recovery_code(number)),
+                None => UsedCode::Step(line.number("step").unwrap_or(0)),
+            },
         }),
         "register" | "unregister" => {
             let (key, entry) = entry(world, line);
@@ -53,6 +62,10 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
         }
         _ => return None,
     })
+}
+
+fn recovery_code(number: u64) -> Digest {
+    Digest([u8::try_from(number).expect("a few"); 32])
 }
 
 /// `KIND ID`, with the settings of that kind.

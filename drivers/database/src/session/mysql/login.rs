@@ -96,6 +96,7 @@ impl<'a> Hello<'a> {
 }
 
 /// What it takes to log in again.
+#[cfg_attr(fuzzing, derive(Default))]
 pub(super) struct Login {
     /// Capabilities, largest packet, character set.
     head: [u8; 32],

@@ -93,6 +93,12 @@ pub(super) struct Session {
     was_interrupted: bool,
 }
 
+/// A session as after a login, whose proofs a fuzzer cannot guess.
+#[cfg(fuzzing)]
+pub(super) fn logged_in(route: &Route) -> Session {
+    Session::new(Login::default(), route.alias(1), route)
+}
+
 impl Session {
     fn new(login: Login, alias: Alias, route: &Route) -> Self {
         Self {

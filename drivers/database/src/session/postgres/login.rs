@@ -34,6 +34,7 @@ const LAST_WORD: [u8; 4] = [0, 0, 0, 12];
 type Parameters = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What it takes to log in again.
+#[cfg_attr(fuzzing, derive(Default))]
 pub(super) struct Login {
     /// All but the user.
     parameters: Parameters,

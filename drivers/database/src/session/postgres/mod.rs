@@ -115,6 +115,12 @@ impl Traffic {
     }
 }
 
+/// A session as after a login, whose proofs a fuzzer cannot guess.
+#[cfg(fuzzing)]
+pub(super) fn logged_in(route: &Route) -> Session {
+    Session { login: Login::default(), alias: route.alias(1), traffic: Traffic::default(), saved: Vec::new() }
+}
+
 #[async_trait]
 impl Protocol for Session {
     fn size(head: &[u8]) -> Option<usize> {

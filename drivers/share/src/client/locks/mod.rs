@@ -11,7 +11,7 @@ mod processes;
 mod ranges;
 mod session;
 mod table;
-mod wire;
+pub(crate) mod wire;
 
 use std::{
     sync::{

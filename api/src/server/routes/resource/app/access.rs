@@ -51,8 +51,10 @@ pub(crate) async fn app_env(
 ) -> Answer {
     let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
     call.look(Access::Environment, Subject::Resource(key)).await?;
-    let env = call.state.spec_of::<App>(key.id).map(|app| app.template.env.clone());
-    call.ok(&v1::AppEnv { env: env.unwrap_or_default() })
+    let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
+    let template =
+        call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
+    call.ok(&v1::AppEnv { env: template.map(|it| it.env).unwrap_or_default() })
 }
 
 /// The newest lines of its instances and of the routers, from all nodes.

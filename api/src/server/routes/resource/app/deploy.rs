@@ -15,7 +15,7 @@ use scp_model::{
     volume::Volume,
 };
 use scp_package::{
-    Instances, Settings, SharedDirectory, Upload,
+    Instances, Settings, SharedDirectory,
     push::{self, CertificateSource, Owner, Plan, Refusal, ShareStep, WantedDatabase},
 };
 use tokio::time::{sleep, timeout};
@@ -39,6 +39,7 @@ use crate::{
         errors::internal,
         invalid::{Invalid, valid},
         problem::{Code, shown},
+        reader::jobs::Job,
         routes::image::About,
         staging::{self, Staged},
         view,
@@ -201,14 +202,10 @@ async fn pack(
     flags: Settings,
     before: Option<v1::App>,
 ) -> Result<(Plan, File), Problem> {
-    let upload = Upload { file: staged.file.clone(), name: staged.file_name.clone() };
-    let packing = call.server.shared.staging.read(move |workspace| {
-        let packed = workspace.temporary_file()?;
-        let prepared = scp_package::prepare_upload(&upload, flags, workspace)?;
-        let plan = Plan::new(&prepared, before.as_ref())?;
-        prepared.write(&packed).map(|()| (plan, packed))
-    });
-    packing.await
+    let (staging, file_name) = (&call.server.shared.staging, staged.file_name.clone());
+    let packed = staging.new_file().await?;
+    let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new) };
+    Ok((staging.read(job, Some(&staged.file), Some(&packed)).await?, packed))
 }
 
 fn refused(code: Code) -> impl Fn(Refusal) -> Problem {

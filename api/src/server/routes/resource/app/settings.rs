@@ -9,17 +9,19 @@ use scp_model::{
     command::{ChangeResource, CreateResource},
     network::spec::ExternalNetwork,
     resource::Spec,
+    site::check_host,
 };
 use scp_state::State;
 
 use crate::{
     input::alert,
+    requests::LimitAuthority,
     server::{
         authorize::{Action, Scope},
-        body::Body,
+        body::{Body, Params},
         call::{Answer, Call},
         invalid::Invalid,
-        routes::resource::certificate::inspected,
+        routes::{authority::ask_a_voter, resource::certificate::inspected},
         view,
     },
     v1::{self, Problem},
@@ -36,14 +38,34 @@ pub(crate) async fn show_app_settings(call: Call) -> Answer {
 }
 
 /// The certificate, in PEM, of the CA that signs the router's certificates unless others are set.
-#[utoipa::path(get, path = "/v1/app-settings/ca", tag = "resources",
+#[utoipa::path(get, path = "/v1/app-settings/ca", tag = "resources", params(v1::AuthorityQuery),
     responses(
         (status = 200, body = String, content_type = "application/x-pem-file"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn router_authority(call: Call) -> Answer {
+pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::AuthorityQuery>) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
-    let pem = call.cluster().database_authority()?;
+    let pem = match query.browsers {
+        true => ask_a_voter(&call, LimitAuthority { domains: town_domains(&call, &query.domains)? }).await?,
+        false => call.cluster().database_authority()?,
+    };
     Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
+}
+
+/// The applications' domain and the given ones. The host names of routes are not included: any project can choose one.
+fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
+    const DOMAINS_MAX: usize = 64;
+    let given = given
+        .split(',')
+        .map(|it| it.trim().trim_matches('.').to_ascii_lowercase())
+        .filter(|it| !it.is_empty());
+    let domains: Vec<String> =
+        std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
+    let mut invalid = Invalid::default();
+    invalid.check(domains.len() <= DOMAINS_MAX, "domains", format!("are at most {DOMAINS_MAX}"));
+    for domain in &domains {
+        invalid.take("domains", check_host(domain));
+    }
+    invalid.finish().map(|()| domains)
 }
 
 /// Change them: what is given, and nothing else.
@@ -77,6 +99,9 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     set_acme(&mut settings, &body, &mut invalid);
     set_sources(&mut settings, &body, &mut invalid);
     invalid.finish()?;
+    if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
+        call.may(Action::AppSourceManage, Scope::City)?;
+    }
     let (id, spec) = (AppSettings::ID, Spec::AppSettings(settings));
     let command = match call.state.resources.get(&ResourceKey { kind: Kind::AppSettings, id }) {
         Some(before) => {

@@ -1,9 +1,9 @@
 //! The upload of a raw archive, and its analysis.
 
 use axum::extract::Request;
-use scp_model::{Name, ProjectId, UserId, app::App};
+use scp_model::{ProjectId, UserId, app::App};
 use scp_package::{
-    Prepared, Settings, Upload,
+    Settings,
     push::{self, Plan},
 };
 use scp_state::State;
@@ -14,8 +14,10 @@ use crate::{
         authorize::{Action, Identity, Scope},
         body::Params,
         call::{Answer, Call},
+        errors::internal,
         invalid::{Invalid, Unusable, valid},
         problem::Code,
+        reader::jobs::{Analysis, Job},
         routes::image::{content_length, measured, upload_place},
         staging::{self, KEPT_MS, Staged},
         view::{self, project_reference},
@@ -56,12 +58,11 @@ pub(crate) async fn stage_package(
     let (shared, _place) = (&call.server.shared, upload_place(&call)?);
     let body = measured(request.into_body(), length, shared.options.idle_timeout);
     let (file, room) = shared.staging.receive(length, body).await?;
-    let (upload, state) = (Upload { file: file.clone(), name: file_name.clone() }, call.state.clone());
-    let flags = Settings { name, ..Settings::default() };
-    let analysed = shared.staging.read(move |workspace| {
-        analyse(&scp_package::prepare_upload(&upload, flags, workspace)?, &state, project)
-    });
-    let analysed = analysed.await?;
+    let flags = Box::new(Settings { name, ..Settings::default() });
+    let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
+    let apps = apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|it| (it.name, it.spec));
+    let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
+    let analysed = response(shared.staging.read(job, Some(&file), None).await?, &call.state, project)?;
     let expires_at = call.cluster().now().plus_ms(KEPT_MS);
     let staged = Staged { file, file_name, project, user: user_of(&call), expires_at, _room: room };
     let id = staging::keep(shared, staged).to_string();
@@ -85,11 +86,9 @@ pub(super) fn find<T: Served>(
 }
 
 /// The response, without the id and the time of expiry.
-fn analyse(prepared: &Prepared, state: &State, project: ProjectId) -> scp_package::Result<v1::StagedPackage> {
-    let advice = serde_json::to_value(prepared.analyse(None)?).and_then(serde_json::from_value);
-    let name = prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
+fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1::StagedPackage, Problem> {
+    let Analysis { name, files, unpacked_bytes, advice, plan, sources, warnings } = analysis;
     let existing = name.as_ref().and_then(|name| find::<App>(state, project, name));
-    let plan = Plan::new(prepared, existing.as_ref().map(|it| &it.spec)).map_err(|error| error.message);
     let plan = plan.and_then(|plan| match push::check_runtime(&plan.program, &view::app_settings(state)) {
         Ok(()) => Ok(plan),
         Err(refusal) => Err(format!("{}; {}", refusal.what, refusal.remedy)),
@@ -106,16 +105,16 @@ fn analyse(prepared: &Prepared, state: &State, project: ProjectId) -> scp_packag
         expires_at: state.time.into(),
         name,
         existing: existing.map(|it| v1::Reference { id: it.id, name: it.name }),
-        files: prepared.package.file_count() as u64,
-        unpacked_bytes: prepared.package.size_bytes(),
-        advice: advice.expect("an analysis has the JSON form of an advice"),
+        files,
+        unpacked_bytes,
+        advice: serde_json::from_value(advice).map_err(|error| internal(&error.to_string()))?,
         refusal: plan.as_ref().err().cloned(),
-        settings: plan.ok().map(|plan| settings(plan, prepared)),
-        warnings: prepared.warnings.clone(),
+        settings: plan.ok().map(|plan| settings(plan, sources)),
+        warnings,
     })
 }
 
-fn settings(plan: Plan, prepared: &Prepared) -> v1::PackageSettings {
+fn settings(plan: Plan, sources: Vec<String>) -> v1::PackageSettings {
     let Plan { settings, program, changes, mode, .. } = plan;
     let (min_instances, max_instances) = push::bounds(settings.instances);
     let word = |it: scp_package::Database| {
@@ -123,7 +122,7 @@ fn settings(plan: Plan, prepared: &Prepared) -> v1::PackageSettings {
     };
     v1::PackageSettings {
         program,
-        sources: prepared.sources.clone(),
+        sources,
         databases: settings.databases.into_iter().flatten().filter_map(word).collect(),
         shared: settings.shared.into_iter().flatten().map(|it| it.path).collect(),
         persistent: mode != push::Mode::Disposable,

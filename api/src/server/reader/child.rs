@@ -1,0 +1,64 @@
+//! The reader's own process.
+
+use std::{
+    fs::File,
+    io::{self, Read, Write},
+    os::{fd::AsFd, unix::fs::chown},
+    path::Path,
+};
+
+use rustix::{
+    process::{Gid, Resource, Rlimit, Uid, chdir, chroot, geteuid, setrlimit},
+    thread::{UnshareFlags, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid},
+};
+
+use super::{Failure, Files, MEMORY_MIB_MAX, Order, READ_WITHIN};
+
+/// The argument that makes `scpd` a reader.
+pub const COMMAND: &str = "package-read";
+/// Below the ranges of sandboxes, and no account's.
+const USER: u32 = 0x1fff_0000;
+
+/// Executes one job. Call it before any thread is started.
+pub fn main() -> io::Result<()> {
+    let file = |descriptor: &dyn AsFd| descriptor.as_fd().try_clone_to_owned().map(File::from);
+    let (mut socket, mut order) = (file(&io::stdout())?, Vec::new());
+    socket.read_to_end(&mut order)?;
+    let mut order: Order = serde_json::from_slice(&order)?;
+    let files = Files { input: Some(file(&io::stdin())?), output: Some(file(&io::stderr())?) };
+    let result = match confine(&mut order) {
+        Ok(()) => order.execute(files),
+        Err(error) => Err(Failure::Io(format!("the reader cannot enter its sandbox: {error}"))),
+    };
+    socket.write_all(&serde_json::to_vec(&result)?)
+}
+
+fn confine(order: &mut Order) -> io::Result<()> {
+    let limit =
+        |resource, most: u64| setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
+    limit(Resource::Data, MEMORY_MIB_MAX << 20)?;
+    limit(Resource::Core, 0)?;
+    // It also ends if `scpd` is killed meanwhile.
+    limit(Resource::Cpu, READ_WITHIN.as_secs())?;
+    // A developer's `scpd` has no privileges to give up.
+    if geteuid().is_root() {
+        isolate(&std::mem::replace(&mut order.directory, "/".into()))?;
+    }
+    limit(Resource::Nproc, 0)?;
+    Ok(set_no_new_privs(true)?)
+}
+
+fn isolate(root: &Path) -> io::Result<()> {
+    #[allow(unsafe_code, reason = "the safe call is deprecated because of a flag that is not used here")]
+    // SAFETY: no descriptor table is unshared.
+    unsafe {
+        rustix::thread::unshare_unsafe(UnshareFlags::NEWNET | UnshareFlags::NEWIPC)?;
+    }
+    chown(root, Some(USER), Some(USER))?;
+    chroot(root)?;
+    chdir("/")?;
+    let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
+    set_thread_groups(&[])?;
+    set_thread_res_gid(group, group, group)?;
+    Ok(set_thread_res_uid(user, user, user)?)
+}

@@ -1,0 +1,151 @@
+//! Reads tenants' archives and descriptors in a child process, so that no file can take memory or time from Raft.
+//!
+//! ```text
+//! scpd ── the job, as JSON ──▶ scpd package-read      stdin: the archive    stderr: the file that it writes
+//!      ◀─ its result ────────  (its stdout is a socket)
+//! ```
+//! Before it reads a byte of the archive, the child gives up root, the file system and the network, and limits its memory. The parent
+//! kills it when its time is over, or when the request ends.
+
+mod child;
+pub(crate) mod jobs;
+
+use std::{
+    fs::File,
+    io,
+    os::fd::OwnedFd,
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use scp_package::{ErrorKind, Limits};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+    task::spawn_blocking,
+    time::timeout,
+};
+
+pub use self::child::{COMMAND, main};
+use self::jobs::Job;
+
+/// WordPress takes seconds.
+const READ_WITHIN: Duration = Duration::from_secs(120);
+const MEMORY_MIB_MAX: u64 = 512;
+/// The findings of a large package take some hundred KiB.
+const RESULT_BYTES_MAX: u64 = 8 << 20;
+
+/// Starts this program with the argument [`COMMAND`].
+pub type Program = fn() -> io::Result<Command>;
+
+#[derive(Serialize, Deserialize)]
+struct Order {
+    job: Job,
+    /// Of all files of a package, unpacked.
+    bytes_max: u64,
+    /// An empty directory: the child's root, and the place of its temporary files.
+    directory: PathBuf,
+}
+
+/// Why a job has no result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Failure {
+    /// The file is at fault.
+    #[error("{0}")]
+    Content(String),
+    /// The server is at fault.
+    #[error("{0}")]
+    Io(String),
+    #[error("it was not read within {} s", READ_WITHIN.as_secs())]
+    Timeout,
+}
+
+impl From<scp_package::Error> for Failure {
+    fn from(error: scp_package::Error) -> Self {
+        match error.kind {
+            ErrorKind::Io => Self::Io(error.message),
+            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::Content(error.message),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error.to_string())
+    }
+}
+
+/// The files of one job.
+#[derive(Default)]
+pub(crate) struct Files {
+    pub(crate) input: Option<File>,
+    pub(crate) output: Option<File>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Reader {
+    /// None: jobs run on a thread of this process, as in simulations.
+    pub(crate) program: Option<Program>,
+    pub(crate) directory: PathBuf,
+}
+
+impl Reader {
+    pub(crate) async fn run<T: DeserializeOwned>(
+        &self,
+        job: Job,
+        files: Files,
+        bytes_max: u64,
+    ) -> Result<T, Failure> {
+        let order = Order { job, bytes_max, directory: self.directory.clone() };
+        let result = async {
+            match self.program {
+                Some(program) => in_child(program, order, files).await,
+                None => spawn_blocking(move || order.execute(files)).await.map_err(io::Error::other)?,
+            }
+        };
+        let result = timeout(READ_WITHIN, result).await.map_err(|_| Failure::Timeout)??;
+        Ok(serde_json::from_str(&result).map_err(io::Error::other)?)
+    }
+}
+
+impl Order {
+    /// The result as JSON.
+    fn execute(self, files: Files) -> Result<String, Failure> {
+        let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
+        self.job.execute(
+            files,
+            scp_package::Workspace { limits, directory: Some(self.directory), ..Default::default() },
+        )
+    }
+}
+
+async fn in_child(program: Program, order: Order, files: Files) -> Result<String, Failure> {
+    let parent = order.directory;
+    let root = spawn_blocking(move || tempfile::Builder::new().prefix(".reader-").tempdir_in(parent));
+    let root = root.await.map_err(io::Error::other)??;
+    let order =
+        serde_json::to_vec(&Order { directory: root.path().into(), ..order }).map_err(io::Error::other)?;
+    let (mut socket, theirs) = UnixStream::pair()?;
+    let theirs = theirs.into_std()?;
+    theirs.set_nonblocking(false)?;
+    let stdio = |file: Option<File>| file.map_or_else(Stdio::null, Stdio::from);
+    let mut command = tokio::process::Command::from(program()?);
+    // The allocator would reserve a GiB before the limit is set.
+    command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
+    command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
+    let mut child = command.spawn()?;
+    // It holds the child's end of the socket.
+    drop(command);
+    socket.write_all(&order).await?;
+    socket.shutdown().await?;
+    let mut result = Vec::new();
+    socket.take(RESULT_BYTES_MAX).read_to_end(&mut result).await?;
+    if let Ok(result) = serde_json::from_slice(&result) {
+        return result;
+    }
+    let status = child.wait().await?;
+    tracing::warn!(%status, "the reader of a tenant's file ended without a result");
+    Err(Failure::Content(format!("it cannot be read within {MEMORY_MIB_MAX} MiB of memory")))
+}

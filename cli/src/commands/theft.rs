@@ -1,0 +1,121 @@
+//! `scpctl encryption replace-keys` and `exposure`: what follows the theft of a server.
+
+use scp_client::{
+    client::{Client, ClientError},
+    v1,
+};
+
+use crate::{app::App, commands::node, error::Result, terminal, wait};
+
+#[derive(Debug, clap::Args)]
+pub struct ReplaceKeys {
+    /// The stolen server; it must be down, and is removed
+    #[arg(long, value_name = "NODE")]
+    stolen: Option<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    let before = client.get_encryption().await?;
+    if let Some(name) = &args.stolen {
+        app.out.talk(node::losses(name, &client.preview_drain(name).await?));
+    }
+    let removal = args.stolen.as_ref().map(|name| format!("Remove {name} for good, and replace"));
+    terminal::confirm(
+        &format!("{} the city's CA and keys?", removal.as_deref().unwrap_or("Replace")),
+        args.yes,
+    )?;
+    let authority = client.replace_authority(&v1::AuthorityReplace { stolen: args.stolen.clone() }).await?;
+    app.out.talk("The CA is replaced. The servers renew their certificates.");
+    trust(app, &authority.certificates)?;
+    wait::until(app, "the new keys", "scpctl encryption exposure", async || progress(client).await).await?;
+    let secret = match client.get_encryption().await?.generation > before.generation {
+        true => ", and a new secret is dealt",
+        false => "",
+    };
+    app.out.talk(format!("Every server that is up has the new keys{secret}."));
+    if before.threshold == 1 && args.stolen.is_some() {
+        app.out.talk(
+            "WARNING: the city had fewer than three servers, so the stolen system disk opens all encrypted data and secrets on it. \
+             Treat them as disclosed.",
+        );
+    }
+    exposure(app).await
+}
+
+/// What is still awaited, if anything.
+async fn progress(client: &Client) -> std::result::Result<std::result::Result<(), String>, ClientError> {
+    let (encryption, behind) =
+        (client.get_encryption().await?, client.exposure().await?.servers_with_former_authority);
+    let is_up = |node: &&v1::Reference| {
+        encryption.servers.iter().any(|it| it.node.id == node.id && it.unlocked.is_some())
+    };
+    Ok(match behind.iter().find(is_up) {
+        Some(node) => Err(format!("waiting for {} to renew its certificates", node.name)),
+        None if encryption.shares_outside > 0 => Err("waiting for the servers to store new shares".into()),
+        None => Ok(()),
+    })
+}
+
+pub async fn exposure(app: &App) -> Result<()> {
+    app.out.data(&app.client().await?.exposure().await?, |it| {
+        let behind = it.servers_with_former_authority.iter();
+        let behind = behind.map(|node| {
+            format!("{} has not confirmed the new CA. It renews its certificates when it is up.\n", node.name)
+        });
+        let steps = it.steps.iter().map(|step| format!("\n- {}\n  {}\n", step.what, step.remedy));
+        behind
+            .chain(["After a theft, people must change or assess the following:\n".to_owned()])
+            .chain(steps)
+            .collect()
+    })
+}
+
+/// The base64 of the first certificate in a PEM text.
+fn first_body(pem: &str) -> String {
+    pem.split("-----").nth(2).unwrap_or(pem).split_whitespace().collect()
+}
+
+/// Stores the city's CAs in the context that the command uses, if it has one.
+fn trust(app: &App, certificates: &str) -> Result<()> {
+    let mut store = app.store()?;
+    let Some((name, context)) = store.find(app.global.context.as_deref())? else { return Ok(()) };
+    // `--socket` and `SCP_CA` may lead to another city than the context's.
+    let is_of_city =
+        |known: &String| certificates.split_whitespace().collect::<String>().contains(&first_body(known));
+    if context.ca.as_ref().is_some_and(|known| known != certificates && is_of_city(known)) {
+        let (name, mut context) = (name.to_owned(), context.clone());
+        context.ca = Some(certificates.to_owned());
+        store.update(&name, context)?;
+    }
+    Ok(())
+}
+
+/// The CAs that the context trusts. Root's context on a server first takes them from that server, which needs no proof.
+pub async fn trusted(app: &App, name: Option<&str>) -> Result<Option<String>> {
+    let store = app.store()?;
+    let Some((_, context)) = store.find(name)? else { return Ok(None) };
+    let (socket, known) = (context.socket.as_ref().filter(|socket| socket.exists()), context.ca.clone());
+    let Some(client) = socket.and_then(|socket| Client::unix(socket).ok()) else { return Ok(known) };
+    let client =
+        client.with_consistency(v1::Consistency::Stale).with_deadline(std::time::Duration::from_secs(2));
+    let Some(live) = client.authority().await.ok().filter(|it| it.replaced_at.is_some()) else {
+        return Ok(known);
+    };
+    trust(app, &live.certificates)?;
+    Ok(Some(live.certificates))
+}
+
+/// Warns if a remote context still trusts a CA that the city has replaced.
+pub async fn warn_if_outdated(app: &App, client: &Client, known: &str) {
+    let Ok(v1::Authority { certificates, replaced_at: Some(at) }) = client.authority().await else { return };
+    if first_body(&certificates) != first_body(known) {
+        app.out.talk(format!(
+            "warning: the city replaced its CA on {at}, and this context trusts the old one, which a thief may have.\n\
+             Get the new one from an administrator (on a server: scpctl context show --ca > city.pem), then: scpctl login --ca city.pem"
+        ));
+    }
+}

@@ -1,0 +1,71 @@
+//! The ids of deleted objects. Servers store logs, metrics and data by id and remove them a little later, so a new object with such
+//! an id would inherit them.
+
+use scp_model::{
+    Command, Event, Kind, Level, Rejection, ResourceKey, Subject, command::CreateProject, secret::CITY_KEY,
+};
+
+use crate::{
+    State,
+    approvals::unamended,
+    audit::{created, subject_of},
+    limits::RETIRED_IDS_MAX,
+};
+
+/// Whether the id of a deleted object of this kind stays taken. A server may join again. The other exceptions have fixed or derived
+/// ids, and nothing is stored under them.
+fn is_retired_with(subject: Subject, has_project: bool) -> bool {
+    match subject {
+        Subject::City | Subject::Node(_) | Subject::JoinToken(_) => false,
+        Subject::Resource(key) => match key.kind {
+            Kind::Port | Kind::SecurityGroup | Kind::AppSettings => false,
+            Kind::Certificate => has_project,
+            _ => true,
+        },
+        _ => true,
+    }
+}
+
+impl State {
+    /// Refuses a command that creates an object with the id of a deleted one.
+    pub(crate) fn takes_no_retired_id(&self, command: &Command) -> Result<(), Rejection> {
+        let command = unamended(command);
+        let Some((_, project)) = created(command).filter(|_| self.level >= Level::FOURTH) else {
+            return Ok(());
+        };
+        let (subject, retired) = (subject_of(command), &self.tenancy.retired_ids);
+        let is_retired = match subject {
+            _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,
+            _ if !is_retired_with(subject, project.is_some()) => false,
+            // Applications and load balancers share the directory of their logs.
+            Subject::Resource(ResourceKey { id, .. }) => Kind::ALL
+                .iter()
+                .any(|kind| retired.contains_key(&Subject::Resource(ResourceKey { kind: *kind, id }))),
+            _ => retired.contains_key(&subject),
+        };
+        if is_retired && self.name_of(subject).is_none() {
+            Err(Rejection::IdTaken { subject })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Records the objects that these events have deleted.
+    pub(crate) fn retire_ids(&mut self, events: &[Event]) {
+        if self.level < Level::FOURTH {
+            return;
+        }
+        for Event { subject, project, .. } in events {
+            if is_retired_with(*subject, project.is_some()) && self.name_of(*subject).is_none() {
+                self.tenancy.retired_ids.insert(*subject, self.index);
+            }
+        }
+        let retired = &mut self.tenancy.retired_ids;
+        if retired.len() > RETIRED_IDS_MAX {
+            let mut indices: Vec<u64> = retired.values().copied().collect();
+            let oldest_kept = *indices.select_nth_unstable(RETIRED_IDS_MAX / 2).1;
+            *retired =
+                retired.iter().filter(|(_, at)| **at > oldest_kept).map(|(id, at)| (*id, *at)).collect();
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Finds the [secrets](scp_model::secret) in the state.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Kind, Level,
+    directory::{Entry, EntryKind},
+    keys::KeyName,
+    secret::{self, HasSecrets, SecretHolder},
+};
+
+use crate::State;
+
+impl State {
+    /// Whether new secrets are sealed.
+    pub fn seals_secrets(&self) -> bool {
+        self.level >= Level::FOURTH && self.keys.is_enabled()
+    }
+
+    /// The key of a record's secrets, and those secrets. None: there is no such record.
+    pub fn secrets_of(&self, holder: &SecretHolder) -> Option<(KeyName, Vec<&[u8]>)> {
+        Some(match holder {
+            SecretHolder::Resource(key) => {
+                let resource = self.resources.get(key)?;
+                let status = self.apps.statuses.get(&key.id).filter(|_| key.kind == Kind::App);
+                let mut secrets = resource.secrets();
+                secrets.extend(status.into_iter().flat_map(|status| status.secrets()));
+                (secret::key_of(resource.project), secrets)
+            }
+            SecretHolder::Vm(id) => {
+                let spec = &self.compute.vms.get(id)?.spec;
+                (secret::key_of(Some(spec.project)), spec.secrets())
+            }
+            SecretHolder::User(id) => (secret::key_of_user(*id), self.tenancy.users.get(id)?.totp.secrets()),
+            SecretHolder::Credential(id) => match self.entry(&EntryKind::Credential.key(id))? {
+                entry @ Entry::Credential(it) => (secret::key_of_user(it.user_id), entry.secrets()),
+                _ => return None,
+            },
+        })
+    }
+
+    /// The distinct secrets of a record that are not sealed, in the order of their first occurrence.
+    pub fn clear_secrets_of(&self, holder: &SecretHolder) -> Vec<&[u8]> {
+        let (all, mut seen) = (self.secrets_of(holder).map(|(_, all)| all), BTreeSet::new());
+        all.into_iter().flatten().filter(|it| secret::is_clear(it) && seen.insert(*it)).collect()
+    }
+
+    /// The records with a secret that is not sealed.
+    pub fn holders_of_clear_secrets(&self) -> impl Iterator<Item = SecretHolder> {
+        let kinds = [Kind::App, Kind::Certificate, Kind::AppSettings, Kind::Volume].into_iter();
+        let resources = kinds.flat_map(|kind| self.resources_and_trash_of(kind));
+        let vms = self.compute.vms.values().filter(|vm| secret::is_clear(&vm.spec.user_data));
+        let users = self.tenancy.users.values().filter(|user| user.totp.is_some());
+        let credentials = self.entries(EntryKind::Credential);
+        (resources.map(|it| SecretHolder::Resource(it.key())))
+            .chain(vms.map(|vm| SecretHolder::Vm(vm.id)))
+            .chain(users.map(|user| SecretHolder::User(user.id)))
+            .chain(credentials.map(|(id, _)| SecretHolder::Credential(id.to_owned())))
+            .filter(|holder| !self.clear_secrets_of(holder).is_empty())
+    }
+
+    /// Changes whenever a record gets other secrets that could still be clear.
+    pub fn secrets_basis(&self, holder: &SecretHolder) -> u64 {
+        match holder {
+            SecretHolder::Resource(key) => self.resources.get(key).map_or(0, |it| it.generation),
+            SecretHolder::Vm(id) => self.compute.vms.get(id).map_or(0, |vm| vm.generation),
+            SecretHolder::User(id) => {
+                self.tenancy.users.get(id).map_or(0, |it| it.second_factor.enabled_at.0)
+            }
+            SecretHolder::Credential(id) => {
+                self.tenancy.directory.get(&EntryKind::Credential.key(id)).map_or(0, |it| it.version)
+            }
+        }
+    }
+}

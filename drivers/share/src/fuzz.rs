@@ -1,0 +1,32 @@
+//! Entry points for the fuzz targets `nfs` and `iscsi`.
+
+use std::collections::HashSet;
+
+use nfs3_types::{nfs3, rpc::rpc_msg, xdr_codec::Unpack};
+
+use crate::{client::locks::wire::Results, rpc, server::portal};
+
+/// What an NFS server sends: fragments, a reply's header, the results with lists or data, and those of locks.
+pub async fn nfs(bytes: &[u8]) {
+    drop(rpc::receive(bytes, &Default::default(), &tokio::sync::watch::Sender::new(HashSet::new())).await);
+    drop(rpc_msg::unpack(&mut &*bytes));
+    drop(nfs3::READ3res::unpack(&mut &*bytes));
+    drop(nfs3::READDIRPLUS3res::unpack(&mut &*bytes));
+    drop(nfs3::READLINK3res::unpack(&mut &*bytes));
+    drop(nfs3::LOOKUP3res::unpack(&mut &*bytes));
+    let mut results = Results::new(bytes.to_vec());
+    let _ = (results.change(), results.of_file().map(|it| (it.state_id(), it.conflict())));
+}
+
+/// What an initiator sends. The portal neither adds bytes nor lets a WRITE SAME pass.
+pub async fn iscsi(bytes: &[u8]) {
+    let mut passed = Vec::new();
+    drop(portal::pass_requests(bytes, &mut passed).await);
+    assert!(passed.len() <= bytes.len());
+    let mut rest = &passed[..];
+    while let Some((header, after)) = rest.split_first_chunk::<{ portal::HEADER_BYTES }>() {
+        assert!(header[0] & 0x3f != 1 || ![0x41, 0x93].contains(&header[32]));
+        let data = u32::from_be_bytes([0, header[5], header[6], header[7]]) as usize;
+        rest = after.get(usize::from(header[4]) * 4 + data.next_multiple_of(4)..).unwrap_or_default();
+    }
+}

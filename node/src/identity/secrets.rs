@@ -1,0 +1,266 @@
+//! Seals [tenants' secrets](scp_model::secret) on their way into the log, and opens them for the drivers.
+//!
+//! # Guarantees
+//! - In a city with encryption, no command is proposed with a new clear secret: a server without the key refuses it.
+//! - A secret that a record has already keeps its stored form, so setting it again changes nothing.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use data_encoding::BASE64URL_NOPAD;
+use scp_api::cluster::ClusterError;
+use scp_drivers::{Driver, DriverError};
+use scp_host::keys::{Keyring, Locked};
+use scp_model::{
+    Command, Fact, Op, ResourceKey,
+    app::order::EnsureInstance,
+    command::SealSecrets,
+    directory::Entry,
+    keys::{KeyName, Wrapped},
+    migration::MigrationOp,
+    op::EnsureVm,
+    secret::{self, HasSecrets, PREFIX, SecretHolder},
+};
+use scp_state::State;
+use tokio::{sync::mpsc, time::timeout};
+
+use crate::{encryption::await_project_key, machine::Published, proposer::Proposer};
+
+/// A node unlocks while it catches up.
+const KEY_WITHIN: Duration = Duration::from_secs(5);
+/// Of the secrets in one command that seals stored ones.
+const BATCH_BYTES: usize = 128 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unreadable {
+    #[error(
+        "this server cannot encrypt or decrypt secrets while it is locked. See why: scpctl encryption show"
+    )]
+    Locked,
+    #[error("a secret was encrypted with a key that the city no longer has. Set it again")]
+    Lost,
+}
+
+impl From<Locked> for Unreadable {
+    fn from(_: Locked) -> Self {
+        Self::Locked
+    }
+}
+
+impl From<Unreadable> for ClusterError {
+    fn from(error: Unreadable) -> Self {
+        Self::refused(error.to_string())
+    }
+}
+
+fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<String, Locked> {
+    Ok(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&keyring.wrap(key, plain)?.0)))
+}
+
+/// The plain form of a value, sealed or not.
+pub fn open(state: &State, keyring: &Keyring, key: KeyName, value: &[u8]) -> Result<Vec<u8>, Unreadable> {
+    let Some(encoded) = value.strip_prefix(PREFIX.as_bytes()) else { return Ok(value.to_vec()) };
+    let wrapped =
+        BASE64URL_NOPAD.decode(encoded).ok().filter(|_| state.keys.projects.contains_key(&key.project));
+    keyring.open(key, &Wrapped(wrapped.ok_or(Unreadable::Lost)?))?.ok_or(Unreadable::Lost)
+}
+
+/// A copy of a value with its secrets in the clear. It waits a moment for the key.
+pub async fn opened<T: HasSecrets + Clone>(
+    state: &State,
+    keyring: &Keyring,
+    key: KeyName,
+    value: &T,
+) -> Result<T, Unreadable> {
+    let attempt = || secret::opened(value, |sealed| open(state, keyring, key, sealed));
+    match attempt() {
+        Err(Unreadable::Locked) => {}
+        done => return done,
+    }
+    let _ = timeout(KEY_WITHIN, keyring.wait_for(key.project)).await;
+    attempt()
+}
+
+/// The record that a command stores secrets in, and their key.
+fn destination(state: &State, command: &Command) -> Option<(SecretHolder, KeyName, Vec<Vec<u8>>)> {
+    let resource = |id, spec: &scp_model::resource::Spec| ResourceKey { kind: spec.kind(), id };
+    let (holder, key, secrets) = match command {
+        Command::Amend(amend) => return destination(state, amend.command.as_ref()?),
+        Command::CreateVm(it) => {
+            (SecretHolder::Vm(it.id), secret::key_of(Some(it.spec.project)), it.spec.secrets())
+        }
+        Command::CreateResource(it) => {
+            (SecretHolder::Resource(resource(it.id, &it.spec)), secret::key_of(it.project), it.spec.secrets())
+        }
+        Command::ChangeResource(it) => {
+            let key = resource(it.id, &it.spec);
+            (
+                SecretHolder::Resource(key),
+                secret::key_of(state.resources.get(&key)?.project),
+                it.spec.secrets(),
+            )
+        }
+        Command::SetTotp(it) => {
+            (SecretHolder::User(it.user), secret::key_of_user(it.user), it.secret.secrets())
+        }
+        Command::ChangeDirectory(it) => {
+            let entry @ Entry::Credential(credential) = it.entry.as_ref()? else { return None };
+            (
+                SecretHolder::Credential(it.key.id.clone()),
+                secret::key_of_user(credential.user_id),
+                entry.secrets(),
+            )
+        }
+        _ => return None,
+    };
+    Some((holder, key, secrets.into_iter().filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect()))
+}
+
+fn replace_in(command: &mut Command, replace: &mut secret::Replace<'_>) {
+    match command {
+        Command::Amend(amend) => amend.command.iter_mut().for_each(|command| replace_in(command, replace)),
+        Command::CreateVm(it) => it.spec.replace_secrets(replace),
+        Command::CreateResource(it) => it.spec.replace_secrets(replace),
+        Command::ChangeResource(it) => it.spec.replace_secrets(replace),
+        Command::SetTotp(it) => it.secret.replace_secrets(replace),
+        Command::ChangeDirectory(it) => it.entry.replace_secrets(replace),
+        _ => {}
+    }
+}
+
+/// The command with its new secrets sealed; none: it stays as it is.
+pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Option<Command>, ClusterError> {
+    let (state, Some(custody)) = (proposer.published.state(), &proposer.custody) else { return Ok(None) };
+    let Some((holder, key, mut new)) = destination(&state, command) else { return Ok(None) };
+    let stored =
+        state.secrets_of(&holder).filter(|(known, _)| *known == key).map(|(_, all)| all).unwrap_or_default();
+    new.retain(|value| !stored.contains(&&value[..]));
+    if new.is_empty() {
+        return Ok(None);
+    }
+    let keyring = custody.keyring();
+    if new.iter().any(|it| secret::is_sealed(it) && open(&state, &keyring, key, it).is_err()) {
+        return Err(ClusterError::refused(format!(
+            "a value cannot begin with {PREFIX}, which marks encrypted ones"
+        )));
+    }
+    if !state.seals_secrets() {
+        return Ok(None);
+    }
+    // The state sees only ciphertext, so it cannot check this.
+    let is_text = !matches!(holder, SecretHolder::Vm(_) | SecretHolder::User(_));
+    if is_text && new.iter().any(|value| value.contains(&0)) {
+        return Err(ClusterError::refused("a variable or password cannot contain a NUL character".into()));
+    }
+    Box::pin(await_project_key(proposer, custody, key.project)).await;
+    let plain = stored.iter().filter_map(|it| Some((open(&state, &keyring, key, it).ok()?, it.to_vec())));
+    // The record's present values come first in `stored`, and win.
+    let mut forms: BTreeMap<Vec<u8>, Vec<u8>> = plain.rev().collect();
+    for value in new.into_iter().filter(|it| secret::is_clear(it)) {
+        if let std::collections::btree_map::Entry::Vacant(place) = forms.entry(value) {
+            let sealed = seal(&keyring, key, place.key()).map_err(Unreadable::from)?;
+            place.insert(sealed.into_bytes());
+        }
+    }
+    let mut command = command.clone();
+    replace_in(&mut command, &mut |value| forms.get(value).cloned());
+    Ok(Some(command))
+}
+
+/// The command that seals what a record has in the clear.
+pub(super) fn sealing(
+    state: &State,
+    keyring: &Keyring,
+    holder: SecretHolder,
+) -> Result<SealSecrets, Unreadable> {
+    let (key, _) = state.secrets_of(&holder).ok_or(Unreadable::Lost)?;
+    let (clear, mut sealed, mut bytes) = (state.clear_secrets_of(&holder), Vec::new(), 0);
+    for value in &clear {
+        if bytes >= BATCH_BYTES {
+            break;
+        }
+        let value = seal(keyring, key, value)?;
+        bytes += value.len();
+        sealed.push(value);
+    }
+    Ok(SealSecrets { basis: state.secrets_basis(&holder), count: clear.len() as u64, sealed, holder })
+}
+
+/// Gives a driver its orders with their secrets in the clear.
+pub struct OpensSecrets {
+    pub driver: Arc<dyn Driver>,
+    pub keyring: Keyring,
+    pub published: Published,
+}
+
+impl OpensSecrets {
+    async fn open_vm(&self, order: &mut EnsureVm) -> Result<(), DriverError> {
+        let (state, doing) = (self.published.state(), "decrypting the user data");
+        let vm = state
+            .compute
+            .vms
+            .get(&order.vm)
+            .ok_or_else(|| DriverError::retryable(doing, "the VM is gone"))?;
+        let plain =
+            opened(&state, &self.keyring, secret::key_of(Some(vm.spec.project)), &order.seed.user_data).await;
+        order.seed.user_data = match plain {
+            // User data cannot be set again, and a guest needs it only at its first boot.
+            Err(Unreadable::Lost) => Vec::new(),
+            other => other.map_err(|error| DriverError::retryable(doing, error))?,
+        };
+        Ok(())
+    }
+
+    async fn open_instance(&self, order: &mut EnsureInstance) -> Result<(), DriverError> {
+        let (state, doing) = (self.published.state(), "decrypting the application's variables");
+        let gone = || DriverError::retryable(doing, "the instance is gone");
+        let app = state.app(order.key.app).ok_or_else(gone)?;
+        let template = &app.status.releases.get(&order.release).ok_or_else(gone)?.template;
+        let template = opened(&state, &self.keyring, secret::key_of(app.resource.project), template).await;
+        let template = template.map_err(|error| DriverError::retryable(doing, error))?;
+        order.env = scp_agent::environment_of(&state, order.key, &template).ok_or_else(gone)?;
+        order.databases =
+            template.databases.into_iter().filter(|it| order.databases.contains_key(&it.0)).collect();
+        Ok(())
+    }
+}
+
+fn has_sealed(op: &Op) -> bool {
+    match op {
+        Op::EnsureVm(order) => secret::is_sealed(&order.seed.user_data),
+        Op::Migrate(op) => {
+            matches!(&**op, MigrationOp::Receive { order, .. } if secret::is_sealed(&order.seed.user_data))
+        }
+        Op::EnsureInstance(order) => order.env.values().any(|value| value.contains(PREFIX)),
+        _ => false,
+    }
+}
+
+#[async_trait]
+impl Driver for OpensSecrets {
+    async fn carry_out(&self, op: &Op) -> Result<Vec<Fact>, DriverError> {
+        if !has_sealed(op) {
+            return self.driver.carry_out(op).await;
+        }
+        let mut op = op.clone();
+        match &mut op {
+            Op::EnsureVm(order) => self.open_vm(order).await?,
+            Op::EnsureInstance(order) => self.open_instance(order).await?,
+            Op::Migrate(op) => {
+                if let MigrationOp::Receive { order, .. } = &mut **op {
+                    self.open_vm(order).await?;
+                }
+            }
+            _ => {}
+        }
+        self.driver.carry_out(&op).await
+    }
+
+    async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
+        self.driver.observe().await
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<Fact>> {
+        self.driver.events()
+    }
+}

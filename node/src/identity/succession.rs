@@ -1,0 +1,50 @@
+//! Prepares the replacement of the city's CA, on a voter that has the present CA's key.
+//!
+//! ```text
+//! new CA, new city key ─▶ the voters store the key ─▶ ReplaceAuthority is committed ─▶ every node renews its certificates
+//! ```
+//! A key is stored under the fingerprint of its CA, so an attempt that is never committed replaces nothing.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use scp_mesh::CityKey;
+use scp_model::{NodeId, command::ReplaceAuthority};
+
+use crate::{
+    issuer::Issuer,
+    proposer::Proposer,
+    wire::{self, StoreCityKey},
+};
+
+/// Long enough for a sync on a busy disk.
+const STORED_WITHIN: Duration = Duration::from_secs(5);
+
+pub async fn prepare(
+    proposer: &Proposer,
+    issuer: &Issuer,
+    stolen: Option<NodeId>,
+) -> Result<ReplaceAuthority, String> {
+    proposer.raft.linearizable().await.map_err(|error| error.to_string())?;
+    let (present, state) = (issuer.authority()?, proposer.published.state());
+    let made = present.successor(proposer.clock.now()).and_then(|(next, cross)| {
+        let key = CityKey::generate()?;
+        Ok((next.seal(&key)?, next, cross, key))
+    });
+    let (key_sealed, next, cross_certificate, key) = made.map_err(|error| error.to_string())?;
+    let authority = next.fingerprint();
+    issuer.directory.store_city_key_of(Some(authority), &key).map_err(|error| error.to_string())?;
+    let voters = proposer.raft.status().borrow().voters.clone();
+    let others = state.nodes_up().map(|node| node.id);
+    let others =
+        others.filter(|node| voters.contains(node) && *node != proposer.me() && Some(*node) != stolen);
+    let store = |node| {
+        wire::call(&*proposer.transport, node, StoreCityKey { authority, key: *key.bytes() }, STORED_WITHIN)
+    };
+    let stored = join_all(others.map(store).collect::<Vec<_>>()).await;
+    if let Some(Err(error)) = stored.first().filter(|_| stored.iter().all(Result::is_err)) {
+        return Err(format!("no second voter has stored the new key: {error}"));
+    }
+    let (replaces, certificate) = (present.certificate_pem().to_owned(), next.certificate_pem().to_owned());
+    Ok(ReplaceAuthority { replaces, certificate, cross_certificate, key_sealed, stolen })
+}

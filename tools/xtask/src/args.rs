@@ -185,6 +185,8 @@ pub enum Part {
     Migrate,
     /// Markers in all of a project's data: where they are, an export to another city, backups there, and the erasure
     Sovereignty,
+    /// Markers in every kind of secret: what a stolen server discloses, and the replacement of the keys under load
+    Theft,
     /// WordPress, PostgreSQL and a VM with slow disks, busy processors, a switch that restarts, full disks and a power cut
     Hardship,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts

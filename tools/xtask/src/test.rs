@@ -83,6 +83,7 @@ const NIGHTLY: &[TestStep] = &[
     ("migrate", || demo_part(args::Part::Migrate)),
     ("import", || demo_part(args::Part::Import)),
     ("sovereignty", || demo_part(args::Part::Sovereignty)),
+    ("theft", || demo_part(args::Part::Theft)),
     ("whole-console", || demo_part(args::Part::Console)),
     ("hardship", || demo_part(args::Part::Hardship)),
     ("legacy", || demo_part(args::Part::Legacy)),

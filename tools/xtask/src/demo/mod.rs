@@ -32,6 +32,7 @@ pub mod seeded;
 mod shutdown;
 mod sovereignty;
 mod storage;
+mod theft;
 mod timeline;
 mod volume;
 mod watch;
@@ -75,6 +76,7 @@ fn separate(part: args::Part) -> Option<(Options, Play)> {
         args::Part::Storage => Some((Options::default(), storage::play)),
         args::Part::Migrate => Some((Options::default(), migrate::play)),
         args::Part::Sovereignty => Some((sovereignty::servers(), sovereignty::play)),
+        args::Part::Theft => Some((theft::servers(), theft::play)),
         args::Part::Import => Some((Options::default(), browser::import)),
         args::Part::Hardship => Some((Options::default(), hardship::play)),
         args::Part::Legacy => Some((Options::default(), legacy::play)),
@@ -113,6 +115,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
         | args::Part::Storage
         | args::Part::Migrate
         | args::Part::Sovereignty
+        | args::Part::Theft
         | args::Part::Import
         | args::Part::Hardship
         | args::Part::Legacy

@@ -1,0 +1,196 @@
+//! The theft demo: a server is stolen, its disks disclose no tenant's secret, and one command locks it out.
+//!
+//! ```text
+//!   Águeda: n1, n2, n3  ──treaty──  Braga: n4
+//!
+//!   plant secrets ─ n3 is stolen ─ search the disks ─ replace the keys under load ─ the stolen n3 is switched on
+//! ```
+//! No result is trusted without a control: the searches must find the secrets in a city of the newest release, and each probe must
+//! succeed before the replacement. What people type is in `steps.sh`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    process::Stdio,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{Options, pause};
+
+use super::{City, SERVERS, timeline::Timeline};
+use crate::{
+    args::{self, Power},
+    cargo, guest,
+    packages::{self, Step},
+    progress, released,
+};
+
+const STOLEN: &str = "n3";
+const PARTNER: &str = "n4";
+/// What `docs/operating/encryption.md` lists as not encrypted.
+const LISTED: [&str; 3] = ["relay_password", "mirror_password", "webhook"];
+/// What the released platform stores in the clear.
+const FOUND_IN_RELEASE: [&str; 7] = [
+    "variable",
+    "application_database_password",
+    "user_data",
+    "totp_secret",
+    "certificate_key",
+    "openstack_credential",
+    "engine_log",
+];
+const ZERO: [&str; 4] =
+    ["readable_by_nobody", "plaintext_secrets", "stolen_identity_accepted", "rotation_failed_requests"];
+/// The load runs for this long before and after the replacement. Gateways check their connections every 5 s.
+const MARGIN: Duration = Duration::from_secs(8);
+
+type Figures = BTreeMap<&'static str, usize>;
+
+pub fn servers() -> Options {
+    Options { count: SERVERS.len() + 1, libvirt: true }
+}
+
+pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
+    packages::install(&[Step::Sovereignty])?;
+    let (mut figures, mut timeline) = (Figures::new(), Timeline::begin());
+    let played = steal(city, &mut timeline, &mut figures).and_then(|()| search_release(&mut figures));
+    figures.iter().for_each(|(name, value)| eprintln!("  {name:<28} {value}"));
+    played?;
+    if options.json {
+        println!("{:#}", serde_json::json!(figures));
+    }
+    match &ZERO.into_iter().filter(|name| figures.get(name) != Some(&0)).collect::<Vec<_>>()[..] {
+        [] => Ok(()),
+        broken => bail!("a promise is broken: {}", broken.join(", ")),
+    }
+}
+
+/// Runs a function of `steps.sh`, and returns its output.
+fn step(city: &City, server: &str, words: &[&str]) -> Result<String> {
+    let script = cargo::root().join("tools/xtask/src/demo/theft/steps.sh");
+    let mut command = city.command(server, &["bash", &script.to_string_lossy()])?;
+    let done = command.args(words).stdin(Stdio::null()).output()?;
+    let errors = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "{} on {server} failed:\n{errors}", words.join(" "));
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}
+
+fn found_and_plant(city: &mut City) -> Result<()> {
+    city.start_all()?;
+    step(city, "n1", &["found"])?;
+    for server in &SERVERS[1..] {
+        step(city, server, &["join", step(city, "n1", &["join_token"])?.trim()])?;
+    }
+    step(city, "n1", &["plant"]).map(drop)
+}
+
+fn sign_treaty(city: &City) -> Result<()> {
+    [("n1", "invite"), (PARTNER, "accept"), ("n1", "ratify")]
+        .into_iter()
+        .try_for_each(|(server, word)| step(city, server, &[word]).map(drop))
+}
+
+/// The lines that a step prints on each of the city's servers.
+fn on_each(city: &City, words: impl Fn(&str) -> Vec<String>) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for server in SERVERS {
+        let words = words(server);
+        let printed = step(city, server, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
+        lines.extend(printed.lines().map(str::to_owned));
+    }
+    Ok(lines)
+}
+
+fn readable(city: &City) -> Result<Vec<String>> {
+    on_each(city, |_| vec!["readable".into()])
+}
+
+/// `KIND FILE` for each secret in the clear. Any of the servers could be the stolen one, so the disks of all are searched.
+fn plaintext(city: &City) -> Result<Vec<String>> {
+    let disks =
+        |name: &str| city.servers.servers.iter().find(|it| it.name == name).map(|it| it.disks().display());
+    on_each(city, |server| vec!["search".into(), disks(server).map(|it| it.to_string()).unwrap_or_default()])
+}
+
+fn kind_of(hit: &str) -> &str {
+    hit.split(' ').next().unwrap_or(hit)
+}
+
+fn search_release(figures: &mut Figures) -> Result<()> {
+    let mut city =
+        City::build(&released::binaries(released::NEWEST)?, &guest::image()?, &Options::default())?;
+    let searched = found_and_plant(&mut city).and_then(|()| Ok((readable(&city)?, plaintext(&city)?)));
+    city.servers.end()?;
+    let (readable, hits) = searched?;
+    let kinds: BTreeSet<&str> =
+        hits.iter().map(|hit| kind_of(hit)).filter(|it| !LISTED.contains(it)).collect();
+    figures.insert("released_readable_by_nobody", readable.len());
+    figures.insert("released_plaintext_secrets", kinds.len());
+    let missed: Vec<_> = FOUND_IN_RELEASE.iter().filter(|kind| !kinds.contains(*kind)).collect();
+    ensure!(missed.is_empty() && !readable.is_empty(), "the searches are blind in the release: {missed:?}");
+    Ok(())
+}
+
+fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
+    found_and_plant(city)?;
+    step(city, PARTNER, &["found_partner"])?;
+    sign_treaty(city)?;
+    step(city, "n1", &["sign"])?;
+    figures.insert("kinds_of_secrets", fs::read_dir(city.share().join("markers"))?.count());
+    timeline.reached("every kind of secret is planted");
+    let (readable, hits) = (readable(city)?, plaintext(city)?);
+    readable.iter().for_each(|path| progress!("nobody can read {path}"));
+    let unlisted = hits.iter().filter(|hit| !LISTED.contains(&kind_of(hit)));
+    let unlisted: BTreeSet<&str> =
+        unlisted.inspect(|hit| progress!("in the clear: {hit}")).map(|it| kind_of(it)).collect();
+    figures.extend([("readable_by_nobody", readable.len()), ("plaintext_secrets", unlisted.len())]);
+    for probe in [&["by_mesh"][..], &["by_gateway"], &["by_scpctl", "old.pem"]] {
+        step(city, STOLEN, probe).context("a probe fails before the theft")?;
+    }
+    city.power(STOLEN, Power::Off)?;
+    step(city, "n1", &["recovered"])?;
+    timeline.reached(format!("{STOLEN} is stolen, and the city has failed over"));
+    replace_under_load(city, figures)?;
+    step(city, "n1", &["update_clients"])?;
+    timeline.reached("the keys are replaced, a client has the new CA, and an earlier document verifies");
+    figures.insert("stolen_identity_accepted", probe(city)?);
+    timeline.reached(format!("{STOLEN} was switched on again, and has tried its identity"));
+    city.power(STOLEN, Power::Off)?;
+    SERVERS[..2].iter().try_for_each(|server| city.power(server, Power::Off))?;
+    SERVERS[..2].iter().try_for_each(|server| city.power(server, Power::On))?;
+    step(city, "n1", &["recovered"])?;
+    step(city, "n1", &["secrets_open"])?;
+    timeline.reached("after a power cut, the remaining servers open the secrets");
+    Ok(())
+}
+
+fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
+    let requests = std::thread::scope(|scope| {
+        let load = scope.spawn(|| step(city, "n2", &["load"]));
+        pause(MARGIN);
+        let replaced = step(city, "n1", &["replace_keys"]);
+        pause(MARGIN);
+        fs::write(city.share().join("stop"), "")?;
+        replaced.and(load.join().expect("a step does not panic"))
+    })?;
+    let failed = requests.lines().filter(|line| !line.starts_with("ok ")).count();
+    if failed > 0 {
+        progress!("{}", fs::read_to_string(city.share().join("load-errors"))?);
+    }
+    figures.extend([("rotation_requests", requests.lines().count()), ("rotation_failed_requests", failed)]);
+    Ok(())
+}
+
+/// Switches the stolen server on, and counts who accepts it.
+fn probe(city: &mut City) -> Result<usize> {
+    city.power(STOLEN, Power::On)?;
+    let accepts =
+        |probe: &[&str]| step(city, STOLEN, probe).inspect(|_| progress!("accepted {probe:?}")).is_ok();
+    let by_city = [accepts(&["by_mesh"]), accepts(&["by_gateway"]), accepts(&["by_scpctl", "new.pem"])];
+    step(city, STOLEN, &["run_alone"])?;
+    step(city, STOLEN, &["eventually", "by_partner"])
+        .context("the partner refuses it before the new treaty")?;
+    sign_treaty(city)?;
+    Ok(by_city.into_iter().chain([accepts(&["by_partner"])]).filter(|it| *it).count())
+}

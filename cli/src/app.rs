@@ -159,6 +159,9 @@ impl App {
         let age = crate::output::duration_ms(client.last_age_ms());
         match &self.city {
             Some(city) => self.out.talk(format!("This is the state of {city} as of {age} ago.")),
+            None if self.global.stale && client.last_age_ms() == u64::MAX => {
+                self.out.talk("This is one node's state. It has had no quorum since it started.");
+            }
             None if self.global.stale => self.out.talk(format!("This is one node's state as of {age} ago.")),
             None => {}
         }

@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// Longer than an election, and short enough for a user to wait.
-const RECORDED_WITHIN: Duration = Duration::from_secs(5);
+const RECORDED_WITHIN: Duration = Duration::from_secs(3);
 const STEP_S: u64 = 30;
 const DIGITS: u32 = 6;
 /// The length that RFC 4226 recommends.
@@ -118,7 +118,8 @@ impl Codes {
     pub(crate) async fn check(
         &self,
         cluster: &dyn Cluster,
-        (state, user): (&State, &User),
+        state: &State,
+        user: &User,
         code: Option<&str>,
         address: IpAddr,
     ) -> Result<Standing, Problem> {
@@ -177,7 +178,10 @@ impl Codes {
 async fn record(cluster: &dyn Cluster, used: UseSecondFactor, address: IpAddr) -> Result<Standing, Problem> {
     let (request, actor) = (RequestId(Uuid::new_v4()), Actor::User(used.user, Some(address.to_canonical())));
     let proposal = Proposal { request, actor, time: cluster.now(), command: Command::UseSecondFactor(used) };
-    match timeout(RECORDED_WITHIN, cluster.propose(proposal)).await {
+    // Without a leader, the login has waited for one already, and its client gives up after ten seconds.
+    let within =
+        if cluster.agreement().leader.is_some() { RECORDED_WITHIN } else { Duration::from_millis(500) };
+    match timeout(within, cluster.propose(proposal)).await {
         Ok(Ok(answer)) => answer.result.map(|()| Standing::Recorded).map_err(|_| used_already()),
         Ok(Err(ClusterError::NoQuorum { .. } | ClusterError::ReadOnly { .. })) | Err(_) => {
             Ok(Standing::Provisional)

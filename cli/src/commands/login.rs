@@ -89,9 +89,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if status.as_ref().is_err_and(|error| error.code() == "second_factor_required") {
         app.out.talk("This city requires a second factor. Enable one: scpctl user totp secret; then: scpctl user totp enable");
     }
+    // Without a quorum, each request would wait in vain.
+    if !status.as_ref().is_err_and(|error| error.code() == "no_quorum") {
+        learn_nodes(&client, &mut context).await;
+        super::theft::warn_if_outdated(app, &client, context.ca.as_deref().unwrap_or_default()).await;
+    }
     let city = status.map_or_else(|_| "city".to_owned(), |status| status.city);
-    learn_nodes(&client, &mut context).await;
-    super::theft::warn_if_outdated(app, &client, context.ca.as_deref().unwrap_or_default()).await;
     let name = match (app.global.context.clone(), fresh) {
         (Some(name), _) => name,
         (None, true) => city.clone(),

@@ -36,7 +36,13 @@ pub async fn replace_keys(args: &ReplaceKeys, app: &App) -> Result<()> {
         true => ", and a new secret is dealt",
         false => "",
     };
-    app.out.talk(format!("Every server that is up has the new keys{secret}."));
+    app.out.talk(format!("Every server that is up has a certificate of the new CA{secret}."));
+    if args.stolen.is_none() {
+        app.out.talk(
+            "WARNING: no server is locked out, so a copy of a system disk still passes for its server. If one is disclosed, switch that \
+             server off, and run: scpctl encryption replace-keys --stolen NODE",
+        );
+    }
     if before.threshold == 1 && args.stolen.is_some() {
         app.out.talk(
             "WARNING: the city had fewer than three servers, so the stolen system disk opens all encrypted data and secrets on it. \
@@ -64,7 +70,11 @@ pub async fn exposure(app: &App) -> Result<()> {
     app.out.data(&app.client().await?.exposure().await?, |it| {
         let behind = it.servers_with_former_authority.iter();
         let behind = behind.map(|node| {
-            format!("{} has not confirmed the new CA. It renews its certificates when it is up.\n", node.name)
+            format!(
+                "{0} has not confirmed the new CA. It must be up and have free disk space. If it has missed more than three \
+                 replacements, erase its data directory, and let it join again after: scpctl node remove {0} --force\n",
+                node.name
+            )
         });
         let steps = it.steps.iter().map(|step| format!("\n- {}\n  {}\n", step.what, step.remedy));
         behind

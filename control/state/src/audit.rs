@@ -24,12 +24,12 @@ use scp_model::vault::VaultReport;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, Name, ProjectId, Proposal, Rejection, ResourceKey, Since, Subject,
     command::{
-        AcceptReplica, AddProjectKey, AssignMember, AssignReplica, BindVm, CreateDepartment, CreateFlavor,
-        CreateJoinToken, CreateKeypair, CreateProject, CreateUser, DeleteArchive, DeleteDepartment,
-        DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, DeleteUser, DeleteVm, DrainNode, EndSession,
-        EvacuateVm, MarkNodeDown, MarkNodeUp, MigrateVm, MoveToTrash, PurgeFromTrash, RebootVm,
-        RecordApiTokenUse, RemoveDisk, RemoveNode, ReplacePrimary, RestoreFromTrash, RetireImage, RevertVm,
-        RevokeApiToken, RevokeJoinToken, ServeShare, SetDataClass, SetDormant, SetNodeSchedulable,
+        AcceptReplica, AddProjectKey, AssignImage, AssignMember, AssignReplica, BindVm, CreateDepartment,
+        CreateFlavor, CreateJoinToken, CreateKeypair, CreateProject, CreateUser, DeleteArchive,
+        DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair, DeleteProject, DeleteUser, DeleteVm,
+        DrainNode, EndSession, EvacuateVm, MarkNodeDown, MarkNodeUp, MigrateVm, MoveToTrash, PurgeFromTrash,
+        RebootVm, RecordApiTokenUse, RemoveDisk, RemoveNode, ReplacePrimary, RestoreFromTrash, RetireImage,
+        RevertVm, RevokeApiToken, RevokeJoinToken, ServeShare, SetDataClass, SetDormant, SetNodeSchedulable,
         SetProtection, SetQuota, SetResourceQuota, SetTotp, SetTrashRetention, SetVmPower, UpdateUser,
     },
     resource::Spec,
@@ -260,8 +260,7 @@ pub fn subject_of(command: &Command) -> Subject {
         Command::ChangeImage(it) => Subject::Image(it.id),
         Command::CreateArchive(it) => Subject::Image(it.id),
         Command::RetireImage(RetireImage { id, .. }) | Command::DeleteImage(DeleteImage { id, .. })
-        | Command::DeleteArchive(DeleteArchive { id, .. }) => Subject::Image(*id),
-        Command::AssignImage(it) => Subject::Image(it.image),
+        | Command::DeleteArchive(DeleteArchive { id, .. }) | Command::AssignImage(AssignImage { image: id, .. }) => Subject::Image(*id),
         Command::CreateVm(it) => Subject::Vm(it.id),
         Command::BindVm(BindVm { vm, .. }) | Command::EvacuateVm(EvacuateVm { vm, .. }) => Subject::Vm(*vm),
         Command::SetVmPower(SetVmPower { vm, .. }) | Command::RebootVm(RebootVm { vm, .. }) => Subject::Vm(*vm),

@@ -128,7 +128,9 @@ impl Service for TreatyLinks {
         for link in self.cities.links_but(&in_force) {
             link.close("the treaty was suspended or has ended");
         }
-        self.cities.close_outdated(&state);
+        for (treaty, links) in lock(&self.cities.links).iter() {
+            links.iter().for_each(|link| _ = self.cities.close_if_outdated(*treaty, link));
+        }
         let leads = proposer.raft.status().borrow().leader == Some(proposer.me());
         let mut cut = {
             let mut cut = lock(&self.cities.cut);
@@ -197,6 +199,9 @@ impl Cities {
         lock(&self.links).entry(treaty).or_default().push(link.clone());
         while let Some(stream) = link.accept().await {
             let Some(router) = self.router.load_full() else { break };
+            if self.close_if_outdated(treaty, &link) {
+                break;
+            }
             tokio::spawn(answer(stream, Router::clone(&router), treaty, link.remote_address()));
         }
         self.forget_closed();
@@ -210,7 +215,8 @@ impl Cities {
 
     /// A link that can be used now.
     pub fn open_link(&self, treaty: ResourceId) -> Option<CityLink> {
-        lock(&self.links).get(&treaty)?.iter().find(|link| link.is_open()).cloned()
+        let links = lock(&self.links).get(&treaty)?.clone();
+        links.into_iter().find(|link| link.is_open() && !self.close_if_outdated(treaty, link))
     }
 
     /// A new link, to whichever address answers first.
@@ -319,13 +325,15 @@ impl Cities {
         TreatyLinks { cities: self, tended: BTreeMap::new(), contacts: None }
     }
 
-    /// Closes the links that only the CA of an earlier treaty vouched for.
-    fn close_outdated(&self, state: &State) {
-        for (id, links) in lock(&self.links).iter() {
-            let Some(treaty) = state.spec_of::<Treaty>(*id) else { continue };
-            let outdated = links.iter().filter(|link| link.relation_to(&treaty.authority).is_none());
-            outdated.for_each(|link| link.close("the treaty names a new CA"));
+    /// Closes a link that only the CA of an earlier treaty vouched for, and returns whether it did.
+    fn close_if_outdated(&self, treaty: ResourceId, link: &CityLink) -> bool {
+        let Some(state) = self.state() else { return false };
+        let treaty = state.spec_of::<Treaty>(treaty);
+        let is_outdated = treaty.is_some_and(|treaty| link.relation_to(&treaty.authority).is_none());
+        if is_outdated {
+            link.close("the treaty names a new CA");
         }
+        is_outdated
     }
 
     fn links_but(&self, kept: &BTreeSet<ResourceId>) -> Vec<CityLink> {

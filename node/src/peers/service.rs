@@ -16,7 +16,7 @@ use scp_mesh::{
     CityLink, Duplex, JoinRefusal, JoinReply, JoinRequest, Lane, Observer, Refusal, RefusalKind, Service,
     Stranger, StreamHandler, renew,
 };
-use scp_model::{Level, NodeId};
+use scp_model::{Level, NodeId, ResourceId, VmId};
 
 use crate::{
     admit::Admitter,
@@ -287,6 +287,15 @@ impl Parts {
         reply.map_err(|error| wire::unreadable(&error))
     }
 
+    async fn stats_of(&self, vm: VmId) -> Result<VmStats, Refusal> {
+        Ok(vm_stats(self.engines.hypervisor.stats(vm).await.map_err(failed)?))
+    }
+
+    fn chap_password(&self, export: ResourceId) -> Result<Result<String, String>, Refusal> {
+        let apps = self.engines.apps.as_ref().ok_or_else(|| not_found("this server exports no volumes"))?;
+        Ok(apps.chap_password(&self.admitter.proposer.published.state(), export))
+    }
+
     async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
         let (proposer, engines) = (&self.admitter.proposer, &self.engines);
         let databases =
@@ -296,9 +305,7 @@ impl Parts {
                 let log = engines.hypervisor.console_log(it.vm, it.bytes_max).await;
                 it.reply(&log.map_err(|error| refuse_console(&error))?.to_vec())
             }
-            NodeRequest::GetVmStats(it) => {
-                it.reply(&vm_stats(engines.hypervisor.stats(it.vm).await.map_err(failed)?))
-            }
+            NodeRequest::GetVmStats(it) => it.reply(&self.stats_of(it.vm).await?),
             NodeRequest::GetDatabaseLog(it) => {
                 it.reply(&databases()?.log(it.database, it.bytes_max).map_err(not_found)?)
             }
@@ -348,11 +355,7 @@ impl Parts {
             NodeRequest::AttachDisk(it) => {
                 it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)
             }
-            NodeRequest::GetChapPassword(it) => {
-                let apps =
-                    engines.apps.as_ref().ok_or_else(|| not_found("this server exports no volumes"))?;
-                it.reply(&apps.chap_password(&proposer.published.state(), it.export))
-            }
+            NodeRequest::GetChapPassword(it) => it.reply(&self.chap_password(it.export)?),
             NodeRequest::ZeroDamagedBlocks(it) => {
                 let volumes =
                     engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"))?;

@@ -66,7 +66,7 @@ pub(super) async fn authenticate(
     invalid.finish()?;
     let Snapshot { state, .. } = freshest(server).await?;
     let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
-    let login = check_login(server, (&state, user), login, address).await?;
+    let login = check_login(server, &state, user, login, address).await?;
     Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose))
 }
 
@@ -82,12 +82,13 @@ pub(crate) struct CheckedLogin<'a> {
 /// Checks the password and the second factor of the user that `login` names, if there is one, and records the attempt.
 pub(crate) async fn check_login<'a>(
     server: &Server,
-    (state, user): (&Arc<scp_state::State>, Option<&'a User>),
+    state: &Arc<scp_state::State>,
+    user: Option<&'a User>,
     login: v1::TokenRequestWithCode,
     address: IpAddr,
 ) -> Result<CheckedLogin<'a>, Problem> {
     let typed = login.user.clone();
-    let checked = check_factors(server, (state, user), login, address).await;
+    let checked = check_factors(server, state, user, login, address).await;
     attempts::login(server, user, &typed, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
     // The time of a city stands still between its changes, and a token's age counts from it.
@@ -101,7 +102,8 @@ pub(crate) async fn check_login<'a>(
 
 async fn check_factors<'a>(
     server: &Server,
-    (state, user): (&scp_state::State, Option<&'a User>),
+    state: &scp_state::State,
+    user: Option<&'a User>,
     login: v1::TokenRequestWithCode,
     address: IpAddr,
 ) -> Result<(&'a User, Standing), Problem> {
@@ -109,7 +111,7 @@ async fn check_factors<'a>(
     check_password(server, name, address, user.map(|it| it.password_hash.clone()), login.password).await?;
     let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
     let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
-    Ok((user, codes.check(cluster, (state, user), login.code.as_deref(), address).await?))
+    Ok((user, codes.check(cluster, state, user, login.code.as_deref(), address).await?))
 }
 
 /// One can log in without a quorum, to see what is wrong.

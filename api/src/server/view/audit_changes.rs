@@ -67,15 +67,6 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             let details = details.map(|it| compared(&Value::Null, &it)).unwrap_or_default();
             std::iter::once(format!("city = {}", it.city)).chain(details).collect()
         }
-        (Command::SetTwoPersonRule(it), _) if !it.approvers.is_empty() => {
-            let users = it.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
-            vec![format!("approvers = {}", listed(users, ", "))]
-        }
-        (Command::RequestApproval(it), _) => {
-            [&it.need.what, &it.reason].into_iter().filter(|it| !it.is_empty()).cloned().collect()
-        }
-        (Command::DecideApproval(it), _) => vec![format!("request {}", it.number)],
-        (Command::OpenEmergencyAccess(it), _) => vec![format!("{} s", it.duration_s), it.reason.clone()],
         (Command::SetTrashRetention(it), _) => vec![format!("retention_s = {}", it.retention_s)],
         (Command::AllowDatabaseExtension(it), _) => {
             vec![format!("{} {}", if it.is_allowed { "allow" } else { "disallow" }, it.extension)]
@@ -97,9 +88,24 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             let theirs = it.witness.theirs;
             vec![format!("its entry {} has the hash {}", theirs.index, theirs.hash)]
         }
-        _ => Vec::new(),
+        _ => approval(state, command),
     };
     shortened(all)
+}
+
+fn approval(state: &State, command: &Command) -> Vec<String> {
+    match command {
+        Command::SetTwoPersonRule(it) if !it.approvers.is_empty() => {
+            let users = it.approvers.iter().map(|id| state.title(scp_model::Subject::User(*id)));
+            vec![format!("approvers = {}", listed(users, ", "))]
+        }
+        Command::RequestApproval(it) => {
+            [&it.need.what, &it.reason].into_iter().filter(|it| !it.is_empty()).cloned().collect()
+        }
+        Command::DecideApproval(it) => vec![format!("request {}", it.number)],
+        Command::OpenEmergencyAccess(it) => vec![format!("{} s", it.duration_s), it.reason.clone()],
+        _ => Vec::new(),
+    }
 }
 
 fn shortened(mut all: Vec<String>) -> Vec<String> {

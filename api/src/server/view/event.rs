@@ -110,9 +110,7 @@ fn word(kind: &EventKind) -> &'static str {
         EventKind::ReplicaAssigned { .. } | EventKind::ReplicaInSync { .. } | EventKind::ReplicaStale { .. }
         | EventKind::ReplicaUnassigned { .. } | EventKind::ReplicaAccepted { .. } => replica_word(kind),
         EventKind::MemberAssigned { .. } | EventKind::MemberConfirmed { .. } | EventKind::MemberUnconfirmed { .. }
-        | EventKind::MemberUnassigned { .. } => member_word(kind),
-        EventKind::PrimaryHalted { .. } => "primary_halted",
-        EventKind::PrimaryChosen { .. } => "primary_chosen",
+        | EventKind::MemberUnassigned { .. } | EventKind::PrimaryHalted { .. } | EventKind::PrimaryChosen { .. } => member_word(kind),
         EventKind::DataRulesSet { .. } => "data_rules_set",
         EventKind::DataClassSet { .. } => "data_class_set",
         EventKind::LegalBasisSet { .. } => "legal_basis_set",
@@ -147,6 +145,8 @@ fn project_word(kind: &EventKind) -> &'static str {
 
 fn member_word(kind: &EventKind) -> &'static str {
     match kind {
+        EventKind::PrimaryHalted { .. } => "primary_halted",
+        EventKind::PrimaryChosen { .. } => "primary_chosen",
         EventKind::MemberAssigned { .. } => "member_assigned",
         EventKind::MemberConfirmed { .. } => "member_confirmed",
         EventKind::MemberUnconfirmed { .. } => "member_unconfirmed",

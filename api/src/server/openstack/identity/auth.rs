@@ -166,7 +166,7 @@ async fn with_password<'a>(
         code,
         lifetime_s: None,
     };
-    let login = check_login(server, (state, user), login, address).await.map_err(|problem| match Fault::from(problem) {
+    let login = check_login(server, state, user, login, address).await.map_err(|problem| match Fault::from(problem) {
         fault if fault.is(crate::server::Code::TotpRequired) => Fault::unauthorized(
             "This user has a second factor. Add the totp method, or use an application credential: scpctl openstack config",
         ),

@@ -156,7 +156,7 @@ update_clients() {
 
 is_recovered() {
     json app show shop | jq -e '.phase == "running"' && json vm show web | jq -e '.phase == "running"' &&
-        shop 1 '' -d 'product=1&number=0' && shop 2 '' && in_postgres 'SELECT 1' && by admin status && scpctl --city braga status
+        shop 1 '' -d "product=1&number=$((100000 + RANDOM))" && shop 2 '' && in_postgres 'SELECT 1' && by admin status && scpctl --city braga status
 }
 recovered() { eventually is_recovered; }
 

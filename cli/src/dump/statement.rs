@@ -55,7 +55,9 @@ impl Statement {
         let text = String::from_utf8_lossy(self.token(at));
         match text.chars().next() {
             Some(quote @ ('"' | '`' | '\'')) => {
-                text[1..text.len() - 1].replace(&format!("{quote}{quote}"), &quote.to_string())
+                // In PostgreSQL a backtick is a token of its own.
+                let inner = text[1..].strip_suffix(quote).unwrap_or(&text[1..]);
+                inner.replace(&format!("{quote}{quote}"), &quote.to_string())
             }
             _ if self.syntax.engine == Engine::Postgres => text.to_ascii_lowercase(),
             _ => text.into_owned(),

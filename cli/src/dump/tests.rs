@@ -205,3 +205,9 @@ fn several_databases_are_never_merged() {
         assert_eq!(only(Some("b")).unwrap().replace("SET x = 1;", "").trim(), "DO 2;");
     }
 }
+
+#[test]
+fn a_backtick_is_no_quote_in_postgresql() {
+    let sql = "CREATE x;\nSET sql_mode = `;\n";
+    assert!(translated(sql, &options(Postgres)).is_ok());
+}

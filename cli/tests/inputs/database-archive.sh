@@ -35,7 +35,7 @@ has_history_twice() { local it && for it in $(cat "$1.holders"); do (cd "$it" &&
 restore_with_slow_shutdown() {
     local new=$1-$2 shutdown='shutdown request\|Normal shutdown' files log pid
     scpctl db restore "$1" --to "$(cat "$2.moment")" --as "$new" --members 1 | password >"$new.password" &&
-        eventually primary "$new" && files=$(files_of "$(primary "$new")") && log="$files$(stored "$new")/*/engine.log" &&
+        eventually primary "$new" && files=$(files_of "$(primary "$new")") && log=$files$(dirname "$(mounted "$new")")/engine.out &&
         pid=$files$(dirname "$(mounted "$new")")/engine.pid && eventually test -s "$pid" && pid=$(cut -d' ' -f1 "$pid") || return
     # On a busy machine the engine may have ended first. The rest holds all the same.
     grep -q "$shutdown" < <(timeout 80 tail -n +1 -f $log) && kill -STOP "$pid" && sleep 6 && kill -CONT "$pid" && echo "$1 was stopped"

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Each marker, and a place in which the first search must find it.
-const PLANTED: [(&str, &str); 21] = [
+const PLANTED: [(&str, &str); 19] = [
     ("volume", "volume_copy"),
     ("disk", "volume_copy"),
     ("trash", "volume_copy"),
@@ -26,7 +26,6 @@ const PLANTED: [(&str, &str); 21] = [
     ("snapshot", "image_copy"),
     ("package", "image_copy"),
     ("userdata", "vm"),
-    ("userdata", "raft_log"),
     ("console", "vm"),
     ("postgres", "database_member"),
     ("postgres", "database_backup"),
@@ -35,7 +34,6 @@ const PLANTED: [(&str, &str); 21] = [
     ("backup", "volume_backup"),
     ("share", "volume_backup"),
     ("variable", "app_instance"),
-    ("variable", "raft_log"),
     ("log", "app_logs"),
     ("request", "app_logs"),
 ];

@@ -13,13 +13,14 @@ use super::{City, Site, source};
 
 /// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
 /// the name of the place. Nothing accounts for any other file.
-const PLACES: [(&str, &[&str]); 13] = [
+const PLACES: [(&str, &[&str]); 14] = [
     ("/var/lib/scp/volumes/unpacked/", &["image_copy"]),
     ("/var/lib/scp/volumes/", &["volume_copy"]),
     ("/var/lib/scp/databases/", &["database_member"]),
     ("/var/lib/scp/backups/", &["database_backup"]),
     ("/var/lib/scp/images/", &["image_copy"]),
     ("/var/lib/scp/compute/vms/", &["vm"]),
+    ("/run/scp/console/", &["vm"]),
     ("/var/lib/scp/apps/unpacked/", &["image_copy"]),
     ("/var/lib/scp/apps/instances/", &["app_instance"]),
     ("/run/scp/apps/instances/", &["app_instance"]),

@@ -124,12 +124,24 @@ impl VolumeBackups {
         runs.any(|run| run.node != self.me() && is_up(&state, run.node))
     }
 
+    /// Whether a volume that is due may not be on this server.
+    fn is_forbidden_here(&self, resource: &Resource, schedule: &BackupSchedule) -> bool {
+        let state = self.proposer.published.state();
+        let Some(here) = state.nodes.get(&self.me()) else { return false };
+        let mut due = state.backups_due(resource, schedule, self.proposer.clock.now()).into_iter();
+        due.any(|it| state.forbids(Holding::VolumeBackup(it.resource.id), here, state.time).is_some())
+    }
+
     async fn run(&self, id: ResourceId) {
         let Some((resource, schedule)) =
             find(&self.proposer.published.state(), id).map(|(a, b)| (a.clone(), b.clone()))
         else {
             return;
         };
+        // A server that the data rules allow goes first. Without one, this run reports why the backup fails.
+        if self.is_forbidden_here(&resource, &schedule) {
+            tokio::time::sleep(2 * INTERVAL).await;
+        }
         // Another server that sees the folder may be unlocked.
         let is_locked =
             matches!(keys::of_schedule(&self.keys, &resource, &schedule), Err(keys::Unavailable::Locked(_)));

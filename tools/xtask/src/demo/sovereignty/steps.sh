@@ -254,7 +254,7 @@ records_without_platform() {
     tr -d '\r' <serial && echo
     qemu-img convert health/volumes/register.qcow2 plain.raw
     head -c 4096 plain.raw | tr -d '\0'
-    tar -xOf health/shares/shop-files.tar uploads/list.bin
+    tar -xOf health/shares/shop-files.tar --wildcards '*uploads/list.bin'
     (HOME=$PWD plain_mariadb health/databases/shop/shop.sql "SELECT concat('order ', number) FROM orders" || exit)
     plain_postgres health/databases/patients/patients.dump "SELECT 'patient ' || n FROM patients"
     rm -r /run/plain-postgres

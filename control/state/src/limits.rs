@@ -174,5 +174,5 @@ pub const RETIRED_IDS_MAX: usize = 1 << 18;
 
 /// Replaced CAs whose signatures can still be verified.
 pub const FORMER_AUTHORITIES_MAX: usize = 64;
-/// Of each part of a new CA. The city's record with all former ones fits a snapshot's frame.
+/// Size of each part of a new CA. The city's record with all former ones fits a snapshot's frame.
 pub const NEW_CA_BYTES_MAX: usize = 4 << 10;

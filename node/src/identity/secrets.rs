@@ -28,7 +28,7 @@ use crate::{encryption::await_project_key, machine::Published, proposer::Propose
 
 /// A node unlocks while it catches up.
 const KEY_WITHIN: Duration = Duration::from_secs(5);
-/// Of the secrets in one command that seals stored ones.
+/// Total size of the secrets in one `SealSecrets` command.
 const BATCH_BYTES: usize = 128 << 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -43,7 +43,7 @@ pub type Program = fn() -> io::Result<Command>;
 #[derive(Serialize, Deserialize)]
 struct Order {
     job: Job,
-    /// Of all files of a package, unpacked.
+    /// Total size of a package's unpacked files.
     bytes_max: u64,
     /// An empty directory: the child's root, and the place of its temporary files.
     directory: PathBuf,

@@ -56,7 +56,7 @@ fn name(state: &State, resource: &Resource) -> String {
     project.map_or_else(|| resource.name.to_string(), |project| format!("{project}/{}", resource.name))
 }
 
-/// Whoever still trusts the former CA.
+/// The steps for clients and partners that still trust the former CA.
 fn trust(state: &State) -> Vec<v1::ExposureStep> {
     let mut steps = vec![
         step(

@@ -4,7 +4,7 @@
 //! <dir>/vms/<vm>/<epoch>/base.img        hard link to the image's base file: the instance keeps its backing
 //!                                        file even if the image is removed from this node
 //!                        overlay.qcow2   the guest's writes; its backing file is `base.img` beside it
-//!                        seed.img        cloud-init's seed; with user data a link to `<run>/<vm>-<epoch>.seed`, in memory
+//!                        seed.img        cloud-init's seed; with user data a link to `<run>/<vm>-<epoch>.seed.img`, in memory
 //!                        cd-<digest>.iso hard link to the image in the CD drive
 //!                        variables-*, tpm-*   markers of [`crate::firmware`]
 //!                        console.log*    the guest's console output; rotated by virtlogd
@@ -157,9 +157,9 @@ impl Files {
         fs::rename(link, path)
     }
 
-    /// User data often has passwords. Every start writes the seed again.
+    /// User data often has passwords. Every start writes the seed again. AppArmor lets libvirt inspect only `*.img` here.
     fn seed_in_memory(&self, vm: VmId, epoch: Epoch) -> PathBuf {
-        self.run.join(format!("{vm}-{}.seed", epoch.0))
+        self.run.join(format!("{vm}-{}.seed.img", epoch.0))
     }
 
     /// Links the image in the CD drive, and removes the links to earlier ones. QEMU keeps reading a file that it has open.

@@ -39,11 +39,14 @@ pub(super) fn read(connect: &Connect, accelerator: Accelerator) -> Result<Proces
     })
 }
 
-/// An invariant TSC forbids migration, and guests with nested virtualisation get the host's processor.
+/// An invariant TSC forbids migration, and guests with nested virtualisation get the host's processor. Debian 12's QEMU
+/// emulates `pcommit`, which no processor has and which Debian 13's QEMU has dropped.
 fn is_portable(feature: &str) -> bool {
     const OF_SVM: &str = "svm npt lbrv svm-lock nrip-save tsc-scale vmcb-clean flushbyasid decodeassists pause-filter \
         pfthreshold avic v-vmsave-vmload vgif vnmi svme-addr-chk";
-    feature != "invtsc" && !feature.starts_with("vmx") && OF_SVM.split_whitespace().all(|it| it != feature)
+    !["invtsc", "pcommit"].contains(&feature)
+        && !feature.starts_with("vmx")
+        && OF_SVM.split_whitespace().all(|it| it != feature)
 }
 
 /// Reads as much as is well-formed.

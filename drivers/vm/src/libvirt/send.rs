@@ -43,8 +43,8 @@ use crate::{
 
 /// QEMU stops the guest when it can send the rest within this many milliseconds.
 const DOWNTIME_MS: u64 = 50;
-/// Until the first byte: the destination starts QEMU meanwhile.
-const START_WITHIN: Duration = Duration::from_secs(60);
+/// Until the first byte: the destination starts QEMU meanwhile, which takes a busy server more than a minute. The guest runs.
+const START_WITHIN: Duration = Duration::from_secs(300);
 /// The longest time without a byte. The guest may be paused for so long.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// What an emulated guest gets in addition. Its [odd memory size](crate::domain_xml) makes QEMU collect changed pages one by one,

@@ -32,7 +32,7 @@ use std::{
 };
 
 pub use self::container::read as unpack;
-pub use self::program::postgres_program;
+pub use self::program::{postgres_program, program_name};
 use self::{
     ending::Endings,
     script::{Piece, Script},

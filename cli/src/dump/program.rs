@@ -6,6 +6,7 @@ use scp_model::{database::Engine, root::Software};
 
 /// Where a server links the roots that it has unpacked.
 const ROOTS: &str = "/run/scp/roots";
+const LOADER: &str = "ld-linux-x86-64.so.2";
 
 /// The machine's own program, unless that is older than `version`, and the machine is a server with the city's root of that
 /// version. Without a version the newest one is wanted.
@@ -20,11 +21,18 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
             fs::read_link(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
         if let Some(root) = root.filter(|_| version.is_none_or(|it| it == recipe.version)) {
             let libraries = root.join("usr/lib/x86_64-linux-gnu");
-            let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
+            let mut command = Command::new(libraries.join(LOADER));
             command.arg("--library-path").arg(&libraries);
             command.arg(root.join("usr/lib/postgresql").join(recipe.version).join("bin").join(program));
             return command;
         }
     }
     Command::new(program)
+}
+
+/// The name of a command's program for messages, also if [`postgres_program`] runs it through a root's loader.
+pub fn program_name(command: &Command) -> String {
+    let program = Path::new(command.get_program());
+    let loaded = command.get_args().nth(2).filter(|_| program.ends_with(LOADER));
+    loaded.map_or(program, Path::new).file_name().unwrap_or_default().display().to_string()
 }

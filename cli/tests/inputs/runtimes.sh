@@ -37,3 +37,13 @@ ruby_package() { mkdir -p "$1" && echo 'run ->(_) { [200, {}, ["Ruby #{RUBY_VERS
 # apt_change PACKAGE FROM TO: asks the hook that apt runs before it changes anything.
 apt_change() { echo "$1 $2 < $3 **REMOVE**" | "$HERE/../../../debian/check-engines"; }
 host_release() { dpkg-query -W -f '${Version}' base-files; }
+
+# fill_versioned DATABASE: a table that 11.8 must rebuild, and that fits on the disk once but not twice.
+fill_versioned() {
+    local batch
+    sql "$1" 'CREATE TABLE versioned (n int PRIMARY KEY, line varchar(4000)) WITH SYSTEM VERSIONING' || return
+    for batch in $(seq 0 10); do
+        sql "$1" "INSERT INTO versioned SELECT seq + $batch * 10000, repeat(md5(seq), 110) FROM seq_1_to_10000" || return
+    done
+    scpctl db resize "$1" --storage 1120MiB --wait >/dev/null && scpctl db backup "$1" --wait >/dev/null
+}

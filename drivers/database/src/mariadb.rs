@@ -17,6 +17,7 @@ mod binlog;
 mod binlogs;
 mod client;
 mod config;
+mod convert;
 mod copies;
 mod events;
 mod health;
@@ -283,15 +284,7 @@ impl Engine for MariaDb {
     }
 
     async fn complete_conversion(&self) -> io::Result<()> {
-        self.here.lift_timeouts();
-        self.launch(&[]).await?;
-        // It prints the tables that it cannot repair, and its errors, among all that it checks.
-        let upgrade = format!(
-            "said=$(mariadb-upgrade --no-defaults --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
-             echo \"$said\" | tr '\\n' ' ' | tail -c 450 >&2; exit 1"
-        );
-        self.site.shell(&upgrade, Stdio::null(), Stdio::null()).await?;
-        self.shut_down().await
+        self.run_mariadb_upgrade().await
     }
 
     async fn apply_settings(&self) -> io::Result<()> {

@@ -53,6 +53,9 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
 /// Why a database takes no writes, as far as its members have reported it.
 fn causes(state: &State, status: &DatabaseStatus) -> Vec<String> {
     let mut causes = Vec::new();
+    causes.extend(
+        status.upgrade_in_progress().map(|it| format!("its upgrade to {} is {}", it.to, it.phase.word())),
+    );
     for (id, member) in &status.members {
         let Some(node) = state.nodes.get(id) else { continue };
         let name = &node.profile.name;

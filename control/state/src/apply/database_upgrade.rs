@@ -177,13 +177,18 @@ impl Change<'_> {
     fn begin_upgrade(&mut self, id: ResourceId, to: String, reverts_to: Option<Period>) -> Verdict {
         let name = self.state.known_resource(ResourceKey { kind: Kind::Database, id })?.name.clone();
         let (database, status) = known(self.state, id)?;
+        let field = if reverts_to.is_some() { "revert" } else { "to" };
         if let Some(running) = status.upgrade_in_progress() {
             let is_same = running.to == to && running.phase.can_fail();
-            let busy = || invalid("to", format!("an upgrade is in progress: scpctl db show {name}"));
+            let busy = || invalid(field, format!("an upgrade is in progress: scpctl db show {name}"));
             return if is_same { Ok(()) } else { Err(busy()) };
         }
         if status.backup.full_at == Timestamp(0) {
-            return Err(invalid("to", format!("it has no backup yet: scpctl db backup {name} --wait")));
+            return Err(invalid(field, format!("it has no backup yet: scpctl db backup {name} --wait")));
+        }
+        // An upgrade is done only when the database takes writes.
+        if !self.state.takes_writes(id) && reverts_to.is_none() {
+            return Err(invalid(field, format!("it takes no writes at the moment: scpctl db show {name}")));
         }
         room_for("upgrades of one database", database.former_versions.len(), FORMER_VERSIONS_MAX)?;
         let phase = if reverts_to.is_some() { UpgradePhase::Ready } else { UpgradePhase::Rehearsing };

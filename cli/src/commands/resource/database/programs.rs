@@ -8,7 +8,7 @@ use super::find;
 use crate::{
     app::App,
     commands::tunnel,
-    dump::{Engine, postgres_program},
+    dump::{Engine, postgres_program, program_name},
     error::{CliError, Result},
 };
 
@@ -70,7 +70,7 @@ impl Target {
             Engine::MariaDb => "mariadb-client",
         };
         command.spawn().map_err(|error| {
-            CliError::failed(format!("{} cannot be started: {error}", command.get_program().display())).remedy(format!(
+            CliError::failed(format!("{} cannot be started: {error}", program_name(command))).remedy(format!(
                 "install it, as root: apt install {package}; or use another program: scpctl db connect {} --listen {}",
                 self.name, self.port
             ))
@@ -82,9 +82,7 @@ impl Target {
         let status = wait(&mut self.spawn(command)?)?;
         match status.success() {
             true => Ok(()),
-            false => {
-                Err(CliError::failed(format!("{} ended with an error", command.get_program().display())))
-            }
+            false => Err(CliError::failed(format!("{} ended with an error", program_name(command)))),
         }
     }
 }

@@ -62,12 +62,13 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let remedy = format!("scpctl db show {name}");
     let ended = wait::until(app, "the upgrade", &remedy, async || {
         let spec = client.get_resource::<Database>(&database.id, None).await?.spec;
+        let obstacles = obstacles(&spec);
         Ok(match (spec.upgrade, spec.awaited_runtime) {
             (Some(it), _) if ["done", "failed"].contains(&it.phase.as_str()) => Ok(it),
             (_, Some(runtime)) => {
                 Err(format!("building {runtime} from Debian's packages; the database serves"))
             }
-            (upgrade, None) => Err(upgrade.as_ref().map(describe).unwrap_or_default()),
+            (upgrade, None) => Err(upgrade.as_ref().map(describe).unwrap_or_default() + &obstacles),
         })
     });
     let ended = ended.await?;
@@ -82,6 +83,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         app.out.talk(format!("The way back, for seven days: scpctl db upgrade {name} --revert"));
     }
     app.out.data(&upgraded, super::super::show)
+}
+
+/// What keeps the members from running, as a continuation of a line of progress.
+fn obstacles(database: &Database) -> String {
+    let failing = database.members.iter().filter(|it| it.phase == "failing" || !it.up).map(|it| {
+        format!(
+            "on {}, {}",
+            it.node.name,
+            it.message.as_deref().filter(|_| it.up).unwrap_or("the server is down")
+        )
+    });
+    failing.chain(database.obstacle.clone()).flat_map(|why| ["; ".into(), why]).collect()
 }
 
 fn unconfirmed(database: &Resource<Database>) -> CliError {

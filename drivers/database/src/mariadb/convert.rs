@@ -1,0 +1,105 @@
+//! Converts MariaDB's data to a later major version with `mariadb-upgrade`, and verifies the result.
+//!
+//! That program exits with 0 after a failed rebuild of a table, and does not read stored programs.
+
+use std::{io, process::Stdio};
+
+use super::{
+    MariaDb, SOCKET,
+    client::{Line, column, quoted, quoted_name},
+};
+use crate::engine::ADMIN;
+
+const SYSTEM_SCHEMAS: &str = "('information_schema', 'mysql', 'performance_schema', 'sys')";
+/// The number of objects that an error names.
+const NAMED_MAX: usize = 5;
+
+fn qualified_name(object: &Line) -> String {
+    format!("{}.{}", quoted_name(column(object, "db")), quoted_name(column(object, "name")))
+}
+
+impl MariaDb {
+    /// Starts the new version on the data. The engine is stopped afterwards unless this fails.
+    pub(super) async fn run_mariadb_upgrade(&self) -> io::Result<()> {
+        self.here.lift_timeouts();
+        self.launch(&[]).await?;
+        // It prints the tables that it cannot repair, and its errors, among all that it checks.
+        let upgrade = format!(
+            "said=$(mariadb-upgrade --no-defaults --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
+             echo \"$said\" | tr '\\n' ' ' | tail -c 450 >&2; exit 1"
+        );
+        self.site.shell(&upgrade, Stdio::null(), Stdio::null()).await?;
+        self.verify_tables().await?;
+        self.verify_stored_programs().await?;
+        self.shut_down().await
+    }
+
+    /// A system-versioned table that was not rebuilt shows none of its rows.
+    async fn verify_tables(&self) -> io::Result<()> {
+        let tables = format!(
+            "SELECT TABLE_SCHEMA AS db, TABLE_NAME AS name FROM information_schema.TABLES
+             WHERE TABLE_TYPE <> 'VIEW' AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS}"
+        );
+        for table in self.here.ask(&[tables]).await?.iter().map(qualified_name) {
+            let report = self.here.ask(&[format!("CHECK TABLE {table} FOR UPGRADE")]).await?;
+            if let Some(error) = report.iter().find(|it| column(it, "Msg_type").eq_ignore_ascii_case("error"))
+            {
+                return Err(io::Error::other(format!(
+                    "table {table} was not converted. A rebuild needs room for a copy of the table: scpctl db resize {} \
+                     --storage {}MiB --wait. MariaDB reports: {}",
+                    self.site.database,
+                    self.site.resources.disk_mib * 2,
+                    column(error, "Msg_text")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A trigger that the new version cannot parse stops all writes to its table, and such a routine stops every dump.
+    async fn verify_stored_programs(&self) -> io::Result<()> {
+        let lists = [
+            // MariaDB shows the whole definition in place of a trigger's body that it cannot parse.
+            "SELECT 'TRIGGER' AS kind, TRIGGER_SCHEMA AS db, TRIGGER_NAME AS name FROM information_schema.TRIGGERS
+             WHERE ACTION_STATEMENT LIKE 'CREATE DEFINER=%'"
+                .into(),
+            format!("SELECT type AS kind, db, name FROM mysql.proc WHERE db NOT IN {SYSTEM_SCHEMAS}"),
+            "SELECT 'EVENT' AS kind, db, name FROM mysql.event".into(),
+        ];
+        let (mut programs, mut broken) = (Vec::new(), Vec::new());
+        for list in lists {
+            programs.extend(self.here.ask(&[list]).await?);
+        }
+        for program in programs {
+            let (kind, name) = (column(&program, "kind"), qualified_name(&program));
+            let is_readable = match kind {
+                "TRIGGER" => false,
+                "EVENT" => self.parse_event(&program).await.is_ok(),
+                _ => self.here.one(&format!("SHOW CREATE {kind} {name}")).await.is_ok(),
+            };
+            broken.extend((!is_readable).then(|| format!("{} {name}", kind.to_lowercase())));
+        }
+        if broken.is_empty() {
+            return Ok(());
+        }
+        broken.truncate(NAMED_MAX);
+        Err(io::Error::other(format!(
+            "the new version cannot read {}. The usual cause is a name that has become a reserved word, such as vector: \
+             write it in backticks there",
+            broken.join(", ")
+        )))
+    }
+
+    /// Prepares its definition without executing it, in a session of its own because of the event's SQL mode.
+    async fn parse_event(&self, listed: &Line) -> io::Result<()> {
+        let event = self.here.one(&format!("SHOW CREATE EVENT {}", qualified_name(listed))).await?;
+        let (definition, mode) = (quoted(column(&event, "Create Event")), quoted(column(&event, "sql_mode")));
+        let statements = [
+            format!("SET @definition = {definition}"),
+            format!("USE {}", quoted_name(column(listed, "db"))),
+            format!("SET sql_mode = {mode}"),
+            "PREPARE parsed FROM @definition".into(),
+        ];
+        self.here.separate().ask(&statements).await.map(drop)
+    }
+}

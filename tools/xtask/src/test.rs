@@ -65,6 +65,7 @@ const NIGHTLY: &[TestStep] = &[
     ("guest", || crate::guest::check().map(|()| ONE_PASSED)),
     ("debian", || crate::debian::first_day().map(|()| ONE_PASSED)),
     ("debian-storage", || crate::debian::storage().map(|()| ONE_PASSED)),
+    ("kvm", || crate::debian::guests_under_kvm().map(|()| ONE_PASSED)),
     ("tunnels", || crate::tunnels::check().map(|()| ONE_PASSED)),
     ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
     ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),

@@ -23,7 +23,6 @@ use crate::{
 const TURNS: usize = 3;
 const RATE_GOAL: f64 = 0.85;
 const CONNECTION_GOAL: f64 = 1.5;
-const PGBENCH: &str = "/usr/lib/postgresql/15/bin/pgbench";
 /// A workload of sysbench in which each event is a login.
 const CONNECT: &str = "
     function thread_init() driver = sysbench.sql.driver() end
@@ -48,7 +47,7 @@ fn loads() -> [Load; 2] {
             login.map(|it| format!("--{driver}-{it}")).join(" ")
         )
     };
-    let pgbench = |rest: &str| format!("{PGBENCH} -h $HOST -p $PORT -U $NAME {rest} $NAME");
+    let pgbench = |rest: &str| format!("pgbench -h $HOST -p $PORT -U $NAME {rest} $NAME");
     let connect = "--time=2 ./connect.lua run";
     [
         Load {

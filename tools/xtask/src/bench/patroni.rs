@@ -53,6 +53,7 @@ impl Patroni {
         );
         let patroni = format!(
             "mkdir -p {DATA}/pg && chown postgres {DATA}/pg && chmod 700 {DATA}/pg && \
+             export PATH=$(printf %s: /usr/lib/postgresql/*/bin)$PATH && \
              exec setpriv --reuid postgres --regid postgres --init-groups patroni {name}.yml"
         );
         for (program, line) in
@@ -83,7 +84,6 @@ postgresql:
   listen: '{own}:5432'
   connect_address: '{own}:5432'
   data_dir: {DATA}/pg/data
-  bin_dir: /usr/lib/postgresql/15/bin
   pgpass: {DATA}/pg/pgpass
   parameters: {{ unix_socket_directories: '{DATA}/pg' }}
   pg_hba: ['local all all trust', 'host all all all scram-sha-256', 'host replication all all scram-sha-256']

@@ -7,7 +7,7 @@
 //! n2: apt install ─ init with options ──────────────────┘
 //! ```
 //!
-//! `cargo xtask test debian-storage` tests LVM and iSCSI on the same installation.
+//! `cargo xtask test debian-storage` tests LVM and iSCSI on the same installation, and [`kvm`] guests under KVM.
 //!
 //! Both servers are emulated VMs: a minute there takes seconds on a real server. With `SCP_DEBIAN_HOLD=1`, a failed step leaves
 //! them running and reads commands from standard input.
@@ -16,6 +16,7 @@ mod city;
 mod counter;
 mod disk;
 mod install;
+mod kvm;
 mod server;
 mod storage;
 pub mod system;
@@ -36,25 +37,38 @@ use crate::{
     released,
 };
 
+/// An old processor is cheaper to emulate, and offers no virtualisation, which is slower here than none.
+const WITHOUT_KVM: [&str; 2] = ["Westmere"; 2];
+
 /// Plays the day, and leaves nothing of it behind.
 pub fn first_day() -> Result<()> {
-    play(bring_release, day)
+    play(WITHOUT_KVM, bring_release, day)
 }
 
 /// Tests LVM, a SAN and an iSCSI export with Debian's kernel.
 pub fn storage() -> Result<()> {
-    play(|_| Ok(()), storage::steps)
+    play(WITHOUT_KVM, |_| Ok(()), storage::steps)
+}
+
+/// Tests guests and their live migration under KVM.
+pub fn guests_under_kvm() -> Result<()> {
+    play(kvm::PROCESSORS, kvm::supply, kvm::steps)
 }
 
 /// `supply` adds files to the directory that the servers have at `/mnt`.
-fn play(supply: fn(&Path) -> Result<()>, steps: fn(&mut [Server; 2]) -> Result<()>) -> Result<()> {
+fn play(
+    processors: [&str; 2],
+    supply: fn(&Path) -> Result<()>,
+    steps: fn(&mut [Server; 2]) -> Result<()>,
+) -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
     // As they are shipped, unless others are named: under emulation, programs without optimisation miss their own time limits.
     let debs = package::build(std::env::var_os("SCP_BINARIES").is_some())?;
     let machine = disk::machine(&debs)?;
     let dir = guest::cache_dir()?.join(format!("debian-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
-    let servers = bring(&debs, supply, &dir).and_then(|brought| server::boot_two(&machine, &brought, &dir));
+    let servers =
+        bring(&debs, supply, &dir).and_then(|brought| server::boot_two(&machine, processors, &brought, &dir));
     let day = servers.and_then(|mut servers| {
         steps(&mut servers)?;
         ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");

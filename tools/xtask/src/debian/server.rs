@@ -33,7 +33,7 @@ pub struct Server {
 }
 
 /// `n1` and `n2`. What they write to their disks is gone with them.
-pub fn boot_two(machine: &Machine, brought: &Path, dir: &Path) -> Result<[Server; 2]> {
+pub fn boot_two(machine: &Machine, processors: [&str; 2], brought: &Path, dir: &Path) -> Result<[Server; 2]> {
     let (spare, cable) = (dir.join("spare"), dir.join("cable"));
     File::create(&spare)
         .and_then(|file| file.set_len(SPARE_BYTES))
@@ -41,8 +41,7 @@ pub fn boot_two(machine: &Machine, brought: &Path, dir: &Path) -> Result<[Server
     let boot = |number: u8, listens: &str| -> Result<Server> {
         let (name, address) = (format!("n{number}"), format!("192.0.2.{number}"));
         let mut qemu = Command::new("qemu-system-x86_64");
-        // One processor each, and an old one: it is cheaper to emulate, and offers no virtualisation, which is slower than none.
-        qemu.args(["-accel", "tcg", "-cpu", "Westmere", "-m", "3072"]);
+        qemu.args(["-accel", "tcg", "-cpu", processors[usize::from(number) - 1], "-m", "3072"]);
         qemu.args(["-display", "none", "-serial", "stdio"]);
         qemu.arg("-kernel").arg(&machine.kernel).arg("-initrd").arg(&machine.initrd);
         let network = format!("ip={address}::192.0.2.254:255.255.255.0::eth0:off");
@@ -127,9 +126,9 @@ impl Server {
         }
     }
 
-    /// In both boots of the day.
+    /// In any boot. The first command proves that the journal has AppArmor's messages.
     pub fn apparmor_denied_nothing(&mut self) -> Result<()> {
-        self.shows("journalctl --boot -1 --grep apparmor= --lines 1", "apparmor=")?;
+        self.shows("journalctl --grep apparmor= --lines 1", "apparmor=")?;
         let denied = self.type_in("journalctl --quiet --grep 'apparmor=.DENIED' || true")?;
         let denied: Vec<&str> = denied.lines().filter(|line| line.contains("DENIED")).collect();
         ensure!(denied.is_empty(), "AppArmor denied something on {}:\n{}", self.name, denied.join("\n"));

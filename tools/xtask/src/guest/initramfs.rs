@@ -44,6 +44,9 @@ const MODULES: [&str; 17] = [
     "pvpanic-pci",
 ];
 
+/// Modules that the kernel loads when a mount needs them, so that other boots do not wait for them.
+const ON_DEMAND: [&str; 1] = ["nfsv4"];
+
 const INIT: &str = include_str!("init.sh");
 
 /// What busybox' init keeps running after init.sh: the console's login, a shell on the screen, and what shuts down in order.
@@ -82,7 +85,7 @@ fn unpack_merged_modules(into: &Path) -> Result<()> {
 
 /// Fills `root` and packs it into `initrd`.
 pub fn build(root: &Path, kernel: &Kernel, initrd: &Path) -> Result<()> {
-    fill(root, kernel, &MODULES, INIT)?;
+    fill(root, kernel, &[&MODULES[..], &ON_DEMAND].concat(), INIT)?;
     install_program(root, "dropbear")?;
     install_program(root, "dropbearkey")?;
     install_agent(root)?;
@@ -182,8 +185,9 @@ fn install_modules(root: &Path, kernel: &Kernel, modules: &[&str]) -> Result<()>
             fs::copy(kernel.modules.join(path), &target)
                 .with_context(|| format!("{path} cannot be copied"))?;
         }
-        loaded.push_str(name);
-        loaded.push('\n');
+        if !ON_DEMAND.contains(name) {
+            loaded.extend([name, "\n"]);
+        }
     }
     for name in ["modules.order", "modules.builtin"] {
         fs::copy(kernel.modules.join(name), to.join(name))

@@ -21,7 +21,7 @@ for module in mpm_prefork authz_core dir mime ssl; do
     echo "LoadModule ${module}_module /usr/lib/apache2/modules/mod_$module.so"
 done >apache.conf
 cat >>apache.conf <<END
-LoadModule php_module /usr/lib/apache2/modules/libphp8.2.so
+LoadModule php_module $(echo /usr/lib/apache2/modules/libphp[0-9]*.so)
 Listen $1:443
 ServerName $1
 User www-data

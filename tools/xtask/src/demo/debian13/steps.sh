@@ -49,8 +49,8 @@ deploy() {
     scpctl app push "$HERE/python" --name python --command 'python app.py' --share-size 64MiB
     scpctl app ca >apps.pem
     scpctl image add guest.qcow2 --name guest --wait
-    scpctl flavor create small --vcpus 1 --memory 256M --disk 1G
-    scpctl vm create office --image guest --flavor small --wait
+    scpctl flavor create mini --vcpus 1 --memory 256M --disk 1G
+    scpctl vm create office --image guest --flavor mini --wait
     eventually is_settled
 }
 

@@ -48,12 +48,13 @@ impl AppStatus {
         self.releases.get(&self.next.or(self.live)?)
     }
 
-    /// Whether a persistent release has files to stage while the live one still serves.
+    /// Whether a persistent release has files to stage, or a root to fetch and unpack, while the live one still serves.
     pub fn needs_staging(&self, release: u64) -> bool {
         let live = self.live.and_then(|live| self.releases.get(&live));
         self.releases.get(&release).zip(live).is_some_and(|(new, live)| {
-            let is_merged = live.template.persistence.is_some() && live.code == new.code;
-            new.template.persistence.is_some() && !new.is_staged && !is_merged
+            let is_present =
+                live.template.persistence.is_some() && (live.code, live.root) == (new.code, new.root);
+            new.template.persistence.is_some() && !new.is_staged && !is_present
         })
     }
 }

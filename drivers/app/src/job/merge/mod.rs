@@ -155,7 +155,14 @@ struct Ready {
 }
 
 impl Merge<'_> {
+    fn is_merged(&self) -> bool {
+        read_json::<String>(&self.tree.join(MERGED)).is_ok_and(|it| it.as_ref() == Some(&self.release.code))
+    }
+
     fn stage(&self) -> io::Result<Report> {
+        if self.is_merged() {
+            return Ok(Report::default());
+        }
         let _lock = self.lock()?;
         remove_any(&self.tree.join(STAGED))?;
         let ready = match self.prepare()? {
@@ -170,8 +177,7 @@ impl Merge<'_> {
 
     fn merge(&self) -> io::Result<Report> {
         let (code, merged) = (&self.release.code, self.tree.join(MERGED));
-        let is_merged = || read_json::<String>(&merged).is_ok_and(|it| it.as_ref() == Some(code));
-        if is_merged() {
+        if self.is_merged() {
             return Ok(Report::default());
         }
         let _lock = self.lock()?;

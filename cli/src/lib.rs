@@ -19,14 +19,10 @@ mod commands;
 mod contexts;
 mod daemon;
 mod download;
-mod dump;
 pub mod error;
 mod everywhere;
 mod files;
 mod flags;
-#[cfg(fuzzing)]
-#[doc(hidden)]
-pub mod fuzz;
 mod habits;
 mod local;
 mod moment;
@@ -34,7 +30,6 @@ mod moment;
 mod named;
 mod option_names;
 mod output;
-mod ovf;
 mod problem;
 mod quantity;
 mod sshkey;

@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use scp_model::NodeId;
+use scp_model::{NodeId, backoff::Backoff};
 use tokio::{
     sync::{Semaphore, watch},
     time::Instant,
@@ -45,10 +45,8 @@ const SIMULTANEOUS: Duration = Duration::from_secs(3);
 /// A connection that is only good for renewal is given up after this: as long as nodes wait between two attempts
 /// to renew, so that each attempt finds who is connected.
 const RENEWING: Duration = Duration::from_secs(5);
-/// First pause after a failed attempt; a restarting process is back within a few of these.
-const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-/// Longest pause: a peer that comes back is found within a second.
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// A restarting process is back within a few of the first pauses, and a peer that returns is found within a second.
+const BACKOFF: Backoff = Backoff::from_millis(50, 1_000);
 
 /// Close codes of our connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -280,7 +278,7 @@ impl Peer {
             Ok(link) => self.adopt(link),
             Err(error) => {
                 let mut state = self.state();
-                let pause = backoff(state.failures, rand::random_range(0.5..1.0));
+                let pause = BACKOFF.pause(state.failures).mul_f64(rand::random_range(0.5..1.0));
                 state.failures = state.failures.saturating_add(1);
                 state.not_before = Some(Instant::now() + pause);
                 drop(state);
@@ -361,24 +359,5 @@ impl Peer {
         let mut state = self.state();
         state.links.retain(|link| link.is_open());
         state.links.clone()
-    }
-}
-
-/// The pause after the `failures`-th failed attempt in a row.
-pub(crate) fn backoff(failures: u32, jitter: f64) -> Duration {
-    let doubled = BACKOFF_FIRST.saturating_mul(1 << failures.min(10));
-    doubled.min(BACKOFF_MAX).mul_f64(jitter)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_double_up_to_a_second_and_are_spread() {
-        assert_eq!(backoff(0, 1.0), Duration::from_millis(50));
-        assert_eq!(backoff(2, 1.0), Duration::from_millis(200));
-        assert_eq!(backoff(30, 1.0), BACKOFF_MAX);
-        assert_eq!(backoff(u32::MAX, 0.5), BACKOFF_MAX / 2);
     }
 }

@@ -2,6 +2,7 @@
 
 use axum::http::{Method, StatusCode};
 use proptest::prelude::*;
+use scp_api::cluster::Consensus;
 use serde_json::json;
 
 use crate::city::{City, PASSWORD};
@@ -165,7 +166,7 @@ async fn ones_own_password_needs_the_current_one() {
 #[tokio::test]
 async fn removing_a_node_ends_the_tokens_that_it_signed() {
     let city = City::new().await;
-    let node = scp_api::cluster::Cluster::node(&*city.cluster);
+    let node = Consensus::node(&*city.cluster);
     city.cluster.state.lock().expect("no panic").nodes.remove(&node);
     city.get("admin", "/v1/whoami").await.problem("token_refused");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::Method;
-use scp_api::{cluster::Cluster, v1};
+use scp_api::{cluster::Consensus, v1};
 use scp_model::{
     CityId, Command, Digest, Kind, ResourceId, ResourceKey,
     command::{ChangeResource, CreateResource},

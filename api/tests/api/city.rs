@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::{Router, http::Method};
 use ed25519_dalek::SigningKey;
 use scp_api::{
-    cluster::Cluster,
+    cluster::Consensus,
     server::{Api, Options, PasswordCost, password},
 };
 use scp_model::{

@@ -17,18 +17,19 @@ use axum::{
 };
 use ed25519_dalek::{Signer, SigningKey};
 use futures::StreamExt;
-use scp_api::vault::VaultReply;
 use scp_api::{
     audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
     cluster::{
-        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
-        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmCapture, VmStats,
+        Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
+        Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
+        SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture,
+        VmStats,
     },
     history::Row,
     probe::{Outcome, Target},
     requests::{NodeRequest, Request},
     server::FromCity,
+    vault::VaultReply,
 };
 use scp_model::{
     Actor, Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
@@ -40,8 +41,7 @@ use scp_model::{
 use scp_state::{State, node_id_of};
 use sha2::Digest as _;
 use tokio::{
-    io::AsyncReadExt,
-    io::AsyncWriteExt,
+    io::{AsyncReadExt, AsyncWriteExt},
     sync::{Barrier, watch},
 };
 use tower::ServiceExt;
@@ -200,7 +200,7 @@ fn lacks<T>(what: &str) -> Result<T, ClusterError> {
 }
 
 #[async_trait]
-impl Cluster for TestCluster {
+impl Consensus for TestCluster {
     fn node(&self) -> NodeId {
         self.node
     }
@@ -253,17 +253,6 @@ impl Cluster for TestCluster {
         Ok(Snapshot { state: Arc::new(state), age_ms })
     }
 
-    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
-        let before = search.before.unwrap_or(u64::MAX);
-        let all = self.audit.lock().expect("no panic");
-        let is_wanted = |entry: &&AuditEntry| {
-            entry.index < before && entry.proposal.time >= search.since && (search.is_wanted)(entry)
-        };
-        let mut wanted = all.iter().rev().filter(is_wanted);
-        let entries = wanted.by_ref().take(search.most).cloned().collect();
-        Ok(AuditFound { entries, more: wanted.next().is_some(), is_incomplete: false, check: None })
-    }
-
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -276,130 +265,20 @@ impl Cluster for TestCluster {
         Agreement { leader, term: 3, applied, voters, learners: Vec::new() }
     }
 
-    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode> {
-        let disk_mib_free = *self.disk_mib_free.lock().expect("no panic");
-        let uptime_s = Some(self.now().since_ms(Timestamp(BEGINNING)) / 1000);
-        let problems = self.problems.lock().expect("no panic").clone();
-        BTreeMap::from([(self.node, LiveNode { disk_mib_free, problems, uptime_s, ..LiveNode::default() })])
+    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
+        let before = search.before.unwrap_or(u64::MAX);
+        let all = self.audit.lock().expect("no panic");
+        let is_wanted = |entry: &&AuditEntry| {
+            entry.index < before && entry.proposal.time >= search.since && (search.is_wanted)(entry)
+        };
+        let mut wanted = all.iter().rev().filter(is_wanted);
+        let entries = wanted.by_ref().take(search.most).cloned().collect();
+        Ok(AuditFound { entries, more: wanted.next().is_some(), is_incomplete: false, check: None })
     }
+}
 
-    async fn contacts(&self) -> BTreeMap<NodeId, Contact> {
-        self.contacts.lock().expect("no panic").clone()
-    }
-
-    fn staying(&self, _: &State, _: NodeId) -> Vec<Staying> {
-        self.staying.lock().expect("no panic").clone()
-    }
-
-    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        match order.folder.as_str() {
-            "/mnt/backup" => {
-                Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
-            }
-            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
-        }
-    }
-
-    async fn backups(&self, _: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        Ok(self.backups.lock().expect("no panic").clone())
-    }
-
-    async fn read_backup(
-        &self,
-        _: ResourceId,
-        backup: SavedVolume,
-    ) -> Result<(u64, ByteStream), ClusterError> {
-        Ok((backup.size_bytes, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
-    }
-
-    fn sign(&self, message: &[u8]) -> [u8; 64] {
-        self.key.sign(message).to_bytes()
-    }
-
-    async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
-        let group = name("secret-group");
-        let obstacle = Some(Obstacle::AntiAffinity { group, vm: name("secret-vm") });
-        let nodes = vec![NodeVerdict { node: self.node, name: name("n1"), obstacle }];
-        Ok(Explanation { vm, summary: "waits".into(), nodes, remedy: Some("add a node".into()) })
-    }
-
-    async fn take_image(&self, image: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
-        let mut bytes = Vec::new();
-        while let Some(chunk) = body.next().await {
-            let broken = |error: std::io::Error| ClusterError::BadContent {
-                code: "broken_off",
-                why: error.to_string(),
-            };
-            bytes.extend_from_slice(&chunk.map_err(broken)?);
-        }
-        if bytes.starts_with(b"lies") {
-            let why = "has a backing file, which could be any file of the server".to_owned();
-            return Err(ClusterError::BadContent { code: "backing_file", why });
-        }
-        let digest = Digest(sha2::Sha256::digest(&bytes).into());
-        let size_bytes = bytes.len() as u64;
-        self.images.lock().expect("no panic").insert(image, bytes.into());
-        let format = ImageFormat::Raw;
-        let manifest = Digest(sha2::Sha256::digest(digest.0).into());
-        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
-    }
-
-    /// Each image is one chunk.
-    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
-        Ok(match piece == image.content.manifest {
-            true => Bytes::copy_from_slice(&image.content.digest.0),
-            false => self.images.lock().expect("no panic")[&image.id].clone(),
-        })
-    }
-
-    /// A volume named `endless` never comes to its end.
-    async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
-        let key = ResourceKey { kind: scp_model::Kind::Volume, id };
-        if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
-            let chunk = async |()| {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                Some((Ok(Bytes::from_static(b"disk")), ()))
-            };
-            return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
-        }
-        Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
-    }
-
-    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
-        let request = http::Request::get(question.path).extension(FromCity(question.treaty));
-        let mut request = request.body(Body::empty()).expect("a request");
-        *request.headers_mut() = question.headers;
-        let Ok(answer) = self.partner.get().expect("the test has two cities").clone().oneshot(request).await;
-        Ok(answer)
-    }
-
-    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
-    async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        let (ours, mut guest) = tokio::io::duplex(1024);
-        tokio::spawn(async move {
-            let _ = guest.write_all(b"login: ").await;
-            let mut line = vec![0; 1024];
-            while let Ok(count @ 1..) = guest.read(&mut line).await {
-                if line[..count].ends_with(b"exit\n") {
-                    break;
-                }
-                let _ = guest.write_all(&line[..count].to_ascii_uppercase()).await;
-            }
-        });
-        Ok(Box::new(ours))
-    }
-
-    async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
-    async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(VmId::default()).await
-    }
-
+#[async_trait]
+impl Nodes for TestCluster {
     async fn send(&self, node: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&format!("<html>{}", it.bytes_max).into_bytes()),
@@ -457,32 +336,176 @@ impl Cluster for TestCluster {
         Vec::new()
     }
 
+    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode> {
+        let disk_mib_free = *self.disk_mib_free.lock().expect("no panic");
+        let uptime_s = Some(self.now().since_ms(Timestamp(BEGINNING)) / 1000);
+        let problems = self.problems.lock().expect("no panic").clone();
+        BTreeMap::from([(self.node, LiveNode { disk_mib_free, problems, uptime_s, ..LiveNode::default() })])
+    }
+
+    async fn contacts(&self) -> BTreeMap<NodeId, Contact> {
+        self.contacts.lock().expect("no panic").clone()
+    }
+
     async fn test_alert(&self, _: &Alert) -> Result<(), String> {
         Err("this server sends no warnings".into())
     }
 
+    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+}
+
+#[async_trait]
+impl Placement for TestCluster {
     fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
         None
     }
 
-    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
-        BTreeSet::new()
+    fn staying(&self, _: &State, _: NodeId) -> Vec<Staying> {
+        self.staying.lock().expect("no panic").clone()
+    }
+
+    async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
+        let group = name("secret-group");
+        let obstacle = Some(Obstacle::AntiAffinity { group, vm: name("secret-vm") });
+        let nodes = vec![NodeVerdict { node: self.node, name: name("n1"), obstacle }];
+        Ok(Explanation { vm, summary: "waits".into(), nodes, remedy: Some("add a node".into()) })
+    }
+
+    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        lacks("scheduler")
+    }
+}
+
+#[async_trait]
+impl Credentials for TestCluster {
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.key.sign(message).to_bytes()
     }
 
     fn certificate(&self) -> Result<String, ClusterError> {
         lacks("certificate")
     }
 
-    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
-        lacks("scheduler")
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        lacks("databases")
+    }
+
+    fn join_hint(&self) -> JoinHint {
+        JoinHint { ca_fingerprint: [7; 32], mesh_address: "10.0.0.1:7100".parse().expect("an address") }
+    }
+
+    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
+        format!("SCP-{id}-{}", Uuid::from_bytes(*secret))
+    }
+}
+
+#[async_trait]
+impl Storage for TestCluster {
+    async fn take_image(&self, image: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = body.next().await {
+            let broken = |error: std::io::Error| ClusterError::BadContent {
+                code: "broken_off",
+                why: error.to_string(),
+            };
+            bytes.extend_from_slice(&chunk.map_err(broken)?);
+        }
+        if bytes.starts_with(b"lies") {
+            let why = "has a backing file, which could be any file of the server".to_owned();
+            return Err(ClusterError::BadContent { code: "backing_file", why });
+        }
+        let digest = Digest(sha2::Sha256::digest(&bytes).into());
+        let size_bytes = bytes.len() as u64;
+        self.images.lock().expect("no panic").insert(image, bytes.into());
+        let format = ImageFormat::Raw;
+        let manifest = Digest(sha2::Sha256::digest(digest.0).into());
+        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
     }
 
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
         self.take_image(image, body).await
     }
 
+    /// Each image is one chunk.
+    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
+        Ok(match piece == image.content.manifest {
+            true => Bytes::copy_from_slice(&image.content.digest.0),
+            false => self.images.lock().expect("no panic")[&image.id].clone(),
+        })
+    }
+
     async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
         None
+    }
+
+    /// A volume named `endless` never comes to its end.
+    async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        let key = ResourceKey { kind: scp_model::Kind::Volume, id };
+        if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
+            let chunk = async |()| {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                Some((Ok(Bytes::from_static(b"disk")), ()))
+            };
+            return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
+        }
+        Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
+    }
+
+    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        lacks("volumes")
+    }
+
+    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
+        match order.folder.as_str() {
+            "/mnt/backup" => {
+                Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
+            }
+            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
+        }
+    }
+
+    async fn backups(&self, _: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
+        Ok(self.backups.lock().expect("no panic").clone())
+    }
+
+    async fn read_backup(
+        &self,
+        _: ResourceId,
+        backup: SavedVolume,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        Ok((backup.size_bytes, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
+    }
+}
+
+#[async_trait]
+impl Connections for TestCluster {
+    async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        let (ours, mut guest) = tokio::io::duplex(1024);
+        tokio::spawn(async move {
+            let _ = guest.write_all(b"login: ").await;
+            let mut line = vec![0; 1024];
+            while let Ok(count @ 1..) = guest.read(&mut line).await {
+                if line[..count].ends_with(b"exit\n") {
+                    break;
+                }
+                let _ = guest.write_all(&line[..count].to_ascii_uppercase()).await;
+            }
+        });
+        Ok(Box::new(ours))
+    }
+
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(vm).await
+    }
+
+    async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(vm).await
+    }
+
+    async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(VmId::default()).await
     }
 
     async fn terminal(
@@ -492,11 +515,10 @@ impl Cluster for TestCluster {
     ) -> Result<Box<dyn Duplex>, ClusterError> {
         Err(ClusterError::NotFound { why: "no instance runs in this test".into() })
     }
+}
 
-    fn database_authority(&self) -> Result<String, ClusterError> {
-        lacks("databases")
-    }
-
+#[async_trait]
+impl Federation for TestCluster {
     async fn offer_treaty(&self, _: TreatyTerms, _: &str, _: &str) -> Result<String, ClusterError> {
         lacks("key for treaties")
     }
@@ -505,15 +527,11 @@ impl Cluster for TestCluster {
         lacks("key for treaties")
     }
 
-    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
-        lacks("volumes")
-    }
-
-    fn join_hint(&self) -> JoinHint {
-        JoinHint { ca_fingerprint: [7; 32], mesh_address: "10.0.0.1:7100".parse().expect("an address") }
-    }
-
-    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
-        format!("SCP-{id}-{}", Uuid::from_bytes(*secret))
+    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
+        let request = http::Request::get(question.path).extension(FromCity(question.treaty));
+        let mut request = request.body(Body::empty()).expect("a request");
+        *request.headers_mut() = question.headers;
+        let Ok(answer) = self.partner.get().expect("the test has two cities").clone().oneshot(request).await;
+        Ok(answer)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_api::cluster::{AddedDisk, Cluster};
+use scp_api::cluster::{AddedDisk, Consensus};
 use scp_model::{
     Actor, Command, Digest, DiskId, PublicKey, Report,
     app::settings::AppSupport,

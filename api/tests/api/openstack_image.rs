@@ -1,7 +1,7 @@
 //! Glance.
 
 use axum::{body::Body, http::Method};
-use scp_api::cluster::Cluster;
+use scp_api::cluster::Consensus;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 

@@ -1,6 +1,6 @@
 //! Trove and Octavia.
 
-use scp_api::cluster::Cluster;
+use scp_api::cluster::Consensus;
 use scp_model::{Report, Timestamp, database::Engine};
 use serde_json::{Value, json};
 

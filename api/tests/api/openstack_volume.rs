@@ -1,7 +1,7 @@
 //! Cinder.
 
 use axum::http::Method;
-use scp_api::cluster::Cluster;
+use scp_api::cluster::Consensus;
 use serde_json::{Value, json};
 use uuid::Uuid;
 

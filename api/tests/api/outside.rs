@@ -1,7 +1,7 @@
 //! Tests of what `where` lists outside the city, and of policies for data in transit.
 
 use axum::http::Method;
-use scp_api::{cluster::Cluster, v1};
+use scp_api::{cluster::Consensus, v1};
 use scp_model::{Actor, Command, command::UpdateNode, node::NodeProfile};
 use serde_json::{Value, json};
 use uuid::Uuid;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use futures::{FutureExt, StreamExt};
 use scp_api::{
-    cluster::Cluster,
+    cluster::Consensus,
     server::{Api, Options},
 };
 use scp_model::{Command, SessionId, UserId, command::EndSession};

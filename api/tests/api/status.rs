@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use axum::http::Method;
 use scp_api::{
-    cluster::{Cluster, Contact, ServiceHealth, Standing},
+    cluster::{Consensus, Contact, ServiceHealth, Standing},
     server::Options,
 };
 use scp_model::{
@@ -65,7 +65,7 @@ async fn a_disk_that_fills_up_is_a_warning_in_time() {
 /// A city of three voters, all of which answer and are well.
 pub async fn three() -> (City, [NodeId; 3]) {
     let city = City::new().await;
-    let me = Cluster::node(&*city.cluster);
+    let me = Consensus::node(&*city.cluster);
     let nodes = [me, city.add_node("second"), city.add_node("third")];
     city.cluster.set_voters(nodes.to_vec());
     for node in nodes {
@@ -75,14 +75,14 @@ pub async fn three() -> (City, [NodeId; 3]) {
 }
 
 pub fn answers(city: &City, node: NodeId, change: impl FnOnce(&mut Standing)) {
-    let clock = Cluster::now(&*city.cluster);
+    let clock = Consensus::now(&*city.cluster);
     let mut standing = Standing { clock, current_ms_ago: Some(300), ..Standing::default() };
     change(&mut standing);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Answers(Some(standing)));
 }
 
 pub fn is_silent(city: &City, node: NodeId) {
-    let since = Timestamp(Cluster::now(&*city.cluster).0 - 12_000);
+    let since = Timestamp(Consensus::now(&*city.cluster).0 - 12_000);
     city.cluster.contacts.lock().expect("no panic").insert(node, Contact::Silent(Some(since)));
 }
 
@@ -109,7 +109,7 @@ async fn a_node_is_never_told_healthy_by_one_that_nobody_answers() {
     let status = city.get("operator", "/v1/status?consistency=stale").await.ok();
     let silent = status["nodes"].as_array().expect("nodes").iter().find(|node| node["name"] == "third");
     let silent = silent.expect("it is a node");
-    let since = scp_api::v1::Time(Timestamp(Cluster::now(&*city.cluster).0 - 12_000)).to_string();
+    let since = scp_api::v1::Time(Timestamp(Consensus::now(&*city.cluster).0 - 12_000)).to_string();
     assert_eq!((&silent["answers"], &silent["silent_since"]), (&json!(false), &json!(since)));
 }
 
@@ -316,7 +316,7 @@ async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
     let city = City::new().await;
     let second = city.add_node("second");
     let third = city.add_node("third");
-    city.cluster.set_voters(vec![Cluster::node(&*city.cluster), second, third]);
+    city.cluster.set_voters(vec![Consensus::node(&*city.cluster), second, third]);
     let seen = async || {
         let status = city.get("operator", "/v1/status").await.ok();
         let sentence = status["sentence"].as_str().expect("text").to_owned();
@@ -336,7 +336,7 @@ async fn the_word_for_programs_and_the_sentence_for_people_say_the_same() {
     city.cluster.set_quorum(false);
     begins(seen().await, "unavailable", "Unavailable: ");
     city.cluster.set_quorum(true);
-    city.cluster.set_voters(vec![Cluster::node(&*city.cluster)]);
+    city.cluster.set_voters(vec![Consensus::node(&*city.cluster)]);
     city.cluster.must(Command::MarkNodeUp(scp_model::command::MarkNodeUp { node: third }));
     begins(seen().await, "not_highly_available", "Running, not highly available yet");
 }

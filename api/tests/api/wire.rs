@@ -9,7 +9,7 @@ use rcgen::{
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use scp_api::{
     client::{Client, ClientError, Upload, Watched, collect},
-    cluster::Cluster,
+    cluster::Consensus,
     server::{Options, listen},
     v1::{
         ConsoleLogQuery, DepartmentCreate, EventQuery, FlavorCreate, ImageUpload, JoinTokenCreate, ListQuery,
@@ -404,7 +404,7 @@ async fn a_node_that_dies_between_the_write_and_its_answer_doubles_nothing() {
     let before = city.cluster.proposals.load(std::sync::atomic::Ordering::Relaxed);
     city.cluster.fail_next(Fault::AppliedAndHang);
     let creating = tokio::spawn(async move { client.create_vm(&vm).await });
-    let mut applied = Cluster::applied(&*city.cluster);
+    let mut applied = Consensus::applied(&*city.cluster);
     while city.cluster.snapshot().compute.vms.is_empty() {
         applied.changed().await.expect("the city goes on");
     }

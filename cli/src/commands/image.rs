@@ -10,6 +10,10 @@ use scp_client::{
     client::{Client, FilePart, collect},
     v1,
 };
+use scp_package::ovf::{
+    package::{Folder, Member},
+    vmdk,
+};
 
 use crate::{
     app::App,
@@ -18,10 +22,6 @@ use crate::{
     error::{CliError, Exit, Result},
     files,
     output::{bytes, fields, table},
-    ovf::{
-        package::{Folder, Member},
-        vmdk,
-    },
     wait, writer,
 };
 

@@ -5,7 +5,12 @@
 //! ```
 //! Uploads take long, so a failed import leaves its images. Their label names their source, and a repeated import uses them.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+};
 
 use data_encoding::HEXLOWER;
 use scp_client::{
@@ -13,15 +18,17 @@ use scp_client::{
     v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX},
 };
 use scp_model::Name;
-use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
+use scp_package::ovf::{
+    self, IMPORT_SOURCE_LABEL, descriptor,
+    package::{Digests, Medium, Observer, Package},
+};
 use sha2::{Digest, Sha256};
 
 use super::{hardware, image, label, resource::security_group::rules, vm::show};
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
-    output::{count, fields, mib, quoted},
-    ovf::package::{Digests, Medium, Package},
+    output::{Out, count, fields, mib, quoted},
     wait,
 };
 
@@ -78,11 +85,36 @@ pub struct Import {
     pub hardware: hardware::Options,
 }
 
+impl From<ovf::Error> for CliError {
+    fn from(error: ovf::Error) -> Self {
+        let ovf::Error { kind, what, why, remedy } = error;
+        let told = match kind {
+            ovf::ErrorKind::Invalid => Self::usage(what),
+            ovf::ErrorKind::Unpacking => Self::failed(what),
+            ovf::ErrorKind::File(kind) => Self { what, ..Self::file(Path::new(""), &kind.into()) },
+        };
+        Self { why: why.into_iter().collect(), remedy, ..told }
+    }
+}
+
+impl Observer for Out {
+    fn say(&self, line: String) {
+        self.talk(line);
+    }
+
+    fn checking(&self, file: io::Take<File>) -> Box<dyn io::Read> {
+        match self.animated() {
+            true => Box::new(image::bar(file.limit()).with_message("checking its digest").wrap_read(file)),
+            false => Box::new(file),
+        }
+    }
+}
+
 pub async fn run(order: &Import, app: &App) -> Result<()> {
     let package = Package::open(&order.file)?;
     let machine = machine(order, &package)?;
     let media = machine.disks.iter().map(|disk| disk.file.as_ref().map(|it| package.medium(it)).transpose());
-    let media: Vec<Option<Medium>> = media.collect::<Result<_>>()?;
+    let media: Vec<Option<Medium>> = media.collect::<std::result::Result<_, _>>()?;
     let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
@@ -106,7 +138,7 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     }
     request.vm.flavor = flavor(order, &machine, app).await?;
     submit(order, &v1::VmImport { dry_run: true, ..request.clone() }, app).await?;
-    let digests = package.verify(media.iter().flatten().chain(&cd), app.out)?;
+    let digests = package.verify(media.iter().flatten().chain(&cd), &app.out)?;
     for ((disk, medium), number) in request.disks.iter_mut().zip(&media).zip(1..) {
         let Some(medium) = medium else { continue };
         let image = upload(medium, &format!("{}-disk{number}", machine.name), &digests, app).await?;
@@ -335,7 +367,7 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
         .remedy(format!("give the VM another --name, or delete the image: scpctl image delete {name}")));
     }
     let about = v1::ImageUpload { name: name.into(), project: app.project(), ..Default::default() };
-    let (parts, _temporary) = medium.unpacked(app.out)?;
+    let (parts, _temporary) = medium.unpacked(&app.out)?;
     let image = image::send(app, &parts, &medium.data[0].name, &about).await?;
     let labels = BTreeMap::from([(IMPORT_SOURCE_LABEL.to_owned(), Some(source))]);
     client.label::<v1::Image>("images", &image.id, None, &labels).await?;

@@ -19,9 +19,10 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use scp_api::{
     audit::{AuditFound, AuditSearch},
     cluster::{
-        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
-        LiveNode, OpenFolder, OpenedFolder, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
-        TreatyTerms, VmCapture, VmStats,
+        Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
+        Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
+        SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture,
+        VmStats,
     },
     requests::{NodeRequest, Request},
     server::{Api, Options, PasswordCost, listen, password},
@@ -269,7 +270,7 @@ fn lacks<T>(what: &str) -> Result<T, ClusterError> {
 }
 
 #[async_trait]
-impl Cluster for TestCluster {
+impl Consensus for TestCluster {
     fn node(&self) -> NodeId {
         self.node
     }
@@ -306,58 +307,13 @@ impl Cluster for TestCluster {
         Agreement { leader, term: 1, applied, voters: vec![self.node], learners: Vec::new() }
     }
 
-    fn sign(&self, message: &[u8]) -> [u8; 64] {
-        self.key.sign(message).to_bytes()
+    async fn search_audit(&self, _: AuditSearch) -> Result<AuditFound, ClusterError> {
+        lacks("audit log")
     }
+}
 
-    async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
-        let obstacle = Some(Obstacle::Memory { needs: 512, free: 100, total: 1024 });
-        Ok(Explanation {
-            vm,
-            summary: "it waits: no node is feasible".into(),
-            nodes: vec![NodeVerdict { node: self.node, name: name("n1"), obstacle }],
-            remedy: Some("scpctl node uncordon n1".into()),
-        })
-    }
-
-    async fn take_image(&self, _: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
-        let mut bytes = Vec::new();
-        while let Some(chunk) = body.next().await {
-            bytes.extend_from_slice(
-                &chunk.map_err(|error| ClusterError::Internal { why: error.to_string() })?,
-            );
-        }
-        if bytes.starts_with(b"lies") {
-            let why = "the image has a backing file, which could be any file of the server".to_owned();
-            return Err(ClusterError::BadContent { code: "backing_file", why });
-        }
-        let digest = Digest(sha2::Sha256::digest(&bytes).into());
-        let size_bytes = bytes.len() as u64;
-        let format = ImageFormat::Raw;
-        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest: digest })
-    }
-
-    /// A guest that shouts back.
-    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
-    async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
-        let (ours, mut guest) = tokio::io::duplex(1024);
-        tokio::spawn(async move {
-            let _ = guest.write_all(b"login: ").await;
-            let mut line = vec![0; 1024];
-            while let Ok(count @ 1..) = guest.read(&mut line).await {
-                let _ = guest.write_all(&line[..count].to_ascii_uppercase()).await;
-            }
-        });
-        Ok(Box::new(ours))
-    }
-
-    async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
-        self.console(vm).await
-    }
-
+#[async_trait]
+impl Nodes for TestCluster {
     async fn send(&self, _: NodeId, request: NodeRequest, _: Duration) -> Result<Bytes, ClusterError> {
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => it.reply(&b"Linux version 6.1\r\nlogin: ".to_vec()),
@@ -390,6 +346,13 @@ impl Cluster for TestCluster {
         Err("this server sends no warnings".into())
     }
 
+    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
+}
+
+#[async_trait]
+impl Placement for TestCluster {
     fn without_spare_room(&self, _: &State) -> Option<(NodeId, VmId)> {
         None
     }
@@ -398,16 +361,61 @@ impl Cluster for TestCluster {
         Vec::new()
     }
 
-    async fn servers_there(&self, _: Vec<NodeId>) -> BTreeSet<NodeId> {
-        BTreeSet::new()
+    async fn explain(&self, _state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
+        let obstacle = Some(Obstacle::Memory { needs: 512, free: 100, total: 1024 });
+        Ok(Explanation {
+            vm,
+            summary: "it waits: no node is feasible".into(),
+            nodes: vec![NodeVerdict { node: self.node, name: name("n1"), obstacle }],
+            remedy: Some("scpctl node uncordon n1".into()),
+        })
+    }
+
+    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
+        lacks("scheduler")
+    }
+}
+
+#[async_trait]
+impl Credentials for TestCluster {
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.key.sign(message).to_bytes()
     }
 
     fn certificate(&self) -> Result<String, ClusterError> {
         lacks("certificate")
     }
 
-    fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
-        lacks("scheduler")
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        lacks("databases")
+    }
+
+    fn join_hint(&self) -> JoinHint {
+        JoinHint { ca_fingerprint: [7; 32], mesh_address: "10.0.0.1:7443".parse().unwrap() }
+    }
+
+    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
+        format!("SCP-{id}-{}", uuid::Uuid::from_bytes(*secret))
+    }
+}
+
+#[async_trait]
+impl Storage for TestCluster {
+    async fn take_image(&self, _: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = body.next().await {
+            bytes.extend_from_slice(
+                &chunk.map_err(|error| ClusterError::Internal { why: error.to_string() })?,
+            );
+        }
+        if bytes.starts_with(b"lies") {
+            let why = "the image has a backing file, which could be any file of the server".to_owned();
+            return Err(ClusterError::BadContent { code: "backing_file", why });
+        }
+        let digest = Digest(sha2::Sha256::digest(&bytes).into());
+        let size_bytes = bytes.len() as u64;
+        let format = ImageFormat::Raw;
+        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest: digest })
     }
 
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
@@ -426,6 +434,10 @@ impl Cluster for TestCluster {
         lacks("volumes")
     }
 
+    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        lacks("volumes")
+    }
+
     async fn open_backup_folder(&self, _: OpenFolder) -> Result<OpenedFolder, ClusterError> {
         lacks("folders for backups")
     }
@@ -436,6 +448,30 @@ impl Cluster for TestCluster {
 
     async fn read_backup(&self, _: ResourceId, _: SavedVolume) -> Result<(u64, ByteStream), ClusterError> {
         lacks("folders for backups")
+    }
+}
+
+#[async_trait]
+impl Connections for TestCluster {
+    async fn console(&self, _: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        let (ours, mut guest) = tokio::io::duplex(1024);
+        tokio::spawn(async move {
+            let _ = guest.write_all(b"login: ").await;
+            let mut line = vec![0; 1024];
+            while let Ok(count @ 1..) = guest.read(&mut line).await {
+                let _ = guest.write_all(&line[..count].to_ascii_uppercase()).await;
+            }
+        });
+        Ok(Box::new(ours))
+    }
+
+    /// A guest that shouts back.
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(vm).await
+    }
+
+    async fn connect(&self, vm: VmId, _: u16) -> Result<Box<dyn Duplex>, ClusterError> {
+        self.console(vm).await
     }
 
     async fn connect_database(&self, _: ResourceId) -> Result<Box<dyn Duplex>, ClusterError> {
@@ -449,11 +485,10 @@ impl Cluster for TestCluster {
     ) -> Result<Box<dyn Duplex>, ClusterError> {
         Err(ClusterError::NotFound { why: "no instance runs in this test".into() })
     }
+}
 
-    fn database_authority(&self) -> Result<String, ClusterError> {
-        lacks("databases")
-    }
-
+#[async_trait]
+impl Federation for TestCluster {
     async fn offer_treaty(&self, _: TreatyTerms, _: &str, _: &str) -> Result<String, ClusterError> {
         lacks("key for treaties")
     }
@@ -462,23 +497,7 @@ impl Cluster for TestCluster {
         lacks("key for treaties")
     }
 
-    async fn search_audit(&self, _: AuditSearch) -> Result<AuditFound, ClusterError> {
-        lacks("audit log")
-    }
-
     async fn ask_city(&self, _: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
         lacks("link to another city")
-    }
-
-    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
-        lacks("volumes")
-    }
-
-    fn join_hint(&self) -> JoinHint {
-        JoinHint { ca_fingerprint: [7; 32], mesh_address: "10.0.0.1:7443".parse().unwrap() }
-    }
-
-    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
-        format!("SCP-{id}-{}", uuid::Uuid::from_bytes(*secret))
     }
 }

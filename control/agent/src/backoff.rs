@@ -1,6 +1,6 @@
 //! Retry backoff: the agent's only retry policy.
 
-use scp_model::{NodeId, Unit, op::OpSubject};
+use scp_model::{NodeId, Unit, backoff::Backoff, op::OpSubject};
 
 /// The first pause, in milliseconds: most of what fails once (a lock, a busy engine) is over by then.
 pub const PAUSE_MS_MIN: u64 = 1_000;
@@ -17,7 +17,7 @@ pub(crate) const STORAGE_PAUSE_MS_MAX: u64 = 10_000;
 /// again together. 0 failures: no pause.
 pub(crate) fn pause_ms(node: NodeId, subject: OpSubject, failures: u32) -> u64 {
     let Some(doublings) = failures.checked_sub(1) else { return 0 };
-    let whole = PAUSE_MS_MIN.saturating_mul(1 << doublings.min(20)).min(PAUSE_MS_MAX);
+    let whole = Backoff::from_millis(PAUSE_MS_MIN, PAUSE_MS_MAX).pause_ms(doublings);
     let id = match subject {
         OpSubject::Image(image) => image.0.as_u128(),
         OpSubject::Disk(disk) => disk.0.as_u128(),

@@ -18,6 +18,7 @@ pub mod alert;
 pub mod annotation;
 pub mod app;
 pub mod approval;
+pub mod backoff;
 pub mod backup;
 pub mod command;
 pub mod database;

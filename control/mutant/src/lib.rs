@@ -259,25 +259,25 @@ pub const ALL: &[Mutation] = &[
     ),
     m(
         "suspended-city-asks",
-        "api/src/server/cities.rs",
+        "api/server/src/cities.rs",
         "A city that has suspended a treaty goes on asking.",
     ),
     m(
         "suspended-city-answers",
-        "api/src/server/cities.rs",
+        "api/server/src/cities.rs",
         "Links that are still open are answered after a suspension.",
     ),
     m(
         "old-treaty-believed",
-        "api/src/server/cities.rs",
+        "api/server/src/cities.rs",
         "A server that lags answers by the treaty that it knows.",
     ),
-    m("any-question-answered", "api/src/server/cities.rs", "What a treaty does not name is answered."),
-    m("any-project-shown", "api/src/server/cities.rs", "Projects are shown whatever their class."),
-    m("any-class-copied", "api/src/server/cities.rs", "Images are given away whatever their class."),
+    m("any-question-answered", "api/server/src/cities.rs", "What a treaty does not name is answered."),
+    m("any-project-shown", "api/server/src/cities.rs", "Projects are shown whatever their class."),
+    m("any-class-copied", "api/server/src/cities.rs", "Images are given away whatever their class."),
     m(
         "policy-ends-at-border",
-        "api/src/server/cities.rs",
+        "api/server/src/cities.rs",
         "An image goes to a country that its policy forbids.",
     ),
     m(

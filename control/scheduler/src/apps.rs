@@ -22,6 +22,7 @@ use scp_model::{
         order::{InstanceRun, Load},
         status::{Instance, Job, ReleasePhase, TaskPhase},
     },
+    backoff::Backoff,
     command::{AppStep, DeleteArchive, StepApp},
     database::MemberPhase,
     explain::Obstacle,
@@ -55,11 +56,11 @@ const BUILD_MS: u64 = 6 * 60 * MINUTE_MS;
 /// A release command cannot be cancelled, and all later releases wait for it.
 const RELEASE_MS: u64 = 60 * MINUTE_MS;
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
-/// The pause before a failed instance is replaced doubles between these.
-const RETRY_MS: std::ops::RangeInclusive<u64> = 2_000..=5 * MINUTE_MS;
+/// The pause before a failed instance is replaced.
+const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
 /// The first failures often have a passing cause, such as a full disk, so their pauses stay short.
 const EARLY_FAILURES: u32 = 24;
-const EARLY_RETRY_MS_MAX: u64 = 16_000;
+const EARLY_RETRY: Backoff = Backoff::from_millis(2_000, 16_000);
 /// For so long the load must have been high before an instance is added, and low before one is removed.
 pub const SCALE_UP_MS: u64 = 30_000;
 pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
@@ -201,12 +202,9 @@ impl<'a> Plan<'_, 'a> {
     /// Instances that have drained or failed, and those that no release needs any more.
     fn clear_away(&self) -> Option<AppStep> {
         let status = self.app.status;
-        let failures = status.failures.as_ref().map_or(0, |failures| failures.count.min(EARLY_FAILURES));
-        let pause_ms = (RETRY_MS.start() << failures.saturating_sub(1)).min(if failures < EARLY_FAILURES {
-            EARLY_RETRY_MS_MAX
-        } else {
-            *RETRY_MS.end()
-        });
+        let failures = status.failures.as_ref().map_or(0, |failures| failures.count);
+        let retry = if failures < EARLY_FAILURES { EARLY_RETRY } else { RETRY };
+        let pause_ms = retry.pause_ms(failures.saturating_sub(1));
         self.instances().find_map(|(epoch, instance)| {
             let is_current = [status.live, status.next].contains(&Some(instance.release));
             let has_served = status.releases.get(&instance.release)?.phase.was_live();

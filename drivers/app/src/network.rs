@@ -6,11 +6,14 @@ use std::{
     time::Duration,
 };
 
-use scp_host::namespace::{NAMES, Namespace};
+use scp_host::{
+    namespace::{NAMES, Namespace},
+    program,
+};
 use scp_model::app::{InstanceKey, order::InstanceCard};
 use tokio::process::Command;
 
-use crate::{layout::Spec, tool};
+use crate::layout::Spec;
 
 const CARD: &str = "eth0";
 const CARRIER_POLL: Duration = Duration::from_millis(50);
@@ -22,7 +25,7 @@ pub(crate) fn path(key: InstanceKey) -> PathBuf {
 }
 
 async fn ip(arguments: &str) -> io::Result<String> {
-    tool::run(Command::new("ip").args(arguments.split(' '))).await
+    program::run(Command::new("ip").args(arguments.split(' '))).await
 }
 
 /// Keeps a namespace that exists, because the router may have it open. The card is always new, so that its outer end is

@@ -17,6 +17,7 @@ use std::{
 use scp_host::{
     file::{make_dir, sync_dir},
     keys::VolumeKey,
+    program::{self, Limit},
 };
 use tokio::process::Command;
 
@@ -46,7 +47,7 @@ pub(crate) struct Mounted {
 }
 
 async fn tool(program: &str, words: &[&str]) -> io::Result<String> {
-    output_of(program, &Command::new(program).args(words).output().await?)
+    output_of(program, &program::output(Command::new(program).args(words), Limit::PROGRESS).await?)
 }
 
 fn output_of(program: &str, done: &Output) -> io::Result<String> {

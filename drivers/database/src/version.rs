@@ -8,6 +8,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use scp_host::program::blocking;
 use scp_model::{
     database::Engine,
     op::EnsureMember,
@@ -48,8 +49,7 @@ pub(crate) fn installed(engine: Engine) -> Option<String> {
 }
 
 fn printed(program: &Path) -> Option<String> {
-    let said = Command::new(program).arg("--version").output().ok()?;
-    let said = String::from_utf8_lossy(&said.stdout).into_owned();
+    let said = blocking::run(Command::new(program).arg("--version")).ok()?;
     let is_version =
         |word: &&str| word.starts_with(|first: char| first.is_ascii_digit()) && word.contains('.');
     // What follows a dash is the distribution's.

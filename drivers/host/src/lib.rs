@@ -6,6 +6,7 @@
 //! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
+//! | [`program`] | runs a program to its end, with a deadline or a progress check |
 //! | [`tripwire`] | detects other programs' writes to a process's file |
 //! | [`watchdog`] | tells a hung process from a busy one |
 //! | [`patience`] | time-outs that are longer on an overloaded server |
@@ -23,5 +24,6 @@ pub mod os;
 pub mod patience;
 pub mod priority;
 pub mod process;
+pub mod program;
 pub mod tripwire;
 pub mod watchdog;

@@ -5,6 +5,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use scp_host::program::{Limit, blocking};
+
 use crate::NetworkError;
 
 /// The longest complaint that is passed on: a batch may have one a line.
@@ -30,7 +32,7 @@ pub(crate) fn run(program: &str, args: &[&str], input: &str) -> Result<String, N
         // Beside reading: a tool that complains of every line would wait for us, and we for it. One that ends early says
         // why.
         scope.spawn(move || stdin.write_all(input.as_bytes()));
-        child.wait_with_output()
+        blocking::wait(child, Limit::PROGRESS)
     });
     let done = done.map_err(|error| failed(error.to_string()))?;
     if done.status.success() {

@@ -130,7 +130,7 @@ impl Sandboxes {
                 command.arg("--console-socket").arg(socket).stdout(Stdio::null()).stderr(Stdio::null())
             }
         };
-        if !command.arg(name).status().await?.success() {
+        if !crate::status(command.arg(name)).await?.success() {
             return Err(said(&log, "runc exec failed"));
         }
         let pid = i32::try_from(crate::read_pid(&pid)?).ok().and_then(Pid::from_raw);

@@ -31,12 +31,12 @@ use std::{
     io::{self, Write},
     os::{fd::OwnedFd, unix::fs::OpenOptionsExt},
     path::{Path, PathBuf},
-    process::{Output, Stdio},
+    process::{ExitStatus, Output, Stdio},
     time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use scp_host::{file::make_dir, priority, process};
+use scp_host::{file::make_dir, priority, process, program::Limit};
 use tokio::process::Command;
 
 pub use self::{
@@ -200,7 +200,7 @@ impl Sandboxes {
         create.arg("create").arg("--bundle").arg(&dir).arg("--pid-file").arg(&raw).arg(name);
         // Its first process keeps these open, and would keep ours.
         create.stdout(log.try_clone()?).stderr(log);
-        let done = pending::complete(&dir, async move { create.status().await }).await?;
+        let done = pending::complete(&dir, async move { status(&mut create).await }).await?;
         if !done.success() {
             return Err(said(&dir.join("log"), "runc create"));
         }
@@ -244,7 +244,8 @@ impl Sandboxes {
         Ok((command, file))
     }
 
-    /// Runs a program inside to its end. An error says what it said last.
+    /// Runs a program inside to its end. An error has its last message. The caller sets the limit: a client that waits for
+    /// its server shows no progress.
     pub async fn run(
         &self,
         name: &str,
@@ -252,7 +253,7 @@ impl Sandboxes {
         environment: &[(&str, &str)],
     ) -> io::Result<String> {
         let (mut command, _file) = self.exec(name, program, environment)?;
-        checked(command.kill_on_drop(true)).await
+        well(command.kill_on_drop(true).output().await?)
     }
 
     /// The same for one that reads and writes a file or a connection.
@@ -281,7 +282,7 @@ impl Sandboxes {
         let (failure, pid) =
             (format!("{} does not start", program.first().unwrap_or(&"nothing")), pid.to_owned());
         let start = async move {
-            if !command.status().await?.success() {
+            if !status(&mut command).await?.success() {
                 return Err(io::Error::other(failure));
             }
             process::note(read_pid(&raw)?, &pid)
@@ -336,7 +337,11 @@ fn last_words(text: &str) -> Option<String> {
 
 /// What a program said, if it ended well.
 async fn checked(command: &mut Command) -> io::Result<String> {
-    well(command.output().await?)
+    well(scp_host::program::output(command, Limit::PROGRESS).await?)
+}
+
+async fn status(runc: &mut Command) -> io::Result<ExitStatus> {
+    Ok(scp_host::program::wait(runc.spawn()?, Limit::PROGRESS).await?.status)
 }
 
 fn well(Output { status, stdout, stderr }: Output) -> io::Result<String> {

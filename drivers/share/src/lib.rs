@@ -164,13 +164,7 @@ fn own_command(program: &Path, word: &str, config: &impl Serialize) -> io::Resul
 
 /// Runs a program to its end. The error has what it printed.
 fn tool(command: &mut Command) -> io::Result<()> {
-    let program = command.get_program().display().to_string();
-    let output = command.output().map_err(|error| io::Error::other(format!("{program}: {error}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
-    Err(io::Error::other(format!("{program} failed ({}): {text}", output.status)))
+    scp_host::program::blocking::run(command).map(drop)
 }
 
 /// The logs are in memory, and what VMs send can make ganesha write to its own.

@@ -13,6 +13,7 @@
 
 use std::{fs, io, path::PathBuf, process::Command};
 
+use scp_host::program::blocking;
 use scp_model::ResourceId;
 use serde_json::{Value, json};
 
@@ -75,14 +76,9 @@ async fn begin(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::
     let size = copy.and_then(|copy| copy["image"]["virtual-size"].as_u64());
     let size = size.ok_or_else(|| io::Error::other("the copy does not tell its size"))?;
     let file = saved_file(paths, volume)?;
-    let made = Command::new("qemu-img")
-        .args(["create", "-q", "-f", "qcow2"])
-        .arg(&file)
-        .arg(size.to_string())
-        .output()?;
-    if !made.status.success() {
-        return Err(io::Error::other(format!("qemu-img: {}", String::from_utf8_lossy(&made.stderr).trim())));
-    }
+    blocking::run(
+        Command::new("qemu-img").args(["create", "-q", "-f", "qcow2"]).arg(&file).arg(size.to_string()),
+    )?;
     cut_off(paths, volume, monitor).await?;
     let nodes: [Value; 3] = [
         json!({ "driver": "qcow2", "node-name": SAVED, "file": { "driver": "file", "filename": file } }),

@@ -13,7 +13,11 @@ use std::{
 };
 
 use scp_drivers::disk::{link_base, sync_dir};
-use scp_host::{process, tripwire};
+use scp_host::{
+    process,
+    program::{Limit, blocking},
+    tripwire,
+};
 use scp_model::{
     Epoch, ResourceId,
     volume::{Defect, Mark},
@@ -390,7 +394,10 @@ fn ends_early(disk: &Path) -> io::Result<bool> {
         return Ok(true);
     }
     let image = json!({ "driver": "qcow2", "backing": null, "file": { "driver": "file", "filename": disk } });
-    let checked = Command::new("qemu-img").arg("check").arg(format!("json:{image}")).output()?;
+    let checked = blocking::output(
+        Command::new("qemu-img").arg("check").arg(format!("json:{image}")),
+        Limit::PROGRESS,
+    )?;
     Ok(String::from_utf8_lossy(&checked.stderr).contains("exceeding the end of the file"))
 }
 

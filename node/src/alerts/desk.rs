@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use scp_api::v1::{self, Health, Notice, NoticeEvent};
+use scp_client::v1::{self, Health, Notice, NoticeEvent};
 use scp_model::{Timestamp, alert::Told};
 use scp_state::alert_queue::AlertQueue;
 

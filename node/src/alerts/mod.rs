@@ -24,15 +24,14 @@ use std::{
     time::Duration,
 };
 
-use scp_api::{
-    cluster::Cluster,
-    server::seen_here,
-    v1::{Notice, NoticeEvent},
-};
+use scp_api::server::seen_here;
+use scp_client::v1::{Notice, NoticeEvent};
+use scp_cluster::Cluster;
 use scp_codec as codec;
 use scp_model::{
     Actor, Command, ResourceId,
     alert::{Alert, Told},
+    backoff::Backoff,
     command::ChangeResource,
     resource::{Resource, Spec},
 };
@@ -55,9 +54,8 @@ use crate::{
 const INTERVAL: Duration = Duration::from_secs(5);
 /// A node that has heard so recently that it has everything knows that there is a majority, and so a leader.
 const CURRENT_MS_MAX: u64 = 5_000;
-/// Before the next try at an address that did not take something; doubled each time.
-const PAUSE_MIN: Duration = Duration::from_secs(15);
-const PAUSE_MAX: Duration = Duration::from_secs(900);
+/// The pause before the next try at an address that has refused an alert.
+const RETRY: Backoff = Backoff::from_millis(15_000, 900_000);
 /// What was sent and could not be noted in the state.
 const FILE: &str = "alerts";
 const FILE_VERSION: u16 = 1;
@@ -281,7 +279,7 @@ impl Memory {
         }
         let before = self.refuses.remove(&alert);
         if let Some(why) = failure {
-            let pause = before.map_or(PAUSE_MIN, |before| (before.pause * 2).min(PAUSE_MAX));
+            let pause = RETRY.after(before.map(|before| before.pause));
             self.refuses.insert(alert, Refuses { why, pause, until: Instant::now() + pause });
         }
     }

@@ -6,7 +6,7 @@ use lettre::{
     AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor,
     message::header::{ContentType, HeaderName, HeaderValue},
 };
-use scp_api::{
+use scp_client::{
     input::alert::{self, Destination},
     v1::{Notice, NoticeEvent, Severity},
 };

@@ -41,7 +41,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_api::audit::{AuditCheck, AuditFound, AuditSearch};
+use scp_cluster::audit::{AuditCheck, AuditFound, AuditSearch};
 use scp_model::{Digest, Timestamp};
 use scp_state::{State, audit::Audited};
 

@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
 use futures::future::join_all;
-use scp_api::{audit::CHECK_SERVICE, cluster::Cluster, server::exchange_audit_hashes};
-use scp_model::{Actor, Command, Level, ResourceId, treaty::Treaty};
+use scp_api::server::exchange_audit_hashes;
+use scp_cluster::{Cluster, audit::CHECK_SERVICE};
+use scp_model::{Actor, Command, Level, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 
 use super::Archive;
@@ -20,9 +21,9 @@ const CHECK_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Doubles until both cities have countersigned.
-const EXCHANGE_RETRY_MIN: Duration = Duration::from_secs(1);
-/// For a partner that does not answer.
+/// The pauses until both cities have countersigned.
+const EXCHANGE_RETRY: Backoff = Backoff { first: Duration::from_secs(1), longest: EXCHANGE_INTERVAL };
+/// The longest pause for a partner that does not answer.
 const EXCHANGE_RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Verifies this node's files continuously, and fails for as long as they are changed.
@@ -90,10 +91,10 @@ impl Countersigner {
 
     /// Returns the pause before the next exchange.
     async fn exchange(&self, treaty: ResourceId) -> Duration {
-        let longer = self.due.get(&treaty).map_or(EXCHANGE_RETRY_MIN, |(_, pause)| *pause * 2);
+        let longer = EXCHANGE_RETRY.after(self.due.get(&treaty).map(|(_, pause)| *pause));
         match self.store(treaty).await {
             Ok(true) => EXCHANGE_INTERVAL,
-            Ok(false) => longer.min(EXCHANGE_INTERVAL),
+            Ok(false) => longer,
             Err(why) => {
                 tracing::debug!(%treaty, why, "no audit hashes were exchanged");
                 longer.min(EXCHANGE_RETRY_MAX)
@@ -137,6 +138,6 @@ impl Service for Countersigner {
     }
 
     async fn wait(&mut self) {
-        sleep(EXCHANGE_RETRY_MIN).await;
+        sleep(EXCHANGE_RETRY.first).await;
     }
 }

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use scp_cluster::ClusterError;
 use scp_mesh::Transport;
 use scp_model::Answer;
 use scp_raft::Raft;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::proposer::{Try, attempt_many};
-use scp_api::cluster::ClusterError;
 
 /// Batches in progress: one is being replicated while another travels.
 const BATCHES_MAX: usize = 2;

@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use futures::future::join_all;
-use scp_api::local::{LocalRecovery, LocalRemaining};
+use scp_client::local::{LocalRecovery, LocalRemaining};
 use scp_model::{
     Actor, Command, NodeId,
     command::{HoldEvacuation, MarkNodeDown},

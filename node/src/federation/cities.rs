@@ -29,11 +29,9 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use scp_api::{
-    cluster::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE},
-    server::FromCity,
-    v1,
-};
+use scp_api::server::FromCity;
+use scp_client::v1;
+use scp_cluster::{CityQuestion, ClusterError, CutLink, NO_TREATY_HERE};
 use scp_mesh::{CityLink, Duplex, Mesh, city::Vouching};
 use scp_model::{
     Actor, Command, Kind, Level, ResourceId, ResourceKey, command::ChangeResource, resource::Spec,

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
-use scp_api::{input::text, v1::Time};
+use scp_client::{input::text, v1::Time};
 use scp_mesh::{Identity, certificate};
 use scp_model::{CityId, Country, Name, Timestamp};
 use scp_state::treaty::{self, Signatory, Signed, SignedTreaty};

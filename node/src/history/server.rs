@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use scp_api::history::Reading;
+use scp_cluster::history::Reading;
 
 /// `USER_HZ`, which is the same on all architectures that Debian has.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -74,7 +74,8 @@ fn network(dev: &str, counts: impl Fn(&str) -> bool) -> Option<(f64, f64)> {
 
 #[cfg(test)]
 mod tests {
-    use scp_api::{history::measures, v1::HistoryKind};
+    use scp_client::v1::HistoryKind;
+    use scp_cluster::history::measures;
 
     use super::*;
 

@@ -15,10 +15,8 @@ use std::{
     time::Duration,
 };
 
-use scp_api::{
-    history::{Object, Row},
-    v1::HistoryRange,
-};
+use scp_client::v1::HistoryRange;
+use scp_cluster::history::{Object, Row};
 
 /// Their files take 224 MiB. Those that were written longest ago are deleted first.
 pub(super) const OBJECTS_MAX: usize = 4096;
@@ -154,7 +152,8 @@ fn decode(slot: &[u8; SLOT_BYTES], step: u64) -> Option<Cells> {
 mod tests {
     use std::time::SystemTime;
 
-    use scp_api::{history::measures, v1::HistoryKind};
+    use scp_client::v1::HistoryKind;
+    use scp_cluster::history::measures;
     use scp_model::NodeId;
 
     use super::*;

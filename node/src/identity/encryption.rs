@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use async_trait::async_trait;
-use scp_api::cluster::{KeyStanding, UNLOCK_SERVICE};
+use scp_cluster::{KeyStanding, UNLOCK_SERVICE};
 use scp_drivers::{Driver, DriverError};
 use scp_host::keys::Keyring;
 use scp_keys::{City, Custody, Dealer, Part, Share, View};

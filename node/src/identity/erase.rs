@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use scp_api::local::LocalRemnant;
+use scp_client::local::LocalRemnant;
 
 /// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
 const FOLDERS: [(&str, &str); 15] = [

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use data_encoding::BASE64URL_NOPAD;
-use scp_api::cluster::ClusterError;
+use scp_cluster::ClusterError;
 use scp_drivers::{Driver, DriverError};
 use scp_host::keys::{Keyring, Locked};
 use scp_model::{

@@ -10,13 +10,13 @@ use async_trait::async_trait;
 use axum::{body::Body, http};
 use bytes::Bytes;
 use futures::{TryStreamExt, future::join_all};
-use scp_api::{
+use scp_cluster::{
+    Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
+    Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
+    PoolTraffic, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms,
+    VmCapture,
     audit::{AuditFound, AuditSearch},
-    cluster::{
-        Agreement, ByteStream, CityQuestion, Cluster, ClusterError, Consistency, Contact, Duplex, JoinHint,
-        LiveNode, OpenFolder, OpenedFolder, PoolTraffic, SavedVolume, ServerCopy, ServiceHealth,
-        SignedTreaty, Snapshot, TreatyTerms, VmCapture, node_of,
-    },
+    node_of,
     requests::{AttachDisk, FormatDisk, NodeRequest},
 };
 use scp_mesh::{Identity, Lane, NodeKey};
@@ -25,8 +25,7 @@ use scp_model::{
     VmId,
     alert::Alert,
     app::InstanceKey,
-    command::AddDisk,
-    command::{RemoveDisk, RemoveNode},
+    command::{AddDisk, RemoveDisk, RemoveNode},
     disk::{DEFAULT_SAN, DiskSeen},
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
@@ -109,7 +108,7 @@ impl ClusterAccess {
 }
 
 #[async_trait]
-impl Cluster for ClusterAccess {
+impl Consensus for ClusterAccess {
     fn node(&self) -> NodeId {
         self.me()
     }
@@ -157,10 +156,6 @@ impl Cluster for ClusterAccess {
         self.proposer.published.applied()
     }
 
-    fn leader(&self) -> Option<NodeId> {
-        self.proposer.raft.status().borrow().leader
-    }
-
     fn agreement(&self) -> Agreement {
         let status = self.proposer.raft.status().borrow().clone();
         Agreement {
@@ -172,6 +167,17 @@ impl Cluster for ClusterAccess {
         }
     }
 
+    fn leader(&self) -> Option<NodeId> {
+        self.proposer.raft.status().borrow().leader
+    }
+
+    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
+        audit::search(self.audit.clone(), search, self.now()).await.map_err(internal)
+    }
+}
+
+#[async_trait]
+impl Nodes for ClusterAccess {
     async fn send(
         &self,
         node: NodeId,
@@ -235,14 +241,6 @@ impl Cluster for ClusterAccess {
             .await
     }
 
-    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)> {
-        scp_scheduler::without_spare_room(state)
-    }
-
-    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying> {
-        scp_scheduler::staying(state, node)
-    }
-
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId> {
         let state = self.proposer.published.state();
         let known = nodes.iter().filter_map(|id| state.nodes.get(id));
@@ -252,49 +250,16 @@ impl Cluster for ClusterAccess {
         }));
         asked.await.into_iter().flatten().collect()
     }
+}
 
-    fn sign(&self, message: &[u8]) -> [u8; 64] {
-        self.key.sign(message)
+#[async_trait]
+impl Placement for ClusterAccess {
+    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)> {
+        scp_scheduler::without_spare_room(state)
     }
 
-    async fn offer_treaty(
-        &self,
-        terms: TreatyTerms,
-        controller: &str,
-        by: &str,
-    ) -> Result<String, ClusterError> {
-        let identity = self.identity()?;
-        Ok(treaty::offer(terms, controller, &self.signer(&identity, by)?))
-    }
-
-    async fn sign_treaty(
-        &self,
-        document: &str,
-        controller: Option<&str>,
-        by: &str,
-    ) -> Result<SignedTreaty, ClusterError> {
-        let identity = self.identity()?;
-        let signed = treaty::accept(document, controller, &self.signer(&identity, by)?);
-        signed.map_err(|error| ClusterError::BadContent { code: "treaty", why: error.to_string() })
-    }
-
-    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError> {
-        audit::search(self.audit.clone(), search, self.now()).await.map_err(internal)
-    }
-
-    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
-        self.cities.ask(question).await
-    }
-
-    fn open_secret(&self, key: scp_model::keys::KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
-        Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
-    }
-
-    fn certificate(&self) -> Result<String, ClusterError> {
-        // From its file: it is renewed every few days.
-        let identity = self.issuer.directory.load().map_err(|error| internal(error.to_string()))?;
-        let missing = || ClusterError::NotFound { why: "this server has no certificate yet".into() };
-        identity.map(|identity| identity.certificate_pem().to_owned()).ok_or_else(missing)
+    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying> {
+        scp_scheduler::staying(state, node)
     }
 
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError> {
@@ -311,13 +276,57 @@ impl Cluster for ClusterAccess {
             why: format!("{} {} does not exist", key.kind.word(), key.id),
         })
     }
+}
 
+#[async_trait]
+impl Credentials for ClusterAccess {
+    fn sign(&self, message: &[u8]) -> [u8; 64] {
+        self.key.sign(message)
+    }
+
+    fn open_secret(&self, key: scp_model::keys::KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
+        Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
+    }
+
+    fn certificate(&self) -> Result<String, ClusterError> {
+        // From its file: it is renewed every few days.
+        let identity = self.issuer.directory.load().map_err(|error| internal(error.to_string()))?;
+        let missing = || ClusterError::NotFound { why: "this server has no certificate yet".into() };
+        identity.map(|identity| identity.certificate_pem().to_owned()).ok_or_else(missing)
+    }
+
+    fn database_authority(&self) -> Result<String, ClusterError> {
+        let why = "this server has no certificate of the city's authority yet; ask another one".into();
+        let https = self.issuer.directory.load_https().map_err(internal)?;
+        https.map(|https| https.authority_pem()).ok_or(ClusterError::NotFound { why })
+    }
+
+    fn join_hint(&self) -> JoinHint {
+        let present = crate::issuer::fingerprint(&self.proposer.published.state());
+        JoinHint {
+            ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |it| it.0),
+            ..self.join_hint
+        }
+    }
+
+    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
+        let authority = Digest(self.join_hint().ca_fingerprint);
+        scp_mesh::JoinToken { id, secret: scp_mesh::token::JoinSecret(*secret), authority }.to_string()
+    }
+}
+
+#[async_trait]
+impl Storage for ClusterAccess {
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
         self.engines.images.take(image, body).await.map_err(not_taken)
     }
 
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
         self.engines.images.take_disk(image, body).await.map_err(not_taken)
+    }
+
+    fn conversion_percent(&self, image: ImageId) -> Option<u8> {
+        self.engines.images.conversion_percent(image)
     }
 
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
@@ -349,10 +358,6 @@ impl Cluster for ClusterAccess {
 
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {
         self.engines.images.firmware(image).await
-    }
-
-    fn conversion_percent(&self, image: ImageId) -> Option<u8> {
-        self.engines.images.conversion_percent(image)
     }
 
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
@@ -403,7 +408,10 @@ impl Cluster for ClusterAccess {
     ) -> Result<(u64, ByteStream), ClusterError> {
         folders::read(&self.proposer, &self.service.keyring(), schedule, backup).await
     }
+}
 
+#[async_trait]
+impl Connections for ClusterAccess {
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError> {
         let node = self.node_of(vm)?;
         if node == self.me() {
@@ -451,23 +459,32 @@ impl Cluster for ClusterAccess {
         let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
     }
+}
 
-    fn database_authority(&self) -> Result<String, ClusterError> {
-        let why = "this server has no certificate of the city's authority yet; ask another one".into();
-        let https = self.issuer.directory.load_https().map_err(internal)?;
-        https.map(|https| https.authority_pem()).ok_or(ClusterError::NotFound { why })
+#[async_trait]
+impl Federation for ClusterAccess {
+    async fn offer_treaty(
+        &self,
+        terms: TreatyTerms,
+        controller: &str,
+        by: &str,
+    ) -> Result<String, ClusterError> {
+        let identity = self.identity()?;
+        Ok(treaty::offer(terms, controller, &self.signer(&identity, by)?))
     }
 
-    fn join_hint(&self) -> JoinHint {
-        let present = crate::issuer::fingerprint(&self.proposer.published.state());
-        JoinHint {
-            ca_fingerprint: present.map_or(self.join_hint.ca_fingerprint, |it| it.0),
-            ..self.join_hint
-        }
+    async fn sign_treaty(
+        &self,
+        document: &str,
+        controller: Option<&str>,
+        by: &str,
+    ) -> Result<SignedTreaty, ClusterError> {
+        let identity = self.identity()?;
+        let signed = treaty::accept(document, controller, &self.signer(&identity, by)?);
+        signed.map_err(|error| ClusterError::BadContent { code: "treaty", why: error.to_string() })
     }
 
-    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
-        let authority = Digest(self.join_hint().ca_fingerprint);
-        scp_mesh::JoinToken { id, secret: scp_mesh::token::JoinSecret(*secret), authority }.to_string()
+    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError> {
+        self.cities.ask(question).await
     }
 }

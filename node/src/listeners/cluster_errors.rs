@@ -1,6 +1,6 @@
 //! Converts driver, mesh and Raft failures to API errors.
 
-use scp_api::cluster::ClusterError;
+use scp_cluster::ClusterError;
 use scp_drivers::{DriverError, console::ConsoleError, images::TakeError};
 use scp_mesh::{MeshError, Refusal, RefusalKind};
 use scp_model::{Name, NodeId, ResourceId};

@@ -18,13 +18,13 @@ use axum::{
     routing::{get, post},
 };
 use data_encoding::BASE32_NOPAD;
-use scp_api::{
+use scp_api::server::{PasswordCost, password, release_node};
+use scp_client::{
     input::address,
     local::{
         LocalInit, LocalInitialised, LocalJoin, LocalJoined, LocalLeft, LocalLocate, LocalRecovered,
         LocalRecovery, LocalStatus,
     },
-    server::{PasswordCost, password, release_node},
     v1::{self, PROBLEM_JSON, Problem},
 };
 use scp_mesh::JoinToken;

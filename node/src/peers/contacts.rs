@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use scp_api::cluster::{Contact, Standing};
+use scp_cluster::{Contact, Standing};
 use scp_keys::Custody;
 use scp_mesh::MeshError;
 use scp_model::{NodeId, ResourceId, Timestamp, op::Failing};
@@ -44,7 +44,7 @@ pub struct Contacts {
     failing: watch::Receiver<Vec<Failing>>,
     undelivered: watch::Sender<BTreeMap<ResourceId, String>>,
     /// Partner cities that this node, as the leader, cannot reach.
-    pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_api::cluster::CutLink>>,
+    pub cut_links: watch::Sender<BTreeMap<ResourceId, scp_cluster::CutLink>>,
     /// Locked while others are asked: who comes meanwhile waits for the same answers.
     known: Mutex<Known>,
 }
@@ -98,7 +98,7 @@ impl Contacts {
                 .health()
                 .into_iter()
                 .filter(|it| {
-                    it.keeps_failing() || (it.name == scp_api::audit::CHECK_SERVICE && it.error.is_some())
+                    it.keeps_failing() || (it.name == scp_cluster::audit::CHECK_SERVICE && it.error.is_some())
                 })
                 .collect(),
             keys: self

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_api::{
-    cluster::VmStats,
-    native::Native,
+use scp_api::native::Native;
+use scp_cluster::{
+    VmStats,
     requests::{NodeRequest, Request},
 };
 use scp_drivers::console::ConsoleError;
@@ -20,8 +20,7 @@ use scp_model::{Level, NodeId, ResourceId, VmId};
 
 use crate::{
     admit::Admitter,
-    audit,
-    audit::Archive,
+    audit::{self, Archive},
     chunks::{self, Engines},
     cities::Cities,
     contacts::Contacts,

@@ -1,11 +1,11 @@
 //! What nodes ask each other beside Raft and gossip: typed requests on the forward lane, chunks on the bulk lane, and the
-//! purposes of byte streams. [`scp_api::requests`] describes the format, and has the requests that the API sends.
+//! purposes of byte streams. [`scp_cluster::requests`] describes the format, and has the requests that the API sends.
 
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use scp_api::{
-    cluster::{SavedVolume, Standing},
+use scp_cluster::{
+    SavedVolume, Standing,
     requests::{Request, VERSION},
 };
 use scp_codec::{CodecError, decode, encode};
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::audit::missed::{Gap, Page};
 
-scp_api::requests! {
+scp_cluster::requests! {
     /// What only nodes ask of each other.
     pub enum PeerRequest {
         /// Commits a log entry. Only the leader can.
@@ -163,8 +163,8 @@ pub(crate) fn unreadable(error: &CodecError) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use scp_api::{
-        cluster::LeftVms,
+    use scp_cluster::{
+        LeftVms,
         requests::{CheckAudit, NodeRequest, Reboot},
     };
 

@@ -1,8 +1,9 @@
 //! Reads the state of software RAID arrays, network bonds and SMART.
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, time::Duration};
 
-use scp_api::server_health::ServerProblem;
+use scp_cluster::server_health::ServerProblem;
+use scp_host::program::{Limit, blocking};
 use serde_json::Value;
 
 pub(super) fn degraded() -> Vec<ServerProblem> {
@@ -34,7 +35,8 @@ fn members_down(bond: &str, status: &str) -> Vec<ServerProblem> {
 pub(super) fn failing_disks() -> Vec<ServerProblem> {
     failing(|arguments| {
         // The exit status is a bit mask that is also set for a failing disk.
-        let output = Command::new("timeout").args(["60", "smartctl", "--json"]).args(arguments).output();
+        let limit = Limit::Deadline(Duration::from_secs(60));
+        let output = blocking::output(Command::new("smartctl").arg("--json").args(arguments), limit);
         output.ok().and_then(|output| serde_json::from_slice(&output.stdout).ok()).unwrap_or_default()
     })
 }

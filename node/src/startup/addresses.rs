@@ -1,7 +1,8 @@
 //! The addresses of this server.
 
-use std::{collections::BTreeSet, net::IpAddr, process::Stdio};
+use std::{collections::BTreeSet, net::IpAddr};
 
+use scp_host::program;
 use serde::Deserialize;
 use tokio::process::Command;
 
@@ -23,9 +24,9 @@ struct Address {
 /// Those beside `own` at which others could reach it; none where `ip` cannot tell.
 pub async fn others(own: IpAddr) -> Vec<String> {
     let mut ip = Command::new("ip");
-    ip.args(["-json", "address", "show", "up", "scope", "global"]).stdin(Stdio::null()).kill_on_drop(true);
-    match ip.output().await {
-        Ok(output) => read(&output.stdout, own),
+    ip.args(["-json", "address", "show", "up", "scope", "global"]);
+    match program::run(&mut ip).await {
+        Ok(output) => read(output.as_bytes(), own),
         Err(error) => {
             tracing::debug!(%error, "`ip` cannot be run");
             Vec::new()

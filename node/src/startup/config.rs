@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use scp_api::{input::text, local::SOCKET_PATH};
+use scp_client::{input::text, local::SOCKET_PATH};
 use scp_model::{Country, Name};
 use scp_network::OvsOptions;
 use serde::Deserialize;

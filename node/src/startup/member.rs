@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 use anyhow::{Context, Result, bail};
 use axum::Router;
 use scp_api::{
-    cluster::{Cluster, JoinHint},
     native::Native,
     server::{Api, Options},
 };
+use scp_cluster::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
 use scp_model::NodeId;
 use scp_raft::{FileDisk, StartError};

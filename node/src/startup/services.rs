@@ -17,7 +17,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
-use scp_api::cluster::ServiceHealth;
+use scp_cluster::ServiceHealth;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

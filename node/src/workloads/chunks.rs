@@ -7,7 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use scp_api::cluster::ByteStream;
+use scp_cluster::ByteStream;
 use scp_database::Databases;
 use scp_drivers::{ChunkSource, Connections, Driver, DriverError, Hypervisor, Images, images::TakeError};
 use scp_mesh::{Lane, Refusal, RefusalKind, Transport};

@@ -3,7 +3,8 @@
 use std::{fs, time::Duration};
 
 use futures::future::join_all;
-use scp_api::cluster::LeftVms;
+use scp_cluster::LeftVms;
+use scp_host::program::{self, Limit};
 use tokio::process::Command;
 
 use crate::{
@@ -43,7 +44,8 @@ pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
 }
 
 pub(crate) async fn systemctl(verb: &str) -> Result<(), String> {
-    let output = Command::new("systemctl").arg(verb).output().await.map_err(|error| error.to_string())?;
+    let output = program::output(Command::new("systemctl").arg(verb), Limit::PROGRESS).await;
+    let output = output.map_err(|error| error.to_string())?;
     if output.status.success() {
         Ok(())
     } else {

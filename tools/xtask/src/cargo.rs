@@ -45,7 +45,7 @@ pub fn use_programs_of_tests() {
     TESTS_ARE_BUILT.store(true, Ordering::Relaxed);
 }
 
-/// Compiles `scpd`, `scpctl` and `scp-chaos`, and says where they are. `SCP_BINARIES` names a directory with others, for
+/// Compiles `scpd` and `scpctl`, and says where they are. `SCP_BINARIES` names a directory with others, for
 /// example of a release, that are used as they are.
 pub fn build_binaries() -> Result<Binaries> {
     build_binaries_with(&[])
@@ -56,12 +56,21 @@ pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("SCP_BINARIES").map(PathBuf::from) {
         return binaries_in(&dir);
     }
-    let selected: &[&str] = match TESTS_ARE_BUILT.load(Ordering::Relaxed) {
-        true => &["--workspace", "--bins", "--tests"],
-        false => &["--package", "scp-node", "--package", "scp-cli", "--package", "scp-chaos", "--bins"],
-    };
-    run(cargo(&["build", "--locked"]).args(selected).args(options))?;
+    build_programs(&["--package", "scp-node", "--package", "scp-cli"], options)?;
     binaries_in(&target_dir()?.join("debug"))
+}
+
+/// Compiles `scp-chaos`, and returns its path.
+pub fn build_chaos() -> Result<PathBuf> {
+    // With the other two, so that their dependencies have the same features.
+    build_programs(&["--package", "scp-node", "--package", "scp-cli", "--package", "scp-chaos"], &[])?;
+    Ok(target_dir()?.join("debug/scp-chaos"))
+}
+
+fn build_programs(packages: &[&str], options: &[&str]) -> Result<()> {
+    let selected =
+        if TESTS_ARE_BUILT.load(Ordering::Relaxed) { &["--workspace", "--tests"] } else { packages };
+    run(cargo(&["build", "--locked", "--bins"]).args(selected).args(options))
 }
 
 /// The two in a directory.

@@ -89,7 +89,7 @@ pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Resul
     let dir_of =
         |binaries: &Binaries| binaries.scpd.parent().map(Path::to_owned).context("scpd lies in a directory");
     let names = if options.names.is_empty() { &known } else { &options.names };
-    let mut command = Command::new(cargo::target_dir()?.join("debug/scp-chaos"));
+    let mut command = Command::new(cargo::build_chaos()?);
     command.current_dir(cargo::root()).arg("--binaries").arg(dir_of(&binaries)?).arg("--guest").arg(guest);
     if let Some(released) = released {
         command.arg("--released").arg(dir_of(released)?);

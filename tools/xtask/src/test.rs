@@ -94,10 +94,16 @@ const NIGHTLY: &[TestStep] = &[
     ("shutdown", || demo_part(args::Part::Shutdown)),
 ];
 
-/// So many of the slowest tests and steps are told at the end.
+/// It needs no root and no servers. The step `tests` includes it.
+const QUICK: TestStep = ("quick", quick);
+/// The crates whose tests start no server, mount nothing and change no owner.
+const UNPRIVILEGED: &str =
+    "model codec state scheduler agent raft mesh client cluster server openstack api package chronicle";
+
+/// So many of the slowest tests are listed at the end.
 const SLOWEST: usize = 10;
 
-/// Seconds and names of all that ran.
+/// The seconds and the name of each test that has passed.
 static TIMES: Mutex<Vec<(f64, String)>> = Mutex::new(Vec::new());
 
 /// The step `lints` follows, and can start beside the tests once they are compiled.
@@ -109,7 +115,7 @@ fn took(seconds: f64, name: &str) {
 
 /// Names of the steps.
 pub fn steps() -> impl Iterator<Item = &'static str> {
-    STEPS.iter().chain(NIGHTLY).map(|(name, _)| *name)
+    STEPS.iter().chain([&QUICK]).chain(NIGHTLY).map(|(name, _)| *name)
 }
 
 /// Names of the steps that only `cargo xtask nightly` runs by default.
@@ -160,7 +166,8 @@ fn time_of(line: &str) -> Option<(f64, &str, bool)> {
 
 /// Runs the steps of these names, or all but those of the night.
 pub fn test(names: &[String]) -> Result<()> {
-    let named = STEPS.iter().chain(NIGHTLY).filter(|(name, _)| names.iter().any(|it| it == name));
+    let named =
+        STEPS.iter().chain([&QUICK]).chain(NIGHTLY).filter(|(name, _)| names.iter().any(|it| it == name));
     let steps: Vec<_> = if names.is_empty() { STEPS.iter().collect() } else { named.collect() };
     run(&steps)
 }
@@ -171,9 +178,12 @@ pub fn nightly() -> Result<()> {
 }
 
 fn run(steps: &[&TestStep]) -> Result<()> {
-    packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Runtimes, Step::Servers])?;
-    // What an earlier run, broken off, may have kept.
-    end_kept()?;
+    let has_cities = steps.iter().any(|step| step.0 != QUICK.0);
+    if has_cities {
+        packages::install(&[Step::Build, Step::Browser, Step::Guest, Step::Runtimes, Step::Servers])?;
+        // What an earlier run, broken off, may have kept.
+        end_kept()?;
+    }
     let (first, later): (Vec<&TestStep>, Vec<_>) = steps.iter().partition(|step| ALONE.contains(&step.0));
     let (beside, rest): (Vec<&TestStep>, Vec<_>) =
         later.into_iter().partition(|step| BESIDE.contains(&step.0));
@@ -184,10 +194,13 @@ fn run(steps: &[&TestStep]) -> Result<()> {
         outcomes.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     });
     let mut counts = Counts::default();
-    outcomes.iter().for_each(|outcome| counts.add(outcome.0));
-    let failed: Vec<String> = outcomes.into_iter().filter_map(|outcome| outcome.1).collect();
-    end_kept()?;
-    progress!("the slowest:\n{}", slowest());
+    outcomes.iter().for_each(|outcome| counts.add(outcome.counts));
+    if has_cities {
+        end_kept()?;
+    }
+    let times: String = outcomes.iter().map(|it| time_line(it.seconds, it.step)).collect();
+    progress!("the slowest tests:\n{}the steps:\n{times}", slowest());
+    let failed: Vec<String> = outcomes.into_iter().filter_map(|outcome| outcome.error).collect();
     println!("{} passed, {} failed", counts.passed, counts.failed);
     match failed.is_empty() {
         true => Ok(()),
@@ -195,17 +208,21 @@ fn run(steps: &[&TestStep]) -> Result<()> {
     }
 }
 
-/// Returns each step's counts, and its error if it has failed.
-fn run_in_order(steps: &[&TestStep]) -> Vec<(Counts, Option<String>)> {
+struct Outcome {
+    step: &'static str,
+    seconds: f64,
+    counts: Counts,
+    error: Option<String>,
+}
+
+fn run_in_order(steps: &[&TestStep]) -> Vec<Outcome> {
     let mut outcomes = Vec::new();
     for (index, (name, step)) in steps.iter().enumerate() {
         progress::name_step(name);
         progress!("=== {name}");
         ARE_LINTS_DUE.store(steps.get(index + 1).is_some_and(|next| next.0 == "lints"), Relaxed);
         let begun = now();
-        let done = step();
-        took(begun.elapsed().as_secs_f64(), &format!("the step {name}"));
-        outcomes.push(match done {
+        let (counts, error) = match step() {
             Ok(counts) => {
                 progress!("=== {name}: passed");
                 (counts, None)
@@ -215,7 +232,8 @@ fn run_in_order(steps: &[&TestStep]) -> Vec<(Counts, Option<String>)> {
                 let counts = error.downcast_ref::<Failed>().map_or(ONE_FAILED, |failed| failed.0);
                 (counts, Some(format!("{name}: {error:#}")))
             }
-        });
+        };
+        outcomes.push(Outcome { step: name, seconds: begun.elapsed().as_secs_f64(), counts, error });
     }
     progress::name_step("");
     outcomes
@@ -224,8 +242,11 @@ fn run_in_order(steps: &[&TestStep]) -> Vec<(Counts, Option<String>)> {
 fn slowest() -> String {
     let mut times = TIMES.lock().unwrap_or_else(PoisonError::into_inner).clone();
     times.sort_by(|(a, _), (b, _)| b.total_cmp(a));
-    let lines = times.iter().take(SLOWEST).map(|(seconds, name)| format!("{seconds:9.1} s  {name}\n"));
-    lines.collect()
+    times.iter().take(SLOWEST).map(|(seconds, name)| time_line(*seconds, name)).collect()
+}
+
+fn time_line(seconds: f64, name: &str) -> String {
+    format!("{seconds:9.1} s  {name}\n")
 }
 
 fn end_kept() -> Result<()> {
@@ -260,11 +281,28 @@ impl std::fmt::Display for Failed {
 
 impl std::error::Error for Failed {}
 
+/// nextest runs each test in its own process, and reports its time. Without it, cargo's own runner is used.
+fn has_nextest() -> bool {
+    scp_servers::output(&mut cargo(&["nextest", "--version"])).is_ok()
+}
+
+fn quick() -> Result<Counts> {
+    packages::install(&[Step::Build])?;
+    let crates = UNPRIVILEGED.split(' ').map(|name| format!("scp-{name}"));
+    if !has_nextest() {
+        let mut command = cargo(&["test", "--locked", "--lib", "--tests", "--no-fail-fast"]);
+        return run_counted(command.args(crates.map(|name| format!("--package={name}"))));
+    }
+    // The whole workspace is selected, so that the step `tests` needs no second compilation.
+    let mut command =
+        cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]);
+    run_counted(command.args(crates.map(|name| format!("--filterset=package({name})"))))
+}
+
 fn tests() -> Result<Counts> {
     let guest = crate::guest::image()?;
     cargo::use_programs_of_tests();
-    // nextest runs each test in its own process and tells the slow ones; cargo's own runner does too.
-    let has_nextest = scp_servers::output(&mut cargo(&["nextest", "--version"])).is_ok();
+    let has_nextest = has_nextest();
     let mut command = match has_nextest {
         true => cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]),
         false => cargo(&["test", "--locked", "--workspace", "--all-targets", "--no-fail-fast"]),

@@ -11,7 +11,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 use bytes::Bytes;
 use rand::Rng;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
-use scp_model::RequestId;
+use scp_model::{RequestId, backoff::Backoff};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep, timeout_at};
 use uuid::Uuid;
@@ -25,8 +25,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than a node gives any request.
 pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// No answer is larger: a page of 1000 VMs with all their keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
@@ -92,18 +91,15 @@ pub(super) fn pairs(query: &impl Serialize) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Doubles from try to try; the random half keeps clients from coming back all at once.
-pub(super) struct Backoff(Duration);
+/// The pauses between tries. Their random half keeps clients from returning all at once.
+#[derive(Default)]
+pub(super) struct Pauses(Option<Duration>);
 
-impl Backoff {
-    pub(super) fn new() -> Self {
-        Self(BACKOFF_MIN)
-    }
-
+impl Pauses {
     pub(super) fn next(&mut self) -> Duration {
-        let base = self.0;
-        self.0 = (base * 2).min(BACKOFF_MAX);
-        base.mul_f64(rand::rng().random_range(0.5..1.0))
+        let pause = BACKOFF.after(self.0);
+        self.0 = Some(pause);
+        pause.mul_f64(rand::rng().random_range(0.5..1.0))
     }
 }
 
@@ -143,7 +139,7 @@ impl Client {
         let key =
             (call.method != Method::GET).then(|| self.request.unwrap_or_else(|| RequestId(Uuid::now_v7())));
         let deadline = Instant::now() + self.deadline;
-        let mut backoff = Backoff::new();
+        let mut backoff = Pauses::default();
         let mut failures = Failures::default();
         for round in 0usize.. {
             let address = self.address(round);

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::{
     Client, ClientError, Result,
-    send::{Backoff, pairs, understood},
+    send::{Pauses, pairs, understood},
 };
 use crate::v1::{self, Image, ImageUpload};
 
@@ -206,7 +206,7 @@ impl Client {
     ) -> Result<T> {
         let key = self.request.unwrap_or_else(|| RequestId(Uuid::now_v7()));
         let deadline = Instant::now() + self.deadline;
-        let mut backoff = Backoff::new();
+        let mut backoff = Pauses::default();
         let mut round = 0;
         loop {
             let error = match take(key, round).await {

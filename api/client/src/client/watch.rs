@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Client, ClientError, Result,
-    send::{Backoff, describe, pairs},
+    send::{Pauses, describe, pairs},
 };
 use crate::v1::{Event, EventQuery, Ready, Resync, SSE_EVENT, SSE_READY, SSE_RESYNC};
 
@@ -37,14 +37,14 @@ pub struct Watch {
     position: Option<u64>,
     stream: Option<Frames<BoxStream<'static, std::result::Result<Bytes, reqwest::Error>>>>,
     round: usize,
-    backoff: Backoff,
+    backoff: Pauses,
 }
 
 impl Client {
     /// Watches events from now on, or after `query.after`.
     pub fn watch(&self, query: EventQuery) -> Watch {
         let position = query.after;
-        let backoff = Backoff::new();
+        let backoff = Pauses::default();
         Watch { client: self.clone(), query, position, stream: None, round: 0, backoff }
     }
 }
@@ -107,7 +107,7 @@ impl Watch {
             SSE_READY => {
                 let ready: Ready = serde_json::from_str(&frame.data).map_err(bad)?;
                 self.position = Some(ready.sequence);
-                self.backoff = Backoff::new();
+                self.backoff = Pauses::default();
                 Watched::Ready(ready)
             }
             SSE_RESYNC => {

@@ -15,6 +15,7 @@ use scp_client::{
     v1,
 };
 use scp_model::image::IMAGE_BYTES_MAX;
+use scp_package::dump::{self, DumpError, Engine};
 
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED,
@@ -23,7 +24,6 @@ use super::{
     share_tar,
 };
 use crate::{
-    dump::{self, DumpError, Engine},
     error::{CliError, Result},
     output::{Out, bytes},
 };

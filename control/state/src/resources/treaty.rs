@@ -1,6 +1,6 @@
 //! Treaties with other cities.
 
-use scp_model::{Rejection, treaty::Treaty};
+use scp_model::{Kind, Name, Rejection, resource::Resource, treaty::Treaty};
 
 use super::{Draft, invalid};
 use crate::State;
@@ -37,5 +37,13 @@ pub(super) fn treaty(state: &State, draft: &Draft<'_>, asked: Treaty) -> Result<
     match limits.into_iter().find(|(_, length, limit)| length > limit) {
         Some((what, _, limit)) => Err(Rejection::LimitReached { what: what.into(), limit: limit as u64 }),
         None => Ok(asked),
+    }
+}
+
+impl State {
+    /// The treaty with the city of that name.
+    pub fn treaty_with(&self, city: &Name) -> Option<(&Resource, &Treaty)> {
+        let found = self.find_resource(Kind::Treaty, None, city.as_str())?;
+        Some((found, self.spec_of::<Treaty>(found.id)?))
     }
 }

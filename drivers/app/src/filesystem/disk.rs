@@ -12,12 +12,13 @@ use rustix::{
     io::Errno,
     mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount},
 };
+use scp_host::program;
 use scp_model::app::order::Work;
 use tokio::process::Command;
 
 use crate::{
     layout::{Paths, Spec},
-    tool::{self, Context, ignore_missing},
+    tool::{Context, ignore_missing},
     tree::through,
 };
 
@@ -28,10 +29,10 @@ pub(super) async fn create(spec: &Spec) -> io::Result<()> {
     // Nothing on it has to survive a crash.
     let options =
         "-q -F -t ext4 -b 4096 -i 8192 -m 0 -O ^has_journal,^resize_inode -E lazy_itable_init=1,nodiscard";
-    tool::run(Command::new("mke2fs").args(options.split(' ')).arg(paths.image())).await?;
+    program::run(Command::new("mke2fs").args(options.split(' ')).arg(paths.image())).await?;
     fs::create_dir(paths.disk())?;
     let options = ["-t", "ext4", "-o", "loop,nosuid,nodev,noatime,nobarrier,noinit_itable"];
-    tool::run(Command::new("mount").args(options).arg(paths.image()).arg(paths.disk())).await?;
+    program::run(Command::new("mount").args(options).arg(paths.image()).arg(paths.disk())).await?;
     Ok(mount_change(paths.disk(), MountPropagationFlags::PRIVATE)?)
 }
 

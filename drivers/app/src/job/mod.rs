@@ -20,11 +20,12 @@ use rustix::{
         LinkNameSpaceType, move_into_link_name_space, set_thread_gid, set_thread_groups, set_thread_uid,
     },
 };
+use scp_host::program;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
 pub(crate) use self::{local::AttachShare, share::MountShare};
-use crate::{layout::Config, tool};
+use crate::layout::Config;
 
 pub(crate) const COMMAND: &str = "app-job";
 
@@ -65,7 +66,7 @@ impl Job {
         // Not the configured program, which may have been upgraded.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(&config.program).arg(COMMAND).arg(serde_json::to_string(self)?);
-        serde_json::from_str::<Result<String, String>>(&tool::run(&mut command).await?)?
+        serde_json::from_str::<Result<String, String>>(&program::run(&mut command).await?)?
             .map_err(io::Error::other)
     }
 }

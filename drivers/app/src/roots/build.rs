@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use scp_host::priority;
+use scp_host::{priority, program};
 use scp_model::{Digest, root::RootSpec};
 use scp_sandbox::IDS;
 use sha2::{Digest as _, Sha256};
@@ -24,12 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{
-    Instances,
-    filesystem::OWNER_OF_ROOTS,
-    tool::{self, Context},
-    tree::remove_any,
-};
+use crate::{Instances, filesystem::OWNER_OF_ROOTS, tool::Context, tree::remove_any};
 
 const FIRST_ID: u32 = OWNER_OF_ROOTS - IDS;
 /// apt prints a line for each download, and gives up on a silent mirror much sooner.
@@ -60,7 +55,7 @@ impl Instances {
     pub async fn root_build(&self, root: &RootSpec, mirror: Option<&str>) -> io::Result<RootBuild> {
         let recipe = root.recipe().ok_or_else(|| io::Error::other(format!("{root} has no recipe")))?;
         let proxies = ["dump", "--no-empty", "Acquire::http::Proxy", "Acquire::https::Proxy"];
-        let proxies = tool::run(Command::new("apt-config").args(proxies)).await?;
+        let proxies = program::run(Command::new("apt-config").args(proxies)).await?;
         let proxies = proxies.lines().map(|line| format!("--aptopt={line}"));
         self.make_dirs()?;
         let arguments = proxies.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();

@@ -13,9 +13,12 @@ use std::{
 };
 
 use rustix::process::Signal;
-use scp_model::app::{
-    HealthCheck, HealthKind, PORT,
-    order::{InstanceRun, Work},
+use scp_model::{
+    app::{
+        HealthCheck, HealthKind, PORT,
+        order::{InstanceRun, Work},
+    },
+    backoff::Backoff,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -36,8 +39,7 @@ const BAD_INTERVAL: Duration = Duration::from_secs(1);
 const BROKEN_CHECKS_MAX: u32 = 10;
 /// Checks of a healthy process come so many times within [`crate::Limits::silence`].
 const CHECKS_IN_SILENCE: u32 = 9;
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::from_millis(250, 15_000);
 /// A process that ran for so long is restarted after the shortest pause.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// For a process to exit after its last request.
@@ -82,7 +84,7 @@ async fn before<T>(deadline: impl Future<Output = ()>, work: impl Future<Output 
 
 /// The restart of an image's entry point takes a new supervisor, which continues with the last one's backoff.
 fn first_backoff(instance: &Instance) -> Duration {
-    read_json(&instance.paths.backoff()).ok().flatten().unwrap_or(BACKOFF_MIN)
+    read_json(&instance.paths.backoff()).ok().flatten().unwrap_or(BACKOFF.first)
 }
 
 fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duration {
@@ -182,7 +184,7 @@ impl<'a> Watch<'a> {
         self.instance.log.note(why);
         self.instance.log.note(&format!("restarting in {:.2} s", backoff.as_secs_f64()));
         sleep(*backoff).await;
-        *backoff = (2 * *backoff).min(BACKOFF_MAX);
+        *backoff = BACKOFF.after(Some(*backoff));
         if let (Some(_), Ok(text)) = (&self.prepared.entry_point, serde_json::to_vec(backoff)) {
             // If the disk is full, the next pause is only shorter.
             let _ = fs::write(self.instance.paths.backoff(), text);
@@ -201,7 +203,7 @@ impl<'a> Watch<'a> {
                 Err(error) => io::Error::to_string(&error),
             };
             if start.elapsed() > STABLE_AFTER {
-                backoff = BACKOFF_MIN;
+                backoff = BACKOFF.first;
             }
             self.end_and_pause(&why, &mut backoff).await;
             started = self.prepared.sandbox.start(&self.prepared.launch.process).await;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, time::Duration};
 
-use scp_model::{NodeId, Timestamp, endpoint::NodeAddress};
+use scp_model::{NodeId, Timestamp, backoff::Backoff, endpoint::NodeAddress};
 use tokio::{net::UnixStream, time::sleep};
 
 use super::{
@@ -14,7 +14,7 @@ use crate::engine::whole;
 
 const FULL_EVERY_MS: u64 = 24 * HOUR_MS;
 /// A full backup that keeps failing must not keep the primary busy.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(15 * 60);
+const RETRY: Backoff = Backoff { first: RETRY_AFTER, longest: Duration::from_secs(15 * 60) };
 /// Transactions that wait for a replica, or a server that restarts, are no reason to back off.
 const QUICK_RETRIES: u32 = 6;
 
@@ -62,8 +62,7 @@ impl Keeping {
             };
             tracing::warn!(database = %self.site.database, error, "backups need attention");
             failures += 1;
-            let factor = 2_u32.saturating_pow(failures.saturating_sub(QUICK_RETRIES));
-            sleep(RETRY_AFTER.saturating_mul(factor).min(RETRY_AFTER_MAX)).await;
+            sleep(RETRY.pause(failures.saturating_sub(QUICK_RETRIES))).await;
             archived.mark_changed();
         }
     }

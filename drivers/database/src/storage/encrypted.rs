@@ -22,6 +22,7 @@ use std::{
 use scp_host::{
     file::{make_dir, replace, sync_dir},
     keys::VolumeKey,
+    program::{self, Limit},
 };
 use tokio::{io::AsyncWriteExt, process::Command, time::sleep};
 
@@ -66,7 +67,7 @@ async fn unlock(dir: &Path, key: &VolumeKey) -> io::Result<()> {
     let mut input = add.stdin.take().expect("its input is a pipe");
     input.write_all(key.bytes()).await?;
     drop(input);
-    let added = output_of("xfs_io", &add.wait_with_output().await?)?;
+    let added = output_of("xfs_io", &program::wait(add, Limit::PROGRESS).await?)?;
     let identifier = added.split_whitespace().last().unwrap_or_default();
     let set = tool("xfs_io", &["-c", &format!("set_encpolicy {POLICY} {identifier}"), text(dir)?]).await;
     set.map(drop)
@@ -133,7 +134,8 @@ async fn grow_mounted(image: &str, at: &Path) -> io::Result<()> {
 
 /// resize2fs marks the file system as faulty until it has finished, so after a crash e2fsck repairs it first.
 async fn grow_unmounted(image: &str) -> io::Result<()> {
-    let checked = Command::new("flock").args([image, "e2fsck", "-p", image]).output().await?;
+    let checked =
+        program::output(Command::new("flock").args([image, "e2fsck", "-p", image]), Limit::PROGRESS).await?;
     // 1: it has corrected something.
     if checked.status.code() != Some(1) {
         output_of("e2fsck", &checked)?;
@@ -194,7 +196,7 @@ async fn copy_and_replace(disk: &Disk<'_>) -> io::Result<()> {
     mount(&image, &at, key, disk.owner).await?;
     let mut copy = Command::from(scp_host::priority::background("cp"));
     copy.args(["--archive", "--no-target-directory"]).arg(disk.at).arg(&at).kill_on_drop(true);
-    output_of("cp", &copy.output().await?)?;
+    output_of("cp", &program::output(&mut copy, Limit::PROGRESS).await?)?;
     // Unlike an unmount, it reports write errors.
     tool("sync", &["--file-system", text(&at)?]).await?;
     unmount(&at).await?;

@@ -16,7 +16,7 @@ use nfs3_types::{
 };
 use rustix::io::Errno;
 use scp_host::patience;
-use scp_model::ResourceId;
+use scp_model::{ResourceId, backoff::Backoff};
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
@@ -29,7 +29,7 @@ use crate::{append_lock::AppendLock, rpc::Connection};
 /// A call without an answer for so long ends its connection: the server may be fenced. It doubles for each repetition, so that a
 /// slow server can finish, and is extended while other writes succeed, which they cannot on a fenced server.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-const DOUBLINGS_MAX: u32 = 3;
+const CALL_TIMEOUTS: Backoff = Backoff { first: CALL_TIMEOUT, longest: CALL_TIMEOUT.saturating_mul(8) };
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A server that has lost its disk answers with errors until it is replaced. After so many, an error is believed.
@@ -164,7 +164,7 @@ impl Nfs {
         call: impl Future<Output = io::Result<T>>,
         attempts: &mut Attempts,
     ) -> io::Result<T> {
-        let limit = CALL_TIMEOUT * (1 << attempts.timeouts.min(DOUBLINGS_MAX));
+        let limit = CALL_TIMEOUTS.pause(attempts.timeouts);
         let is_slow = || crate::lock(&self.written_at).is_some_and(|at| at.elapsed() < limit);
         patience::extended(limit, call, is_slow).await.unwrap_or_else(|elapsed| {
             tracing::warn!("the share's server does not answer; connecting again");

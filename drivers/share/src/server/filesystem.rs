@@ -17,6 +17,7 @@ use rustix::{
     fs::{IFlags, Mode, OFlags, SeekFrom},
     io::Errno,
 };
+use scp_host::program::{Limit, blocking};
 
 use crate::tool;
 
@@ -54,10 +55,12 @@ pub fn mount(disk: &Path, scratch: &Path, at: &Path, names: Names) -> io::Result
     if read(&file, 0..FORMATTING.len() as u64)? == FORMATTING || is_blank(&file)? {
         format(&file, scratch)?;
     }
-    let damaged = |error| {
-        io::Error::other(format!(
+    let damaged = |error: io::Error| match error.kind() {
+        // The volume has not answered, which says nothing about its contents.
+        io::ErrorKind::TimedOut => error,
+        _ => io::Error::other(format!(
             "the share's file system is damaged, and was not formatted again ({error}). Restore a snapshot or a backup of it"
-        ))
+        )),
     };
     tool(Command::new("dumpe2fs").arg("-h").arg(disk)).map_err(damaged)?;
     if Superblock::read(&file)?.has_errors() {
@@ -173,7 +176,8 @@ fn format(volume: &File, scratch: &Path) -> io::Result<()> {
 
 /// Makes only the repairs that are safe without a person.
 fn check(disk: &Path, options: &[&str]) -> io::Result<()> {
-    let status = Command::new("e2fsck").args(options).arg(disk).status()?;
+    let status =
+        blocking::wait(Command::new("e2fsck").args(options).arg(disk).spawn()?, Limit::PROGRESS)?.status;
     match status.code() {
         // Nothing was wrong, or it was corrected.
         Some(0..=3) => Ok(()),

@@ -15,12 +15,13 @@ use rustix::{
     process::{Gid, Pid, Uid},
     thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid},
 };
+use scp_host::program::Limit;
 use scp_model::{
     ResourceId,
     iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, target_name},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{io::AsyncWriteExt, time::timeout};
+use tokio::io::AsyncWriteExt;
 
 use crate::{fuse::POLL_INTERVAL, own_command};
 
@@ -74,7 +75,7 @@ impl Setup {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         child.stdin.take().expect("its input is a pipe").write_all(password.as_bytes()).await?;
-        let output = timeout(START_TIMEOUT, child.wait_with_output()).await??;
+        let output = scp_host::program::wait(child, Limit::Deadline(START_TIMEOUT)).await?;
         match output.status.success() {
             true => Ok(()),
             false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),

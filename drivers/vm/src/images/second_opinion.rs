@@ -5,6 +5,7 @@
 
 use std::{path::Path, process::Stdio, time::Duration};
 
+use scp_host::program::{self, Limit};
 use tokio::process::Command;
 
 use super::{boot::BEGINNING_BYTES, refusal::Refusal};
@@ -97,11 +98,14 @@ async fn qemu_img(arguments: &[&str], path: &Path) -> Result<Option<std::process
     }
     let mut command = limited(0);
     command.args(arguments).arg(path);
-    match tokio::time::timeout(WALL_CLOCK_MAX, command.output()).await {
-        Ok(Ok(output)) => Ok(Some(output)),
-        Ok(Err(error)) => Err(DriverError::retryable(doing, format!("prlimit cannot be run: {error}"))),
-        Err(_) => Err(DriverError::retryable(doing, "no answer in 15 minutes; is the disk overloaded?")),
-    }
+    program::output(&mut command, Limit::Deadline(WALL_CLOCK_MAX)).await.map(Some).map_err(
+        |error| match error.kind() {
+            std::io::ErrorKind::TimedOut => {
+                DriverError::retryable(doing, "no answer in 15 minutes; is the disk overloaded?")
+            }
+            _ => DriverError::retryable(doing, format!("prlimit cannot be run: {error}")),
+        },
+    )
 }
 
 /// `qemu-img` with limited means, and files of at most so many bytes.
@@ -126,7 +130,7 @@ pub async fn copy_beginning(from: &Path, to: &Path) -> Option<()> {
         .args(["dd", "-f", "qcow2", "-O", "raw", "bs=64k"])
         .arg(format!("count={}", BEGINNING_BYTES >> 16));
     command.arg(format!("if={}", from.display())).arg(format!("of={}", to.display()));
-    let output = tokio::time::timeout(WALL_CLOCK_MAX, command.output()).await.ok()?.ok()?;
+    let output = program::output(&mut command, Limit::Deadline(WALL_CLOCK_MAX)).await.ok()?;
     output.status.success().then_some(())
 }
 

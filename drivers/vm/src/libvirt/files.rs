@@ -19,9 +19,9 @@ use std::{
     io,
     os::unix::fs::{FileExt, PermissionsExt},
     path::{Path, PathBuf},
-    process::Stdio,
 };
 
+use scp_host::program;
 use scp_model::{
     Epoch, VmId,
     hardware::StoreKind,
@@ -249,22 +249,12 @@ fn qcow2_size(file: &Path) -> io::Result<u64> {
 }
 
 async fn qemu_img(doing: &str, words: &[&str], file: &Path, size_bytes: u64) -> Result<(), DriverError> {
-    let output = Command::new("qemu-img")
-        .args(words)
-        .arg(file)
-        .arg(size_bytes.to_string())
-        .env_clear()
-        .env("PATH", SEARCH_PATH)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output()
+    let mut command = Command::new("qemu-img");
+    command.args(words).arg(file).arg(size_bytes.to_string()).env_clear().env("PATH", SEARCH_PATH);
+    program::run(&mut command)
         .await
-        .map_err(|error| DriverError::retryable(doing, format!("qemu-img cannot be run: {error}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    Err(DriverError::retryable(doing, format!("qemu-img: {said}")))
+        .map(drop)
+        .map_err(|error| DriverError::retryable(doing, error.to_string()))
 }
 
 fn names(dir: &Path) -> io::Result<Vec<String>> {

@@ -22,10 +22,10 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    process::Stdio,
     time::Duration,
 };
 
+use scp_host::program::{self, Limit};
 use scp_model::{Resources, node::Compute};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -143,13 +143,16 @@ async fn run_guest(disk: &Path, accelerator: Accelerator, deadline: Duration) ->
         .args(["-drive", &drive, "-device", "isa-debug-exit,iobase=0xf4,iosize=4"])
         .env_clear()
         .env("PATH", SEARCH_PATH)
-        .stdin(Stdio::null())
         .kill_on_drop(true);
-    let output = match tokio::time::timeout(deadline, command.output()).await {
-        Ok(Ok(output)) => output,
-        Ok(Err(error)) => return Err(format!("{QEMU}: {error}")),
-        Err(_) => return Err(format!("under {kind} a tiny guest did not end in {} s", deadline.as_secs())),
-    };
+    let output =
+        program::output(&mut command, Limit::Deadline(deadline)).await.map_err(|error| {
+            match error.kind() {
+                io::ErrorKind::TimedOut => {
+                    format!("under {kind} a tiny guest did not end in {} s", deadline.as_secs())
+                }
+                _ => format!("{QEMU}: {error}"),
+            }
+        })?;
     judge(kind, output.status.code(), &output.stdout, &output.stderr)
 }
 
@@ -184,10 +187,8 @@ fn kernel() -> String {
 }
 
 async fn qemu_version() -> Result<String, String> {
-    let output =
-        Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH).kill_on_drop(true).output().await;
-    let output = output.map_err(|error| format!("{QEMU}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let said = program::run(Command::new(QEMU).arg("--version").env("PATH", SEARCH_PATH)).await;
+    let said = said.map_err(|error| error.to_string())?;
     said.lines().next().map(str::to_owned).ok_or_else(|| format!("{QEMU} does not tell its version"))
 }
 

@@ -13,7 +13,7 @@ use scp_drivers::{
     disk::{DiskCache, cache_of, overlay_of, sync_dir},
     process,
 };
-use scp_host::tripwire;
+use scp_host::{program::blocking, tripwire};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 use serde_json::{Value, json};
 
@@ -54,14 +54,7 @@ impl Copies {
         if !is_taken {
             command.arg(format!("{}M", order.size_mib));
         }
-        let done = command.output()?;
-        match done.status.success() {
-            true => Ok(half),
-            false => {
-                let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-                Err(io::Error::other(format!("qemu-img: {said}")))
-            }
-        }
+        blocking::run(&mut command).map(|_| half)
     }
 
     pub(super) async fn start_qcow2(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {

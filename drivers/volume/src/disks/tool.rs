@@ -1,11 +1,12 @@
-//! Runs the system's disk tools, with a timeout.
+//! Runs the system's disk tools, and finds the cause of a failure in what they print.
 
-use std::{process::Stdio, time::Duration};
+use std::{io::ErrorKind, time::Duration};
 
-use tokio::{process::Command, time::timeout};
+use scp_host::program::{self, Limit};
+use tokio::process::Command;
 
 /// Whoever asked has given up long before.
-const WITHIN: Duration = Duration::from_secs(300);
+const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
 /// Where Debian has them; `scpd` may have been started with less.
 const SEARCH_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Lines that come before the cause of a failure.
@@ -14,15 +15,16 @@ const PREAMBLES: [&str; 2] = ["WARNING", "iscsiadm: Could not login to"];
 /// What a program printed; if it failed, what it said first.
 pub(super) async fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
-    command.args(arguments).env("PATH", SEARCH_PATH).env("LC_ALL", "C").stdin(Stdio::null());
+    command.args(arguments).env("PATH", SEARCH_PATH).env("LC_ALL", "C");
     // What was where some seconds ago may be another disk by now.
     command.env("BLKID_FILE", "/dev/null");
     // The warning would hide the cause of a failure.
     command.env("LVM_SUPPRESS_FD_WARNINGS", "1");
-    let output = match timeout(WITHIN, command.kill_on_drop(true).output()).await {
-        Ok(output) => output.map_err(|error| format!("{program}: {error}"))?,
-        Err(_) => return Err(format!("{program} does not end: the disk may not answer")),
-    };
+    let output =
+        program::output(command.kill_on_drop(true), LIMIT).await.map_err(|error| match error.kind() {
+            ErrorKind::TimedOut => format!("{program} does not end: the disk may not answer"),
+            _ => format!("{program}: {error}"),
+        })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -21,7 +21,7 @@ use std::{
 };
 
 use scp_host::background;
-use scp_model::{Epoch, ResourceId, op::EnsureReplica, volume::ReplicaFormat};
+use scp_model::{Epoch, ResourceId, backoff::Backoff, op::EnsureReplica, volume::ReplicaFormat};
 use scp_store::{Buffer, Store, is_zero};
 use tokio::time::sleep;
 
@@ -48,8 +48,7 @@ const ROUNDS_MAX: usize = 100;
 const FROZEN_PAUSE: Duration = Duration::from_secs(10);
 /// Guests pause when the disk is full, so a conversion leaves a twentieth of it free, or this much.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
-/// The pause after a failure doubles up to this.
-const PAUSE_MAX_S: u32 = 3600;
+const RETRY: Backoff = Backoff::from_millis(1_000, 3_600_000);
 
 struct Entry {
     target: (Epoch, ReplicaFormat, bool),
@@ -94,7 +93,7 @@ impl Conversions {
         let turn = self.turn.clone();
         // A store stays on one thread. Until its turn, a conversion needs none.
         tokio::spawn(async move {
-            let mut pause_s = 1;
+            let mut failures = 0;
             while conversion.ensure_wanted().is_ok() {
                 let (turn, attempt) = (turn.clone().lock_owned().await, conversion.clone());
                 let (done, result) = tokio::sync::oneshot::channel();
@@ -107,8 +106,8 @@ impl Conversions {
                     Err(_) if conversion.ensure_wanted().is_err() => {}
                     Err(error) => {
                         tracing::warn!(%volume, %error, "a replica cannot be converted; this is tried again");
-                        sleep(Duration::from_secs(pause_s.into())).await;
-                        pause_s = PAUSE_MAX_S.min(pause_s * 2);
+                        sleep(RETRY.pause(failures)).await;
+                        failures += 1;
                     }
                 }
             }

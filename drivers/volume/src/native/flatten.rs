@@ -6,6 +6,7 @@
 use std::{fs, io, path::Path};
 
 use scp_drivers::disk::sync_dir;
+use scp_host::program::{Limit, blocking};
 use scp_model::op::EnsureReplica;
 use sha2::{Digest as _, Sha256};
 
@@ -41,7 +42,7 @@ fn verify_unpacked(dir: &Path) -> io::Result<()> {
     }
     let mut compare = scp_host::priority::background("qemu-img");
     compare.args(["compare", "-U", "-f", "qcow2", "-F", "raw"]).args([dir.join(BASE), unpacked]);
-    match compare.output()?.status.success() {
+    match blocking::output(&mut compare, Limit::PROGRESS)?.status.success() {
         true => Ok(()),
         false => Err(io::Error::other("the unpacked copy of the image under the replica is damaged")),
     }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use scp_drivers::disk::{close_to_others, make_dir, sync_dir};
+use scp_host::program::blocking;
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 
 use crate::{
@@ -62,13 +63,11 @@ fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
     close_to_others(&unfinished)?;
     // Gigabytes of dirty pages would stall every other sync on the disk, including the Raft log's.
     let is_direct = rustix::fs::fcntl_setfl(fs::File::open(&unfinished)?, rustix::fs::OFlags::DIRECT).is_ok();
-    let done = scp_host::priority::background("qemu-img")
-        .args(["convert", "-f", "qcow2", "-O", "raw", "-t", if is_direct { "none" } else { "unsafe" }])
-        .args([image, &unfinished])
-        .output()?;
-    if !done.status.success() {
+    let mut convert = scp_host::priority::background("qemu-img");
+    convert.args(["convert", "-f", "qcow2", "-O", "raw", "-t", if is_direct { "none" } else { "unsafe" }]);
+    if let Err(error) = blocking::run(convert.args([image, &unfinished])) {
         fs::remove_file(&unfinished)?;
-        return Err(io::Error::other(format!("qemu-img: {}", String::from_utf8_lossy(&done.stderr).trim())));
+        return Err(error);
     }
     fs::File::open(&unfinished)?.sync_all()?;
     fs::rename(unfinished, raw)

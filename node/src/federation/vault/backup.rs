@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use scp_api::{
-    cluster::{ByteStream, CapturedDisk, ClusterError},
+use scp_cluster::{
+    ByteStream, CapturedDisk, ClusterError,
     vault::{CHUNK_BYTES, STATE},
 };
 use scp_database::NewestBackup;
@@ -185,7 +185,7 @@ impl Run {
         }
         session.commit_files(self.now(), files).await?;
         match started_at.since_ms(backup.until) > ARCHIVE_LAG_MS_MAX {
-            true => Err(failed(format!("its backups at home end at {}", scp_api::v1::Time(backup.until)))),
+            true => Err(failed(format!("its backups at home end at {}", scp_client::v1::Time(backup.until)))),
             false => Ok(()),
         }
     }

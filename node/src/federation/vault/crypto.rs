@@ -9,7 +9,7 @@
 
 use std::io;
 
-use scp_api::local::VAULT_BACKUP;
+use scp_client::local::VAULT_BACKUP;
 use scp_database::sealed;
 use scp_keys::SEALED_KEY_BYTES;
 use scp_model::{Digest, keys::Wrapped};

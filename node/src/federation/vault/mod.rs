@@ -26,10 +26,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
-use scp_api::{
-    cluster::CityQuestion,
+use scp_api::server::FromCity;
+use scp_cluster::{
+    CityQuestion,
     requests::{SLOW, UseHostedVault, VERSION},
-    server::FromCity,
     vault::{VaultReply, VaultRequest},
 };
 use scp_model::{Kind, Name, ResourceId, ResourceKey};

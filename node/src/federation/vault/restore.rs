@@ -7,9 +7,9 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use scp_api::{
-    cluster::ByteStream,
-    v1::Time,
+use scp_client::v1::Time;
+use scp_cluster::{
+    ByteStream,
     vault::{Record, StoredBackup},
 };
 use scp_model::{

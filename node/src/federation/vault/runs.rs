@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use scp_api::cluster::Cluster;
+use scp_cluster::Cluster;
 use scp_database::Databases;
 use scp_keys::Custody;
 use scp_model::{

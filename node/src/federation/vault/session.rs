@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use scp_api::vault::{CHUNK_BYTES, Listing, Piece, Record, VaultReply, VaultRequest};
+use scp_cluster::vault::{CHUNK_BYTES, Listing, Piece, Record, VaultReply, VaultRequest};
 use scp_model::{Digest, Name, ResourceId, Subject, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};

@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_api::vault::{Listing, PIECE_BYTES_MAX, Piece, Record, StoredBackup, VaultReply, VaultRequest};
+use scp_cluster::vault::{Listing, PIECE_BYTES_MAX, Piece, Record, StoredBackup, VaultReply, VaultRequest};
 use scp_host::file::{Readers, replace_with, sync_dir};
 use scp_model::{Name, ResourceId, Timestamp};
 use sha2::{Digest as _, Sha256};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Json, body::Bytes, extract::State, http::header, response::IntoResponse};
-use scp_api::{
+use scp_client::{
     input::recovery_code::RecoveryCode,
     local::{LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalLost, VAULT_BACKUP},
     v1,

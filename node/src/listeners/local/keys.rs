@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Json, extract::State};
-use scp_api::{
+use scp_client::{
     input::recovery_code::{RecoveryCode, key_text},
     local::{LocalBeginAgain, LocalUnlock},
 };

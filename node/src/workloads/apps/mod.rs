@@ -29,8 +29,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use scp_api::cluster::PoolTraffic;
 use scp_app::Instances;
+use scp_cluster::PoolTraffic;
 use scp_drivers::Images;
 use scp_host::gateway::{Others, Stream};
 use scp_model::{

@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use scp_api::probe::{HttpCheck, Outcome, ShareUsage};
+use scp_cluster::probe::{HttpCheck, Outcome, ShareUsage};
 use scp_host::gateway::Stream;
 use scp_model::{
     ResourceId,

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
-use scp_api::{
+use scp_cluster::{
     probe::{Outcome, Target},
     requests::RunProbes,
 };

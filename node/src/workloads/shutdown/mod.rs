@@ -22,7 +22,8 @@ mod steps;
 use std::time::Duration;
 
 use futures::future::join_all;
-use scp_api::requests::ShutDown;
+use scp_cluster::requests::ShutDown;
+use scp_host::program::{self, Limit};
 use scp_model::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -184,7 +185,7 @@ impl Shutdown {
 /// What `systemctl is-system-running` prints; none without that program.
 async fn system_state() -> Option<String> {
     let mut command = tokio::process::Command::new("systemctl");
-    let output = command.arg("is-system-running").output().await.ok()?;
+    let output = program::output(command.arg("is-system-running"), Limit::PROGRESS).await.ok()?;
     Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 

@@ -3,10 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
-use scp_api::{
-    cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume},
-    requests::Request,
-};
+use scp_cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
 use scp_mesh::{Duplex, MeshError, Refusal, RefusalKind};

@@ -6,11 +6,13 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    process::Stdio,
 };
 
 use argon2::Argon2;
-use scp_host::keys::{Keyring, Locked};
+use scp_host::{
+    keys::{Keyring, Locked},
+    program::{self, Limit},
+};
 use scp_model::{CityId, backup::BackupSchedule, keys::KeyName, resource::Resource};
 use tokio::process::Command;
 
@@ -75,7 +77,8 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
         let mut restic = Command::from(scp_host::priority::background("restic"));
         restic.args(["--no-cache", "--no-lock", "cat", "config", "--repo"]).arg(view.path());
         let tried =
-            restic.env("RESTIC_PASSWORD", password).stdin(Stdio::null()).kill_on_drop(true).output().await?;
+            program::output(restic.env("RESTIC_PASSWORD", password).kill_on_drop(true), Limit::PROGRESS)
+                .await?;
         if tried.status.success() {
             return Ok(Hint::Key(name.to_string_lossy().into_owned()));
         }

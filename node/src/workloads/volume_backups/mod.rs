@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use scp_api::cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
+use scp_cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,

@@ -18,7 +18,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use scp_api::cluster::{BackupSet, ByteStream, SavedVolume};
+use scp_cluster::{BackupSet, ByteStream, SavedVolume};
 use scp_model::{
     Digest, Name, ProjectId, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency,
 };
@@ -146,7 +146,7 @@ struct Summary {
 #[derive(Deserialize)]
 struct Snapshot {
     id: String,
-    time: scp_api::v1::Time,
+    time: scp_client::v1::Time,
     paths: Vec<String>,
     #[serde(default)]
     tags: Vec<String>,
@@ -220,7 +220,7 @@ impl Repository {
             .command(Priority::Background, &[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
         if set.is_some() {
             // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
-            let time = scp_api::v1::Time(*at).to_string().replace('T', " ").replace('Z', "");
+            let time = scp_client::v1::Time(*at).to_string().replace('T', " ").replace('Z', "");
             save.args(["--time", &time]).env("TZ", "UTC");
         }
         let mut child = save.stdin(Stdio::piped()).spawn().map_err(unstartable)?;

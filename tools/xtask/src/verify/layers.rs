@@ -28,7 +28,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-package", &["scp-model", "scp-client"]),
     ("scp-web", &[]),
     ("scp-client", &["scp-model"]),
-    ("scp-api", &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client", "scp-package"]),
+    ("scp-cluster", &["scp-model", "scp-codec", "scp-state", "scp-client"]),
+    (
+        "scp-server",
+        &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client", "scp-cluster", "scp-package"],
+    ),
+    ("scp-openstack", &["scp-model", "scp-state", "scp-client", "scp-cluster", "scp-server"]),
+    ("scp-api", &["scp-client", "scp-cluster", "scp-server", "scp-openstack"]),
     (
         "scp-node",
         &[
@@ -50,6 +56,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-router",
             "scp-share",
             "scp-app",
+            "scp-client",
+            "scp-cluster",
             "scp-api",
             "scp-web",
         ],

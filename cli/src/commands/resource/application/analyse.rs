@@ -10,11 +10,11 @@ use std::{
 use scp_package::{
     BadLinks, ErrorKind, Prepared, Request,
     advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
+    dump::{self, DumpError},
 };
 
 use crate::{
     app::App,
-    dump::{self, DumpError},
     error::{CliError, Result},
     files,
     output::quoted,

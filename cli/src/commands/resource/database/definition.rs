@@ -7,10 +7,10 @@
 use std::{collections::BTreeSet, io, ops::Range};
 
 use data_encoding::HEXUPPER;
+use scp_package::dump::lexer::{self, Kind, Token};
 use tokio::net::TcpStream;
 
 use super::exact::{self, Column, REFUSED};
-use crate::dump::lexer::{self, Kind, Token};
 
 /// A range of the definition, and the text to replace it.
 type Edit = (Range<usize>, String);

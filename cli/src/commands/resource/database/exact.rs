@@ -13,13 +13,13 @@ use std::{
 };
 
 use data_encoding::HEXUPPER;
+use scp_package::dump::{Engine, lexer};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
 use super::definition;
-use crate::dump::{Engine, lexer};
 
 pub(super) const SYNTAX: lexer::Syntax = lexer::Syntax { engine: Engine::MariaDb, backslash_escapes: true };
 /// The kind of an error after which the connection goes on.

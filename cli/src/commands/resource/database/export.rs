@@ -9,6 +9,7 @@ use std::{
 };
 
 use scp_client::v1::{Database, DatabaseUser, Resource};
+use scp_package::dump::Engine;
 use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
 };
 use crate::{
     app::App,
-    dump::Engine,
     error::{CliError, Result},
 };
 

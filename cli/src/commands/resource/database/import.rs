@@ -7,10 +7,11 @@ use std::{
     process::{Command, ExitStatus, Stdio},
 };
 
+use scp_package::dump::{self, DumpError, Engine, Options, Report};
+
 use super::programs::{self, Target, Who};
 use crate::{
     app::App,
-    dump::{self, DumpError, Engine, Options, Report},
     error::{CliError, Result},
     files,
     output::{Out, count, quoted},

@@ -3,12 +3,12 @@
 use std::process::{Child, Command, ExitStatus};
 
 use scp_client::v1::{Database, Resource};
+use scp_package::dump::{Engine, postgres_program, program_name};
 
 use super::find;
 use crate::{
     app::App,
     commands::tunnel,
-    dump::{Engine, postgres_program, program_name},
     error::{CliError, Result},
 };
 

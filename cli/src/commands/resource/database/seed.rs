@@ -7,6 +7,7 @@ use std::{
 };
 
 use scp_client::v1::{Database, DatabaseUser, Resource};
+use scp_package::dump::Engine;
 
 use super::{
     import,
@@ -14,7 +15,6 @@ use super::{
 };
 use crate::{
     app::App,
-    dump::Engine,
     error::{CliError, Result},
     files,
 };

@@ -1,7 +1,6 @@
 //! Gives up on a folder that makes no progress, such as a hung NAS. Work that is merely slow has no time limit.
 
 use std::{
-    fs,
     pin::pin,
     sync::{
         Arc,
@@ -9,6 +8,8 @@ use std::{
     },
     time::Duration,
 };
+
+use scp_host::program::Work;
 
 use super::{Result, failed};
 
@@ -27,12 +28,12 @@ pub struct Progress {
 impl Progress {
     /// Waits for `work` as long as the process `pid` makes progress. Without a process, `work` has [`STALL_MAX`].
     pub async fn watch<T>(&self, pid: Option<u32>, work: impl Future<Output = T>) -> Result<T> {
-        let (mut work, mut before) = (pin!(work), pid.and_then(counters));
+        let (mut work, mut before) = (pin!(work), pid.and_then(Work::of));
         while !self.has_stalled.load(Ordering::Relaxed) {
             if let Ok(result) = tokio::time::timeout(STALL_MAX, &mut work).await {
                 return Ok(result);
             }
-            let now = pid.and_then(counters);
+            let now = pid.and_then(Work::of);
             let has_progressed = before.zip(now).is_some_and(|(before, now)| {
                 now.bytes >= before.bytes + PROGRESS_BYTES_MIN
                     || now.ticks >= before.ticks + PROGRESS_TICKS_MIN
@@ -47,22 +48,6 @@ impl Progress {
     }
 }
 
-#[derive(Clone, Copy)]
-struct Counters {
-    /// `rchar` and `wchar` in proc(5).
-    bytes: u64,
-    /// `utime` and `stime`.
-    ticks: u64,
-}
-
-fn counters(pid: u32) -> Option<Counters> {
-    let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).ok();
-    let number = |word: &str| word.parse::<u64>().ok();
-    let bytes = read("io").unwrap_or_default().split_whitespace().filter_map(number).take(2).sum();
-    let ticks = read("stat")?.rsplit_once(") ")?.1.split(' ').skip(11).take(2).filter_map(number).sum();
-    Some(Counters { bytes, ticks })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,7 +56,7 @@ mod tests {
     async fn slow_work_has_no_time_limit() {
         let slow = async {
             for _ in 0..9 {
-                fs::write("/dev/null", [0; PROGRESS_BYTES_MIN as usize]).expect("it is written");
+                std::fs::write("/dev/null", [0; PROGRESS_BYTES_MIN as usize]).expect("it is written");
                 tokio::time::sleep(STALL_MAX / 3).await;
             }
         };

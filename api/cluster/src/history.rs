@@ -1,0 +1,208 @@
+//! What nodes measure, and how their records become the series of `GET /v1/history`.
+//!
+//! One table for each kind serves the sampler in `scp_node::history`, the route and the Prometheus metrics. A [`Row`] has one
+//! value for each [`Measure`] of its kind, in the table's order. Rows are stored and sent, so a table may only grow at its end.
+
+use scp_client::v1::{HistoryKind, HistorySeries, HistoryUnit};
+use scp_model::{NodeId, ResourceId, VmId};
+use serde::{Deserialize, Serialize};
+
+/// What has a history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Object {
+    Node(NodeId),
+    Vm(VmId),
+    Volume(ResourceId),
+    Database(ResourceId),
+    App(ResourceId),
+}
+
+impl Object {
+    pub fn kind(self) -> HistoryKind {
+        match self {
+            Self::Node(_) => HistoryKind::Node,
+            Self::Vm(_) => HistoryKind::Vm,
+            Self::Volume(_) => HistoryKind::Volume,
+            Self::Database(_) => HistoryKind::Database,
+            Self::App(_) => HistoryKind::App,
+        }
+    }
+
+    /// Its kind as a word, and its id.
+    pub fn label(self) -> (&'static str, String) {
+        match self {
+            Self::Node(id) => ("node", id.to_string()),
+            Self::Vm(id) => ("vm", id.to_string()),
+            Self::Volume(id) => ("volume", id.to_string()),
+            Self::Database(id) => ("database", id.to_string()),
+            Self::App(id) => ("app", id.to_string()),
+        }
+    }
+}
+
+/// The values of one sample, with counters as totals. None: not known.
+pub type Reading = Vec<Option<f64>>;
+/// The means of one step, with counters as rates per second. Empty if nothing was recorded.
+pub type Row = Vec<Option<f32>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Nature {
+    Gauge,
+    Counter,
+}
+
+/// How the values of several nodes for one step become one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Merge {
+    Sum,
+    /// For what is on one node at a time: two nodes have a step when it moved.
+    Mean,
+    Max,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Measure {
+    /// After `scp_KIND_`, also in Prometheus.
+    pub name: &'static str,
+    /// None: Prometheus has it under another name.
+    pub help: Option<&'static str>,
+    pub nature: Nature,
+    merge: Merge,
+}
+
+const fn gauge(name: &'static str, merge: Merge, help: &'static str) -> Measure {
+    Measure { name, help: Some(help), nature: Nature::Gauge, merge }
+}
+
+const fn counter(name: &'static str, merge: Merge, help: &'static str) -> Measure {
+    Measure { name, help: Some(help), nature: Nature::Counter, merge }
+}
+
+const NODE: &[Measure] = &[
+    counter("cpu_seconds", Merge::Sum, "Time that the server's processors were busy"),
+    gauge("cpus", Merge::Sum, "The server's processors"),
+    gauge("memory_used_bytes", Merge::Sum, "Memory that is not available to new programs"),
+    gauge("memory_size_bytes", Merge::Sum, "The server's memory"),
+    gauge("disk_used_bytes", Merge::Sum, "Used space of the file system with the data directory"),
+    gauge("disk_size_bytes", Merge::Sum, "Size of the file system with the data directory"),
+    counter("disk_read_bytes", Merge::Sum, "Bytes read from the server's disks"),
+    counter("disk_written_bytes", Merge::Sum, "Bytes written to the server's disks"),
+    counter("network_received_bytes", Merge::Sum, "Bytes that the server received"),
+    counter("network_sent_bytes", Merge::Sum, "Bytes that the server sent"),
+];
+const VM: &[Measure] = &[
+    counter("cpu_seconds", Merge::Mean, "Processor time of a VM"),
+    gauge("cpus", Merge::Mean, "A VM's vCPUs"),
+    gauge("memory_used_bytes", Merge::Mean, "Memory that a VM occupies on its server"),
+    counter("disk_read_bytes", Merge::Mean, "Bytes read from a VM's boot disk"),
+    counter("disk_written_bytes", Merge::Mean, "Bytes written to a VM's boot disk"),
+    counter("network_received_bytes", Merge::Mean, "Bytes that a VM received"),
+    counter("network_sent_bytes", Merge::Mean, "Bytes that a VM sent"),
+];
+const VOLUME: &[Measure] = &[
+    counter("read_bytes", Merge::Mean, "Bytes read from a volume"),
+    counter("written_bytes", Merge::Mean, "Bytes written to a volume"),
+    counter("reads", Merge::Mean, "Read requests to a volume"),
+    counter("writes", Merge::Mean, "Write requests to a volume"),
+];
+const DATABASE: &[Measure] = &[
+    gauge("connections", Merge::Sum, "Connections of clients to a database's member"),
+    counter("transactions", Merge::Mean, "Transactions of a database's primary"),
+    Measure { name: "lag_seconds", help: None, nature: Nature::Gauge, merge: Merge::Max },
+    gauge("disk_used_bytes", Merge::Max, "Used space of a member's disk"),
+    gauge("disk_size_bytes", Merge::Max, "Size of a member's disk"),
+];
+const APP: &[Measure] = &[
+    Measure { name: "requests", help: None, nature: Nature::Counter, merge: Merge::Sum },
+    Measure { name: "errors", help: None, nature: Nature::Counter, merge: Merge::Sum },
+    Measure { name: "latency_seconds", help: None, nature: Nature::Counter, merge: Merge::Sum },
+];
+
+pub fn measures(kind: HistoryKind) -> &'static [Measure] {
+    match kind {
+        HistoryKind::City | HistoryKind::Node => NODE,
+        HistoryKind::Vm => VM,
+        HistoryKind::Volume => VOLUME,
+        HistoryKind::Database => DATABASE,
+        HistoryKind::App => APP,
+    }
+}
+
+/// A series: its name, its unit, its measure, and the measure by which that is divided.
+type Series = (&'static str, HistoryUnit, &'static str, Option<&'static str>);
+
+fn series_of(kind: HistoryKind) -> &'static [Series] {
+    use HistoryUnit::{Bytes, BytesPerSecond, Count, PerSecond, Percent, Seconds};
+    match kind {
+        HistoryKind::City | HistoryKind::Node => &[
+            ("cpu", Percent, "cpu_seconds", Some("cpus")),
+            ("memory_used", Bytes, "memory_used_bytes", None),
+            ("memory_total", Bytes, "memory_size_bytes", None),
+            ("disk_used", Bytes, "disk_used_bytes", None),
+            ("disk_total", Bytes, "disk_size_bytes", None),
+            ("disk_read", BytesPerSecond, "disk_read_bytes", None),
+            ("disk_write", BytesPerSecond, "disk_written_bytes", None),
+            ("network_in", BytesPerSecond, "network_received_bytes", None),
+            ("network_out", BytesPerSecond, "network_sent_bytes", None),
+        ],
+        HistoryKind::Vm => &[
+            ("cpu", Percent, "cpu_seconds", Some("cpus")),
+            ("memory_used", Bytes, "memory_used_bytes", None),
+            ("disk_read", BytesPerSecond, "disk_read_bytes", None),
+            ("disk_write", BytesPerSecond, "disk_written_bytes", None),
+            ("network_in", BytesPerSecond, "network_received_bytes", None),
+            ("network_out", BytesPerSecond, "network_sent_bytes", None),
+        ],
+        HistoryKind::Volume => &[
+            ("disk_read", BytesPerSecond, "read_bytes", None),
+            ("disk_write", BytesPerSecond, "written_bytes", None),
+            ("reads", PerSecond, "reads", None),
+            ("writes", PerSecond, "writes", None),
+        ],
+        HistoryKind::Database => &[
+            ("connections", Count, "connections", None),
+            ("transactions", PerSecond, "transactions", None),
+            ("lag", Seconds, "lag_seconds", None),
+            ("disk_used", Bytes, "disk_used_bytes", None),
+            ("disk_total", Bytes, "disk_size_bytes", None),
+        ],
+        HistoryKind::App => &[
+            ("requests", PerSecond, "requests", None),
+            ("errors", PerSecond, "errors", None),
+            ("latency", Seconds, "latency_seconds", Some("requests")),
+        ],
+    }
+}
+
+impl Merge {
+    fn of(self, values: impl Iterator<Item = f32>) -> Option<f32> {
+        let (count, sum, max) =
+            values.fold((0.0, 0.0, 0.0), |(count, sum, max), it| (count + 1.0, sum + it, it.max(max)));
+        (count > 0.0).then(|| match self {
+            Self::Sum => sum,
+            Self::Mean => sum / count,
+            Self::Max => max,
+        })
+    }
+}
+
+/// The series of `steps` steps, from the rows of each node.
+pub fn merge(kind: HistoryKind, nodes: &[Vec<Row>], steps: usize) -> Vec<HistorySeries> {
+    let measures = measures(kind);
+    let column = |name| measures.iter().position(|it| it.name == name).expect("a series names a measure");
+    let merged = |&(name, unit, measure, divisor): &Series| {
+        let (measure, divisor) = (column(measure), divisor.map(column));
+        let scale = if unit == HistoryUnit::Percent { 100.0 } else { 1.0 };
+        let value = |step: usize| {
+            let known = |row: &Row, column: usize| row.get(column).copied().flatten();
+            // Both sides of a ratio come from the same nodes.
+            let rows =
+                nodes.iter().filter_map(|rows| rows.get(step)).filter(|row| known(row, measure).is_some());
+            let of =
+                |column: usize| measures[column].merge.of(rows.clone().filter_map(|row| known(row, column)));
+            Some(scale * of(measure)? / divisor.map_or(Some(1.0), of)?).filter(|value| value.is_finite())
+        };
+        HistorySeries { name: name.into(), unit, values: (0..steps).map(value).collect() }
+    };
+    series_of(kind).iter().map(merged).collect()
+}

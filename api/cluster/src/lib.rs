@@ -1,0 +1,306 @@
+//! The interface between the API and a node: the node's handle in production, a workload's target in simulation.
+//!
+//! It has the traits that a node implements, the types that they exchange, and the [requests] between nodes. It serves no HTTP.
+
+pub mod audit;
+mod folders;
+pub mod full_disks;
+pub mod history;
+pub mod probe;
+mod problems;
+pub mod requests;
+pub mod server_health;
+mod subjects;
+pub mod vault;
+
+use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc};
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use futures::Stream;
+use scp_codec::Since;
+use scp_model::{
+    Digest, DiskId, Level, Name, NodeId, ResourceId, Timestamp, disk::DiskSeen, op::Failing, vm::Vm,
+};
+use scp_state::State;
+pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
+use serde::{Deserialize, Serialize};
+
+pub use crate::{
+    folders::{BackupSet, CapturedDisk, OpenFolder, OpenedFolder, SavedVolume, VmCapture},
+    problems::internal,
+    subjects::{Cluster, Connections, Consensus, Credentials, Federation, Nodes, Placement, Storage},
+};
+
+/// How fresh a read must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Consistency {
+    /// Reflects every write acknowledged before the read began, by any node.
+    Linearizable,
+    /// What this node has, without asking anyone.
+    Stale,
+}
+
+/// A consistent view of the state.
+#[derive(Debug, Clone)]
+pub struct Snapshot {
+    pub state: Arc<State>,
+    /// How long ago this node last knew itself up to date, in milliseconds; 0 for linearizable reads.
+    pub age_ms: u64,
+}
+
+/// Agreement as this node sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Agreement {
+    pub leader: Option<NodeId>,
+    pub term: u64,
+    pub applied: u64,
+    pub voters: Vec<NodeId>,
+    pub learners: Vec<NodeId>,
+}
+
+/// A server whose disk is a copy of another one, or of its own of an earlier day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerCopy {
+    /// It came back with less of the city's log than it once confirmed to have.
+    Old {
+        node: NodeId,
+        /// Index up to which it has the log.
+        has: u64,
+        /// Index up to which it had it, if anybody knows.
+        confirmed: Option<u64>,
+        /// It has everything again, and takes part.
+        is_level: bool,
+    },
+    /// It has the identity of a node that runs elsewhere, and takes no part.
+    Second { node: NodeId, first: SocketAddr, second: SocketAddr },
+}
+
+/// What a node said of itself last, by gossip.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LiveNode {
+    /// How long ago something new was heard of it.
+    pub heard_ms_ago: u64,
+    pub software: Option<String>,
+    /// Since its `scpd` was started.
+    pub uptime_s: Option<u64>,
+    /// Load average of the last minute, in percent of one core.
+    pub load_percent: Option<u64>,
+    pub memory_mib_free: Option<u64>,
+    /// Of its system disk.
+    pub disk_mib_free: Option<u64>,
+    /// Of disks that were added for volumes, by [`LiveNode::short`].
+    pub disks_mib_free: BTreeMap<u32, u64>,
+    /// How far its server's clock is ahead of the city's time; 0 when it is good.
+    pub clock_ahead_s: Option<i64>,
+    /// Heads of volumes there that run the program from before an upgrade.
+    pub old_heads: u64,
+    pub problems: Vec<server_health::ServerProblem>,
+}
+
+impl LiveNode {
+    /// What of an id tells the disks of one node apart: gossip has little room.
+    pub fn short(disk: DiskId) -> u32 {
+        u32::from_be_bytes(*disk.0.as_bytes().last_chunk().expect("an id has 16 bytes"))
+    }
+}
+
+/// A question for another city: what `GET` asks, and who wants to know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CityQuestion {
+    pub treaty: ResourceId,
+    /// With its query.
+    pub path: String,
+    /// Headers that the other city needs.
+    pub headers: HeaderMap,
+}
+
+/// A disk that was prepared for volumes.
+pub type AddedDisk = (DiskId, DiskSeen);
+
+/// In what steps nodes tell how much of their disk is free: every change is sent on by all, and the last gigabytes matter.
+pub fn disk_step_mib(free_mib: u64) -> u64 {
+    if free_mib < 4 << 10 { 64 } else { 1 << 10 }
+}
+
+/// What a node says to another one that asks it how it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// Its server's clock.
+    pub clock: Timestamp,
+    /// How long ago it last had everything that the city had agreed on; none: not since its start.
+    pub current_ms_ago: Option<u64>,
+    /// Why it takes no changes: its disk is full or failing.
+    pub read_only: Option<String>,
+    /// What it tries in vain, with the last reasons.
+    pub failing: Vec<Failing>,
+    /// Where its warnings are not taken, and why.
+    pub undelivered: BTreeMap<ResourceId, String>,
+    /// libvirt-guests is set to start VMs when its server starts.
+    pub starts_guests: bool,
+    /// Its services that keep failing.
+    #[serde(default, with = "Since::<3>")]
+    pub failing_services: Vec<ServiceHealth>,
+    #[serde(default, with = "Since::<3>")]
+    pub keys: KeyStanding,
+    /// Of the leader: the treaties whose cities it cannot reach.
+    #[serde(default, with = "Since::<3>")]
+    pub cut_links: BTreeMap<ResourceId, CutLink>,
+}
+
+/// A partner city that does not answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutLink {
+    pub since: Timestamp,
+    pub why: String,
+}
+
+/// The reason with which a city closes the link of a city that it has no treaty with. Other releases compare it.
+pub const NO_TREATY_HERE: &str = "there is no treaty with this city; one is needed on both sides";
+
+/// What a node has of the city's secret.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyStanding {
+    /// The city has a secret, and the node does not have it in memory.
+    pub is_locked: bool,
+    /// Why it cannot use its share, as an adjective.
+    pub share_fault: Option<String>,
+}
+
+/// What a node's router has served for one application or load balancer, since it started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PoolTraffic {
+    pub name: String,
+    /// By status class, from 1xx to 5xx.
+    pub requests: [u64; 5],
+    pub latency_sum_us: u64,
+}
+
+/// The service that fails while its node lacks the city's secret.
+pub const UNLOCK_SERVICE: &str = "unlock";
+
+/// How a service of a node has done since `scpd` started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceHealth {
+    pub name: String,
+    pub rounds: u64,
+    pub failures: u64,
+    pub failures_in_a_row: u64,
+    /// Time since the first of the failures in a row.
+    pub failing_for_s: u64,
+    /// Why the last round failed, if it did.
+    pub error: Option<String>,
+}
+
+impl ServiceHealth {
+    /// Whether it fails for longer than an election, or the restart of a process, explains.
+    pub fn keeps_failing(&self) -> bool {
+        self.failures_in_a_row >= 3 && self.failing_for_s >= 30
+    }
+}
+
+/// Whether a node answers this one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Contact {
+    /// A moment ago. One of an older release says nothing of itself.
+    Answers(Option<Standing>),
+    /// Not since then; none: not since this node was started.
+    Silent(Option<Timestamp>),
+}
+
+/// A VM's usage, from its hypervisor.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VmStats {
+    pub cpu_time_ms: u64,
+    pub memory_rss_kib: u64,
+    pub disk_read_bytes: u64,
+    pub disk_write_bytes: u64,
+    pub net_rx_bytes: u64,
+    pub net_tx_bytes: u64,
+}
+
+/// What becomes of VMs that are on a server when it is restarted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeftVms {
+    /// They start elsewhere, as after any loss of their server.
+    StartElsewhere,
+    /// They wait for it, for some minutes.
+    Wait,
+}
+
+/// Why the cluster could not answer. The API turns it into problem details.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// No leader, or no answer in time. The write may or may not have happened: repeat it with the
+    /// same request id.
+    #[error("the city has no quorum: {why}")]
+    NoQuorum { why: String },
+    /// The local disk is full or failing; reads go on.
+    #[error("this node is read-only: {why}")]
+    ReadOnly { why: String },
+    /// There is no room for what was sent; nothing of it is kept.
+    #[error("{why}")]
+    DiskFull { why: String },
+    /// No server of another city answers.
+    #[error("{city} does not answer: {why}")]
+    CityUnreachable { city: Name, why: String },
+    #[error("{node} cannot be reached: {why}")]
+    NodeUnreachable { node: NodeId, why: String },
+    /// A replica serves one point-in-time reader at a time.
+    #[error("the volume is being read for a snapshot, clone, export or backup")]
+    VolumeBusy,
+    #[error("too many requests are in progress")]
+    Overloaded,
+    /// Nothing was written: some servers still run a release that could not read it.
+    #[error("this needs {needed} of the city, which is at {level}{}", because_of(behind))]
+    LevelTooLow { needed: Level, level: Level, behind: Vec<String> },
+    /// The bytes are not what they should be (an image that lies).
+    #[error("{why}")]
+    BadContent { code: &'static str, why: String },
+    #[error("{why}")]
+    NotFound { why: String },
+    /// A server does not do it, and says who can fix that.
+    #[error("{why}")]
+    Refused { why: String },
+    #[error("{why}")]
+    Internal { why: String },
+}
+
+impl ClusterError {
+    /// A node's reason for not doing what it was asked.
+    pub fn refused(why: String) -> Self {
+        Self::Refused { why }
+    }
+}
+
+fn because_of(behind: &[String]) -> String {
+    if behind.is_empty() { String::new() } else { format!(" because of {}", behind.join(", ")) }
+}
+
+/// The node on which a VM is placed.
+pub fn node_of(vm: &Vm) -> Result<NodeId, ClusterError> {
+    let name = &vm.spec.name;
+    vm.node().ok_or_else(|| ClusterError::NotFound {
+        why: format!("VM {name} is on no node yet; see what it waits for: scpctl explain {name}"),
+    })
+}
+
+/// The digests in an image's list of chunks, which [`Storage::image_piece`] returns.
+pub fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
+    list.as_chunks().0.iter().map(|digest| Digest(*digest))
+}
+
+/// Bytes that arrive.
+pub type ByteStream = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
+
+/// A serial console or a connection: bytes both ways.
+pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// What a join token carries beside its secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinHint {
+    /// SHA-256 of the authority's certificate (DER).
+    pub ca_fingerprint: [u8; 32],
+    pub mesh_address: SocketAddr,
+}

@@ -1,0 +1,182 @@
+//! Typed requests to one node of the city. The API sends them with [`Cluster::call`](crate::Cluster).
+//!
+//! To add one, declare it below with the next free tag. `scp_node::service` then does not compile until it answers it. Requests
+//! that only nodes send are declared with the same macro in `scp_node::wire`; both lists share one range of tags.
+//!
+//! ```text
+//! request:  | tag u32 | its fields |        reply:  | its reply type |
+//! ```
+//! Tags, fields and reply types are the format that two releases exchange during an upgrade. A release refuses a tag that it
+//! does not know.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use scp_client::v1::HistoryRange;
+use scp_codec::CodecError;
+use scp_model::{
+    DiskId, Name, NodeId, ResourceId, VmId,
+    app::order::{LogFilter, LogLine},
+    command::ReplaceAuthority,
+    database::Activity,
+    disk::{Device, DiskSource},
+    site::Issued,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    AddedDisk, KeyStanding, LeftVms, VmStats,
+    audit::AuditCheck,
+    history::{Object, Reading, Row},
+    probe::{Outcome, Recency, Target},
+    vault::{VaultReply, VaultRequest},
+};
+
+/// Frame version of requests and replies.
+pub const VERSION: u16 = 1;
+/// The timeout for a request that a node answers from memory or from one file.
+pub const QUICK: Duration = Duration::from_secs(10);
+/// The timeout for a request that reads or writes gigabytes. The API can still answer its client afterwards.
+pub const SLOW: Duration = Duration::from_secs(25);
+
+/// A request, and the type of its reply.
+pub trait Request: Send + Sync {
+    /// The enum of the list that declares it.
+    type List: From<Self> + Serialize
+    where
+        Self: Sized;
+    type Reply: Serialize + DeserializeOwned;
+
+    /// Encodes the reply to this request.
+    fn reply(&self, reply: &Self::Reply) -> Result<Bytes, CodecError> {
+        scp_codec::encode(VERSION, reply).map(Bytes::from)
+    }
+}
+
+/// Declares requests: a struct for each, and an enum of all. A tag is one number, or two for a family of requests.
+#[macro_export]
+macro_rules! requests {
+    ($(#[$about:meta])* pub enum $list:ident {$(
+        $(#[$doc:meta])* [$($tag:literal),+] $name:ident { $($field:ident: $type:ty),* } -> $reply:ty;
+    )*}) => {
+        $(
+            $(#[$doc])*
+            #[derive(Debug, Clone, PartialEq, Eq, ::serde::Serialize, ::serde::Deserialize)]
+            pub struct $name { $(pub $field: $type,)* }
+
+            impl $crate::requests::Request for $name {
+                type List = $list;
+                type Reply = $reply;
+            }
+
+            impl From<$name> for $list {
+                fn from(request: $name) -> Self {
+                    Self::$name(request)
+                }
+            }
+        )*
+
+        $(#[$about])*
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum $list { $($name($name),)* }
+
+        impl $list {
+            pub const TAGS: &[&[u32]] = &[$(&[$($tag),+],)*];
+        }
+
+        impl ::serde::Serialize for $list {
+            fn serialize<S: ::serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                match self {
+                    $(Self::$name(request) => {
+                        ::serde::Serialize::serialize(&($({ let tag: u32 = $tag; tag },)+ request), serializer)
+                    })*
+                }
+            }
+        }
+
+        impl<'de> ::serde::Deserialize<'de> for $list {
+            fn deserialize<D: ::serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                struct Tagged;
+
+                impl<'de> ::serde::de::Visitor<'de> for Tagged {
+                    type Value = $list;
+
+                    fn expecting(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                        f.write_str("a request")
+                    }
+
+                    fn visit_seq<A: ::serde::de::SeqAccess<'de>>(self, mut seq: A) -> Result<$list, A::Error> {
+                        let unknown = || ::serde::de::Error::custom("this release does not know the request");
+                        let mut tag: Vec<u32> = Vec::new();
+                        while $list::TAGS.iter().any(|known| known.starts_with(&tag)) {
+                            tag.push(seq.next_element()?.ok_or_else(unknown)?);
+                            match tag[..] {
+                                $([$($tag),+] => return seq.next_element()?.map($list::$name).ok_or_else(unknown),)*
+                                _ => {}
+                            }
+                        }
+                        Err(unknown())
+                    }
+                }
+
+                deserializer.deserialize_tuple(3, Tagged)
+            }
+        }
+    };
+}
+
+requests! {
+    /// What the API asks of a node.
+    pub enum NodeRequest {
+        /// The end of a VM's console log. It survives the guest's crash.
+        [3] GetConsoleLog { vm: VmId, bytes_max: u64 } -> Vec<u8>;
+        /// A VM's usage.
+        [4] GetVmStats { vm: VmId } -> VmStats;
+        /// The end of the log of the node's member of a database.
+        [8] GetDatabaseLog { database: ResourceId, bytes_max: u64 } -> Vec<u8>;
+        /// What the node's member of a database is busy with.
+        [9] GetDatabaseActivity { database: ResourceId } -> Activity;
+        /// Restarts the node's server, and its VMs with it.
+        [15] Reboot { vms: LeftVms } -> Result<(), String>;
+        /// Compares the node's audit log with what was applied.
+        [17] CheckAudit {} -> AuditCheck;
+        /// The server's disks, with what is on them.
+        [20] ListDevices {} -> Result<Vec<Device>, String>;
+        /// Formats an unused disk for volumes. A disk that holds volumes keeps its own id.
+        [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
+        /// The node's lines of the log of an application or a load balancer.
+        [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
+        /// Whether a backend passes the health check of the node's router; none: the router does not know it.
+        [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
+        /// Reads a certificate chain and its key, and lists the host names that it is valid for.
+        [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
+        /// What the node has recorded of an object, from the step with the number `first` on.
+        [40] GetHistory { object: Object, range: HistoryRange, first: u64 } -> Vec<Row>;
+        /// The node's last sample for the history.
+        [41] GetReadings {} -> Vec<(Object, Reading)>;
+        /// Logs in to a LUN, or creates or grows a logical volume, and continues as `FormatDisk` does.
+        [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
+        /// Derives the CHAP password of an iSCSI export from its project's key.
+        [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
+        /// Has the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
+        [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
+        /// Sends real requests to services on the node, and returns an outcome for each target.
+        [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
+        /// Starts the node's part in a shutdown of the city, unless it has started. The server powers off within this time.
+        [80] ShutDown { within_ms: u64 } -> Result<(), String>;
+        /// The time of the oldest entry in the node's audit log.
+        [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
+        /// Whether the node has the city's current secret in memory, and its share on disk.
+        [117] GetKeyStanding {} -> KeyStanding;
+        /// Creates a new CA, and has the voters store its key. The reply is the command that puts it in force.
+        [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
+        /// The CA (PEM) of the node's certificates for the mesh and for HTTPS; none: they have different ones.
+        [121] GetAuthorityInUse {} -> Option<String>;
+        /// A certificate (PEM) of the CA for HTTPS that is valid only for these domains and for the city's servers.
+        [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
+        /// Executes a request in the vault that the node has for a partner city.
+        [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
+        /// Has the node send a request to this city's vault in a partner city.
+        [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
+    }
+}

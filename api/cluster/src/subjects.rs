@@ -1,0 +1,206 @@
+//! What the API needs from its node, as one trait for each subject.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use axum::{body::Body, http};
+use bytes::Bytes;
+use futures::future::join_all;
+use scp_model::{
+    Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
+    alert::Alert,
+    app::InstanceKey,
+    explain::{CopiesExplanation, Explanation, Staying},
+    image::{Firmware, Image, ImageContent},
+    keys::KeyName,
+};
+use scp_state::State;
+use tokio::sync::watch;
+
+use crate::{
+    Agreement, ByteStream, CityQuestion, ClusterError, Consistency, Contact, Duplex, JoinHint, LiveNode,
+    OpenFolder, OpenedFolder, PoolTraffic, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
+    TreatyTerms, VmCapture,
+    audit::{AuditFound, AuditSearch},
+    requests::{self, NodeRequest, Request},
+};
+
+/// The replicated state and its log, as this node has them.
+#[async_trait]
+pub trait Consensus: Send + Sync + 'static {
+    fn node(&self) -> NodeId;
+    fn now(&self) -> Timestamp;
+    /// Has it committed and applied, wherever the leader is; retried by request id within its deadline.
+    async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError>;
+    /// The same for many at once, each answered by its place. Nothing is promised about all of them
+    /// together.
+    async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
+        join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await
+    }
+    async fn read(&self, consistency: Consistency) -> Result<Snapshot, ClusterError>;
+    /// Changes whenever something was applied here; holds the applied index.
+    fn applied(&self) -> watch::Receiver<u64>;
+    fn agreement(&self) -> Agreement;
+    /// Who leads, as far as this node knows.
+    fn leader(&self) -> Option<NodeId> {
+        self.agreement().leader
+    }
+    /// Entries of the audit log, as this node keeps it.
+    async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError>;
+}
+
+/// The city's nodes: how they are, and requests to one of them.
+#[async_trait]
+pub trait Nodes: Send + Sync + 'static {
+    /// Sends a request to a node, which may be this one, and returns the encoded reply. Use `call`, which decodes it.
+    async fn send(
+        &self,
+        node: NodeId,
+        request: NodeRequest,
+        timeout: Duration,
+    ) -> Result<Bytes, ClusterError>;
+    /// The health of this node's services.
+    fn services(&self) -> Vec<ServiceHealth>;
+    /// Empty on a node without a router.
+    async fn traffic(&self) -> Vec<PoolTraffic> {
+        Vec::new()
+    }
+    /// Servers that came as a copy lately, as far as this node was told.
+    fn copies(&self) -> Vec<ServerCopy>;
+    /// What nodes say of themselves, as far as this one heard; also without a majority.
+    fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode>;
+    /// Which nodes answer this one now, itself included; of a large city some, the voters first.
+    async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
+    /// Sends a warning on trial to that address; why it was not taken.
+    async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
+    /// Those of these nodes whose servers answer now, though `scpd` does not.
+    async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
+}
+
+/// The scheduler's reasons and forecasts.
+#[async_trait]
+pub trait Placement: Send + Sync + 'static {
+    /// A node, and one of its VMs for which the others would have no room if that node were lost.
+    fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)>;
+    /// Units of a node that would find no place elsewhere if it were drained now.
+    fn staying(&self, state: &State, node: NodeId) -> Vec<Staying>;
+    /// Why a VM is where it is, or waits, as of that state.
+    async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
+    /// The same for a volume, a database or an application.
+    fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError>;
+}
+
+/// This node's keys and certificates.
+#[async_trait]
+pub trait Credentials: Send + Sync + 'static {
+    /// An ed25519 signature with this node's identity key.
+    fn sign(&self, message: &[u8]) -> [u8; 64];
+    /// Decrypts a [secret](scp_model::secret) of the state. One that is not sealed is returned as it is.
+    fn open_secret(&self, _key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
+        match scp_model::secret::is_sealed(value) {
+            true => Err(ClusterError::refused("this server holds no keys".into())),
+            false => Ok(value.to_vec()),
+        }
+    }
+    /// The certificate (PEM) by which the city's authority vouches for that key.
+    fn certificate(&self) -> Result<String, ClusterError>;
+    /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
+    fn database_authority(&self) -> Result<String, ClusterError>;
+    /// Fingerprint of the city's authority and address to join at, for join tokens.
+    fn join_hint(&self) -> JoinHint;
+    /// The join token as text. Its format is the mesh's, so the API does not make it itself; the state
+    /// holds the SHA-256 of the 16 bytes.
+    fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String;
+}
+
+/// The bytes of images, volumes and backups.
+#[async_trait]
+pub trait Storage: Send + Sync + 'static {
+    /// Takes an image's bytes in on this node: checked, chunked, on disk.
+    async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
+    /// The same with a disk's bytes, whatever they look like.
+    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
+    /// How far this node is with converting an upload; none unless it is being converted.
+    fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
+        None
+    }
+    /// A chunk of an image, or the list of all, from a replica where it matches its digest.
+    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
+    /// What starts a machine from an image that this node took in, or why nothing does, where that can be told.
+    async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
+    /// A volume's bytes as they are now, and how many. Its guest goes on.
+    async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
+    /// Volumes of a VM as they are at one instant. Its guest keeps running.
+    async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
+    /// Sees to it that a folder on some server takes backups.
+    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
+    /// The backups in the folder of a schedule, those of other schedules and projects among them.
+    async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
+    /// The bytes of a backup, and how many.
+    async fn read_backup(
+        &self,
+        schedule: ResourceId,
+        backup: SavedVolume,
+    ) -> Result<(u64, ByteStream), ClusterError>;
+}
+
+/// Connections to guests, databases and tasks, wherever they run.
+#[async_trait]
+pub trait Connections: Send + Sync + 'static {
+    /// Opens the serial console of a VM, wherever it runs.
+    async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Connects to the VNC server of a VM, wherever it runs. [`ClusterError::Refused`]: it was started without a screen.
+    async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Opens a TCP connection to a port of a VM, wherever it runs; its security groups are not asked.
+    async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Opens a connection to a database's primary, wherever it is.
+    async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError>;
+    /// Opens the terminal of a task that waits for one.
+    async fn terminal(&self, node: NodeId, instance: InstanceKey) -> Result<Box<dyn Duplex>, ClusterError>;
+}
+
+/// Treaties with other cities, and requests to them.
+#[async_trait]
+pub trait Federation: Send + Sync + 'static {
+    /// The text of a treaty for another city to accept, signed by this one; `by` is the user who signs.
+    async fn offer_treaty(
+        &self,
+        terms: TreatyTerms,
+        controller: &str,
+        by: &str,
+    ) -> Result<String, ClusterError>;
+    /// Reads a treaty that another city signed, and signs it where this one has not yet.
+    async fn sign_treaty(
+        &self,
+        document: &str,
+        controller: Option<&str>,
+        by: &str,
+    ) -> Result<SignedTreaty, ClusterError>;
+    /// Asks another city, over whichever of its servers can be reached.
+    async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError>;
+}
+
+/// All subjects together. Work on one particular node is a [`Request`], and needs no method.
+pub trait Cluster: Consensus + Nodes + Placement + Credentials + Storage + Connections + Federation {}
+
+impl<T: Consensus + Nodes + Placement + Credentials + Storage + Connections + Federation> Cluster for T {}
+
+impl dyn Cluster {
+    /// Sends a request to a node, which may be this one, and waits for its reply.
+    pub async fn call<R: Request<List = NodeRequest>>(
+        &self,
+        node: NodeId,
+        request: R,
+        timeout: Duration,
+    ) -> Result<R::Reply, ClusterError>
+    where
+        NodeRequest: From<R>,
+    {
+        let reply = self.send(node, request.into(), timeout).await?;
+        let decoded = scp_codec::decode(requests::VERSION, &reply, scp_codec::PAYLOAD_BYTES_MAX);
+        decoded.map_err(|error| ClusterError::Internal { why: error.to_string() })
+    }
+}

@@ -1,0 +1,292 @@
+//! Creates servers. Each is one command; its new volumes are created before it, and deleted again if it is refused.
+
+use std::net::IpAddr;
+
+use axum::{
+    Extension,
+    http::{HeaderValue, header},
+};
+use scp_client::v1::{VmCreate, VmPort};
+use scp_model::{
+    ResourceId, VmId,
+    annotation::AnnotationChange,
+    network::spec::{Network, Port},
+    vm_control::{GroupPolicy, ServerGroup},
+};
+use scp_server::{Action, Code, Scope, errors::internal, frame::RequestId};
+use scp_state::NameScope;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::{
+    block_devices::{Disks, Mapping, invalid},
+    flavors, hardware, interfaces, keypairs, links, metadata, security_groups,
+    servers::Described,
+    view::{self, CREATE_REQUEST, KEY_NAME, RESERVATION},
+};
+use crate::{Envelope, Fault, Os, Reply, Result, V1, accepted, input, network::ensure_default_group};
+
+/// Servers of one request: each takes a commit, and the request has a time limit.
+const COUNT_MAX: u32 = 100;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewServer {
+    #[serde(rename = "imageRef")]
+    image: Option<String>,
+    #[serde(rename = "flavorRef")]
+    flavor: Value,
+    #[serde(default)]
+    block_device_mapping_v2: Vec<Mapping>,
+    #[serde(default)]
+    networks: Vec<Nic>,
+    #[serde(default)]
+    security_groups: Vec<GroupName>,
+    key_name: Option<String>,
+    user_data: Option<String>,
+    metadata: Option<metadata::Metadata>,
+    availability_zone: Option<String>,
+    #[serde(default, deserialize_with = "input::number")]
+    min_count: Option<u32>,
+    #[serde(default, deserialize_with = "input::number")]
+    max_count: Option<u32>,
+    #[serde(default, deserialize_with = "input::boolean")]
+    return_reservation_id: Option<bool>,
+    #[serde(default, deserialize_with = "input::boolean")]
+    config_drive: Option<bool>,
+    /// None is generated, and so none is returned.
+    #[serde(rename = "adminPass")]
+    admin_password: Option<String>,
+    /// Clients send these as empty lists.
+    #[serde(default)]
+    personality: Vec<Value>,
+    #[serde(default)]
+    tags: Vec<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Nic {
+    uuid: Option<String>,
+    port: Option<String>,
+    fixed_ip: Option<IpAddr>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GroupName {
+    pub(super) name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Hints {
+    group: Option<String>,
+}
+
+/// What all servers of a request share.
+struct Plan {
+    template: VmCreate,
+    annotations: AnnotationChange,
+    disks: Disks,
+}
+
+impl NewServer {
+    /// The least and the most servers.
+    fn counts(&self) -> Result<(u32, u32)> {
+        let min = self.min_count.unwrap_or(1);
+        let max = self.max_count.unwrap_or(min);
+        if min == 0 || max < min || max > COUNT_MAX {
+            let rule = format!("1 <= min_count <= max_count <= {COUNT_MAX}");
+            return Err(Fault::bad_request(format!("Invalid input for the number of servers: {rule}.")));
+        }
+        Ok((min, max))
+    }
+
+    fn check(&self) -> Result<()> {
+        let lacking = [
+            (self.config_drive == Some(true), "A config drive"),
+            (!self.personality.is_empty(), "Injecting files"),
+            (!self.tags.is_empty(), "A server with tags"),
+        ];
+        if let Some((_, what)) = lacking.into_iter().find(|(is_requested, _)| *is_requested) {
+            return Err(Fault::unsupported(what));
+        }
+        self.metadata.as_ref().map_or(Ok(()), metadata::check)
+    }
+
+    async fn plan(self, os: &mut Os, described: &Described, hints: Hints) -> Result<Plan> {
+        self.check()?;
+        let annotations = described.annotations()?;
+        let flavor = flavors::find(os, &super::reference_id(&self.flavor)).map_err(invalid)?.id;
+        let key_name = self.key_name.filter(|name| !name.is_empty());
+        let keypair =
+            key_name.as_deref().map(|name| keypairs::find(os, name).map_err(invalid)).transpose()?;
+        let mut template = VmCreate {
+            project: Some(os.project.to_string()),
+            flavor: flavor.to_string(),
+            keypairs: keypair.map(|keypair| keypair.id.to_string()).into_iter().collect(),
+            // Python's encoder breaks lines.
+            user_data_base64: self.user_data.map(|text| text.split_ascii_whitespace().collect()),
+            zone: self.availability_zone.filter(|zone| !zone.is_empty()),
+            root_password: self.admin_password.filter(|password| !password.is_empty()),
+            keep_partitions: described.keeps_partitions().unwrap_or_default(),
+            ..VmCreate::default()
+        };
+        join_group(os, hints.group.as_deref(), &mut template)?;
+        let disks = Disks::of(os, self.image.as_deref(), self.block_device_mapping_v2)?;
+        template.image = disks.image.map(|image| image.to_string()).unwrap_or_default();
+        template.ports = ports(os, self.networks, &self.security_groups).await?;
+        let annotations =
+            annotations.attribute(KEY_NAME, key_name).merge_metadata(self.metadata.unwrap_or_default());
+        Ok(Plan { template, annotations, disks })
+    }
+}
+
+fn join_group(os: &Os, id: Option<&str>, vm: &mut VmCreate) -> Result<()> {
+    let Some(id) = id else { return Ok(()) };
+    let (resource, group) = super::own::<ServerGroup>(os, os.project, "Server group", id).map_err(invalid)?;
+    let field = match group.policy {
+        GroupPolicy::Affinity => &mut vm.affinity,
+        GroupPolicy::AntiAffinity => &mut vm.anti_affinity,
+    };
+    *field = Some(resource.name.to_string());
+    Ok(())
+}
+
+/// Security groups apply to the ports that are created, and not to existing ones.
+async fn ports(os: &mut Os, mut nics: Vec<Nic>, names: &[GroupName]) -> Result<Vec<VmPort>> {
+    let project = os.project;
+    if nics.is_empty() {
+        let network = interfaces::only_network(os, project)?;
+        nics.push(Nic { uuid: network.map(|id| id.to_string()), port: None, fixed_ip: None });
+    } else if nics.iter().any(|nic| nic.uuid.is_none() && nic.port.is_none()) {
+        return Err(Fault::bad_request("Invalid input for networks: each needs a uuid or a port."));
+    }
+    let default = ensure_default_group(os, project).await?;
+    let named = names.iter().map(|it| security_groups::named(os, project, &it.name).map_err(invalid));
+    let named: Vec<ResourceId> = named.collect::<Result<_>>()?;
+    nics.iter().map(|nic| port(os, nic, &named, default)).collect()
+}
+
+fn port(os: &Os, nic: &Nic, named: &[ResourceId], default: ResourceId) -> Result<VmPort> {
+    if let Some(id) = &nic.port {
+        let (resource, port) = super::own::<Port>(os, os.project, "Port", id).map_err(invalid)?;
+        let is_other_network = nic.uuid.as_ref().is_some_and(|id| id.parse().ok() != Some(port.network));
+        if is_other_network || nic.fixed_ip.is_some() {
+            return Err(Fault::bad_request("A port has its own network and addresses."));
+        }
+        return Ok(VmPort { port: Some(resource.id.to_string()), ..VmPort::default() });
+    }
+    let network = nic.uuid.as_deref().map(|id| super::own::<Network>(os, os.project, "Network", id));
+    let network = network.transpose().map_err(invalid)?.map(|(network, _)| network.id);
+    let default = (named.is_empty() && interfaces::has_port_security(os, network)).then_some(default);
+    Ok(VmPort {
+        network: network.map(|id| id.to_string()),
+        addresses: nic.fixed_ip.iter().map(ToString::to_string).collect(),
+        security_groups: Some(named.iter().chain(&default).map(ToString::to_string).collect()),
+        ..VmPort::default()
+    })
+}
+
+impl Plan {
+    fn is_for_one_server(&self) -> bool {
+        let is_fixed = |port: &VmPort| port.port.is_some() || !port.addresses.is_empty();
+        self.disks.has_existing_volume() || self.template.ports.iter().any(is_fixed)
+    }
+
+    async fn create(&self, os: &mut Os, name: &str, volumes: &mut Vec<ResourceId>) -> Result<VmId> {
+        let (boot_volume, volumes) = self.disks.provide(os, volumes).await?;
+        let mut body = VmCreate { boot_volume, volumes, ..self.template.clone() };
+        hardware::from_properties(&os.state, &mut body);
+        for port in body.ports.iter_mut().filter(|port| port.port.is_none()) {
+            port.id = Some(Uuid::now_v7().to_string());
+        }
+        let request = |_: &Os, name: String| {
+            Ok(V1::post("/v1/vms", &VmCreate { name, ..body.clone() }).annotations(self.annotations.clone()))
+        };
+        os.create(NameScope::Vms(os.project), name, request).await.map(VmId)
+    }
+
+    /// Between `min` and `max` servers, as far as the quota allows, or none.
+    async fn create_all(&self, os: &mut Os, name: &str, min: u32, max: u32) -> Result<VmId> {
+        let (mut vms, mut volumes) = (Vec::new(), Vec::new());
+        for number in 1..=max {
+            let name = if max == 1 { name.to_owned() } else { format!("{name}-{number}") };
+            let mut own = Vec::new();
+            match self.create(os, &name, &mut own).await {
+                Ok(vm) => {
+                    vms.push(vm);
+                    volumes.append(&mut own);
+                }
+                Err(fault) if number > min && fault.is(Code::QuotaExceeded) => {
+                    roll_back(os, &[], &own).await;
+                    break;
+                }
+                Err(fault) => {
+                    volumes.append(&mut own);
+                    roll_back(os, &vms, &volumes).await;
+                    return Err(fault);
+                }
+            }
+        }
+        Ok(*vms.first().expect("the first server was created, or the request has failed"))
+    }
+}
+
+/// What cannot be deleted stays visible to its owner.
+async fn roll_back(os: &mut Os, vms: &[VmId], volumes: &[ResourceId]) {
+    for vm in vms {
+        let _ = os.run(V1::delete(format!("/v1/vms/{vm}?purge=true"))).await;
+    }
+    if !volumes.is_empty() {
+        let _ = os.wait(|state| vms.iter().all(|vm| !state.compute.vms.contains_key(vm))).await;
+    }
+    for volume in volumes {
+        let _ = os.run(V1::delete(format!("/v1/volumes/{volume}?purge=true"))).await;
+    }
+}
+
+pub(super) async fn create(
+    mut os: Os,
+    Extension(RequestId(request)): Extension<RequestId>,
+    mut body: Envelope,
+) -> Reply {
+    os.may(Action::VmManage, Scope::Project(os.project))?;
+    let hints = body.0.remove("os:scheduler_hints").or_else(|| body.0.remove("OS-SCH-HNT:scheduler_hints"));
+    let hints: Hints =
+        hints.map(|hints| input::typed("os:scheduler_hints", hints)).transpose()?.unwrap_or_default();
+    let mut fields: Value = body.open("server")?;
+    let described = Described::take(&mut fields, &Described::FIELDS)?;
+    let name = described.name.clone().ok_or_else(|| Fault::bad_request("The server needs a name."))?;
+    let server: NewServer = input::typed("server", fields)?;
+    let ((min, max), wants_reservation) = (server.counts()?, server.return_reservation_id == Some(true));
+    let mut plan = server.plan(&mut os, &described, hints).await?;
+    if max > 1 && plan.is_for_one_server() {
+        return Err(Fault::bad_request("Several servers cannot share a port, a fixed IP or a volume."));
+    }
+    let reservation = format!("r-{:08x}", rand::random::<u32>());
+    plan.annotations = plan
+        .annotations
+        .attribute(RESERVATION, wants_reservation.then(|| reservation.clone()))
+        .attribute(CREATE_REQUEST, Some(request));
+    // A task of its own finishes or rolls back also when the client has gone, or the request has timed out.
+    let creation =
+        tokio::spawn(async move { plan.create_all(&mut os, &name, min, max).await.map(|id| (os, id)) });
+    let (os, id) = creation.await.map_err(|error| internal(&error.to_string()))??;
+    let id = id.to_string();
+    if wants_reservation {
+        return accepted(&json!({ "reservation_id": reservation }));
+    }
+    let vm = os.vm(&id)?;
+    let mut response = accepted(&json!({ "server": {
+        "id": id,
+        "links": links(&os, "servers", &id),
+        "OS-DCF:diskConfig": view::disk_config(vm),
+        "security_groups": view::group_names(&os.state, &view::ports(&os.state, vm)),
+    } }))?;
+    let location = HeaderValue::try_from(os.url(&format!("/compute/v2.1/servers/{id}"))).ok();
+    response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
+    Ok(response)
+}

@@ -1,0 +1,121 @@
+//! Nova's view of Neutron's floating IPs, and the actions that associate them with servers.
+
+use std::net::Ipv4Addr;
+
+use axum::http::StatusCode;
+use scp_model::{
+    Kind, ResourceId,
+    network::spec::{ExternalNetwork, FloatingIp, Port},
+    resource::Resource,
+    vm::Vm,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::view::{self, name_of};
+use crate::{
+    Envelope, Fault, Id, Os, Query, Reply, Result, empty, input,
+    network::{Collection, FloatingIps},
+    ok,
+};
+
+const NOUN: &str = "Floating IP";
+
+fn port_of<'a>(os: &'a Os, floating: &FloatingIp) -> Option<&'a Port> {
+    os.state.spec_of::<Port>(floating.port?)
+}
+
+fn view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
+    let port = port_of(os, floating);
+    json!({
+        "id": resource.id.to_string(),
+        "ip": floating.address,
+        "pool": name_of(&os.state, Kind::ExternalNetwork, floating.external),
+        "fixed_ip": port.and_then(|port| floating.target(port)),
+        "instance_id": port.and_then(|port| port.vm).map(|vm| vm.to_string()),
+    })
+}
+
+pub(super) async fn list(os: Os, query: Query) -> Reply {
+    query.finish()?;
+    let own = os.resources::<FloatingIp>().filter(|(it, _)| it.project == Some(os.project));
+    ok(&json!({ "floating_ips": own.map(|(it, floating)| view(&os, it, floating)).collect::<Vec<_>>() }))
+}
+
+pub(super) async fn show(os: Os, Id(id): Id) -> Reply {
+    let (resource, floating) = os.resource::<FloatingIp>(NOUN, &id)?;
+    ok(&json!({ "floating_ip": view(&os, resource, floating) }))
+}
+
+fn pools(os: &Os) -> impl Iterator<Item = (ResourceId, &str)> {
+    os.resources::<ExternalNetwork>().map(|(it, _)| (it.id, name_of(&os.state, Kind::ExternalNetwork, it.id)))
+}
+
+pub(super) async fn list_pools(os: Os) -> Reply {
+    ok(
+        &json!({ "floating_ip_pools": pools(&os).map(|(_, name)| json!({ "name": name })).collect::<Vec<_>>() }),
+    )
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Allocation {
+    /// None: the first.
+    pool: Option<String>,
+}
+
+pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
+    let Allocation { pool } = input::typed("body", Value::Object(body.0))?;
+    let found =
+        pools(&os).find(|(id, name)| pool.as_ref().is_none_or(|it| it == name || *it == id.to_string()));
+    let (network, _) =
+        found.ok_or_else(|| Fault::not_found("Floating IP pool", &pool.unwrap_or_default()))?;
+    let id = FloatingIps::create(&mut os, json!({ "floating_network_id": network.to_string() })).await?;
+    show(os, Id(id)).await
+}
+
+pub(super) async fn delete(mut os: Os, Id(id): Id) -> Reply {
+    FloatingIps::delete(&mut os, &id).await?;
+    empty(StatusCode::ACCEPTED)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Association {
+    address: Ipv4Addr,
+    fixed_address: Option<Ipv4Addr>,
+}
+
+fn find<'a>(os: &'a Os, vm: &Vm, address: Ipv4Addr) -> Result<(&'a Resource, &'a FloatingIp)> {
+    let mut own = os.resources::<FloatingIp>().filter(|(it, _)| it.project == Some(vm.spec.project));
+    own.find(|(_, it)| it.address == Some(address))
+        .ok_or_else(|| Fault::not_found(NOUN, &address.to_string()))
+}
+
+pub(super) async fn associate(os: &mut Os, vm: &Vm, body: Association) -> Result<()> {
+    let id = find(os, vm, body.address)?.0.id.to_string();
+    let is_target = |port: &Port| match body.fixed_address {
+        Some(fixed) => port.addresses.contains(&fixed.into()),
+        None => port.addresses.iter().any(std::net::IpAddr::is_ipv4),
+    };
+    let port = view::ports(&os.state, vm).into_iter().find(|(_, port)| is_target(port)).map(|(it, _)| it.id);
+    let port = port.ok_or_else(|| Fault::bad_request("The instance has no such fixed IPv4 address."))?;
+    let change = json!({ "port_id": port.to_string(), "fixed_ip_address": body.fixed_address });
+    let associated = FloatingIps::update(os, &id, change).await;
+    associated.map_err(|fault| if fault.has_status(404) { fault.with_status(400) } else { fault })
+}
+
+pub(super) async fn disassociate(os: &mut Os, vm: &Vm, body: Association) -> Result<()> {
+    let (resource, floating) = find(os, vm, body.address)?;
+    if body.fixed_address.is_some() {
+        return Err(Fault::unsupported("removeFloatingIp with a fixed_address"));
+    }
+    if port_of(os, floating).and_then(|port| port.vm) != Some(vm.id) {
+        return Err(Fault::conflict(format!(
+            "Floating IP {} is not associated with the instance.",
+            body.address
+        )));
+    }
+    let id = resource.id.to_string();
+    FloatingIps::update(os, &id, json!({ "port_id": null })).await
+}

@@ -1,0 +1,184 @@
+//! The ports and fixed IPs of a server, and the project's networks.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use axum::http::StatusCode;
+use scp_model::{
+    Kind, ProjectId, ResourceId, VmId,
+    network::spec::{Network, NewPort, NewPortId, Port},
+    resource::Resource,
+    vm::Vm,
+    vm_control::VmAction,
+};
+use scp_server::{
+    Action, Scope,
+    routes::{resource::mac_text, vm_control},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::{
+    status::Status,
+    view::{self, name_of},
+};
+use crate::{
+    Envelope, Fault, Id, Ids, Os, Reply, Result, empty,
+    network::{Collection, Ports, ensure_default_group, fixed_ips, port_status},
+    ok,
+};
+
+fn networks(os: &Os, project: ProjectId) -> impl Iterator<Item = &Resource> {
+    os.resources::<Network>().map(|(network, _)| network).filter(move |it| it.project == Some(project))
+}
+
+/// The network for a port that names none. None: the project has none yet, and gets the network `default`.
+pub(super) fn only_network(os: &Os, project: ProjectId) -> Result<Option<ResourceId>> {
+    let mut all = networks(os, project);
+    match (all.next(), all.next()) {
+        (first, None) => Ok(first.map(|network| network.id)),
+        (_, Some(_)) => {
+            Err(Fault::conflict("Multiple possible networks found, use a Network ID to be more specific."))
+        }
+    }
+}
+
+/// Whether ports in this network get the default group when they name none.
+pub(super) fn has_port_security(os: &Os, network: Option<ResourceId>) -> bool {
+    network.and_then(|id| os.state.spec_of::<Network>(id)).is_none_or(|network| !network.has_no_port_security)
+}
+
+fn network_view(os: &Os, network: &Resource) -> Value {
+    let cidr = os.state.subnets_of(network.id).next().map(|subnet| subnet.range.to_string());
+    json!({ "id": network.id.to_string(), "label": name_of(&os.state, Kind::Network, network.id), "cidr": cidr })
+}
+
+pub(super) async fn list_networks(os: Os) -> Reply {
+    ok(&json!({ "networks": networks(&os, os.project).map(|it| network_view(&os, it)).collect::<Vec<_>>() }))
+}
+
+pub(super) async fn show_network(os: Os, Id(id): Id) -> Reply {
+    ok(&json!({ "network": network_view(&os, os.resource::<Network>("Network", &id)?.0) }))
+}
+
+fn view(os: &Os, resource: &Resource, port: &Port) -> Value {
+    json!({
+        "port_id": resource.id.to_string(),
+        "net_id": port.network.to_string(),
+        "mac_addr": mac_text(port.mac.unwrap_or_default()),
+        "port_state": port_status(&os.state, resource.id, port),
+        "fixed_ips": fixed_ips(&os.state, port),
+    })
+}
+
+fn find<'a>(os: &'a Os, vm: &str, id: &str) -> Result<(&'a Resource, &'a Port)> {
+    let found = os.state.ports_of(os.vm(vm)?.id).find(|(port, _)| id.parse().ok() == Some(port.id));
+    found.ok_or_else(|| Fault::not_found("Port", id))
+}
+
+pub(super) async fn list(os: Os, Id(id): Id) -> Reply {
+    let ports = view::ports(&os.state, os.vm(&id)?).into_iter();
+    ok(&json!({ "interfaceAttachments": ports.map(|(it, port)| view(&os, it, port)).collect::<Vec<_>>() }))
+}
+
+pub(super) async fn show(os: Os, Ids(id, port): Ids) -> Reply {
+    let (resource, port) = find(&os, &id, &port)?;
+    ok(&json!({ "interfaceAttachment": view(&os, resource, port) }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewInterface {
+    port_id: Option<String>,
+    net_id: Option<String>,
+    #[serde(default)]
+    fixed_ips: Vec<FixedIp>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct FixedIp {
+    ip_address: IpAddr,
+}
+
+/// The server, if the caller may change its ports now.
+fn changeable(os: &Os, id: &str, action: &str) -> Result<(VmId, ProjectId)> {
+    let vm = os.vm(id)?;
+    os.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+    os.may(Action::ResourceManage, Scope::Project(vm.spec.project))?;
+    Status::of(&os.state, vm).allows(action, &super::ACCEPTS_DEVICES)?;
+    Ok((vm.id, vm.spec.project))
+}
+
+/// The port to add, and its id.
+async fn new_port(os: &mut Os, project: ProjectId, body: NewInterface) -> Result<(NewPort, ResourceId)> {
+    if let Some(id) = &body.port_id {
+        if body.net_id.is_some() || !body.fixed_ips.is_empty() {
+            return Err(Fault::bad_request("A port has its own network and addresses."));
+        }
+        let id = super::own::<Port>(os, project, "Port", id)?.0.id;
+        return Ok((NewPort { id: NewPortId::Existing(id), ..NewPort::default() }, id));
+    }
+    let network = match &body.net_id {
+        Some(id) => Some(super::own::<Network>(os, project, "Network", id)?.0.id),
+        None => only_network(os, project).map_err(|fault| fault.with_status(400))?,
+    };
+    let mut groups = BTreeSet::new();
+    if has_port_security(os, network) {
+        groups.insert(ensure_default_group(os, project).await?);
+    }
+    let (id, addresses) =
+        (ResourceId(Uuid::now_v7()), body.fixed_ips.iter().map(|it| it.ip_address).collect());
+    Ok((NewPort { network, addresses, groups: Some(groups), id: NewPortId::Chosen(id), mac: None }, id))
+}
+
+pub(super) async fn attach(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
+    let (vm, project) = changeable(&os, &id, "attach_interface")?;
+    let (port, port_id) = new_port(&mut os, project, body.open("interfaceAttachment")?).await?;
+    os.commit(vm_control::command(vm, VmAction::AddPort(port)), None).await?;
+    super::wait_for_guest(&mut os, vm).await?;
+    show(os, Ids(id, port_id.to_string())).await
+}
+
+pub(super) async fn detach(mut os: Os, Ids(id, port): Ids) -> Reply {
+    let port = find(&os, &id, &port)?.0.id;
+    let (vm, _) = changeable(&os, &id, "detach_interface")?;
+    os.commit(vm_control::command(vm, VmAction::RemovePort(port)), None).await?;
+    super::wait_for_guest(&mut os, vm).await?;
+    empty(StatusCode::ACCEPTED)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewAddress {
+    #[serde(rename = "networkId")]
+    network: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OldAddress {
+    address: IpAddr,
+}
+
+/// The action `addFixedIp`: one more address, from the network's first subnet.
+pub(super) async fn add_address(os: &mut Os, vm: &Vm, body: NewAddress) -> Result<()> {
+    let found =
+        view::ports(&os.state, vm).into_iter().find(|(_, it)| body.network.parse().ok() == Some(it.network));
+    let (resource, port) =
+        found.ok_or_else(|| Fault::bad_request("The instance has no port in this network."))?;
+    let subnet = os.state.subnets_by_id(port.network).next().map(|(id, _)| id.to_string());
+    let subnet = subnet.ok_or_else(|| Fault::bad_request("The network has no subnet."))?;
+    let (id, mut addresses) = (resource.id.to_string(), fixed_ips(&os.state, port));
+    addresses.push(json!({ "subnet_id": subnet }));
+    Ports::update(os, &id, json!({ "fixed_ips": addresses })).await
+}
+
+pub(super) async fn remove_address(os: &mut Os, vm: &Vm, body: OldAddress) -> Result<()> {
+    let found = os.state.ports_of(vm.id).find(|(_, port)| port.addresses.contains(&body.address));
+    let (resource, port) =
+        found.ok_or_else(|| Fault::bad_request("The instance does not have this fixed IP."))?;
+    let (id, mut addresses) = (resource.id.to_string(), fixed_ips(&os.state, port));
+    addresses.retain(|fixed| fixed["ip_address"] != json!(body.address));
+    Ports::update(os, &id, json!({ "fixed_ips": addresses })).await
+}

@@ -1,0 +1,104 @@
+//! A VM's phase, power and task as Nova's status.
+
+use scp_model::{
+    sandbox::Power,
+    vm::{Vm, VmPhase},
+    vm_control::VmTask,
+};
+use scp_state::State;
+
+use crate::{Fault, Result};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Status {
+    pub(super) status: &'static str,
+    pub(super) vm_state: &'static str,
+    pub(super) task_state: Option<&'static str>,
+}
+
+const fn settled(status: &'static str, vm_state: &'static str) -> Status {
+    Status { status, vm_state, task_state: None }
+}
+
+const ACTIVE: Status = settled("ACTIVE", "active");
+const SHUTOFF: Status = settled("SHUTOFF", "stopped");
+const BUILD: Status = settled("BUILD", "building");
+
+impl Status {
+    pub(super) fn of(state: &State, vm: &Vm) -> Self {
+        let (phase, control) = (vm.status.phase, &vm.control);
+        let is_stopped = vm.spec.power == Power::Stopped;
+        let is_executed = vm.status.observed_generation == vm.generation;
+        let is_unreachable =
+            vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
+        if let Some(task) = control.task.filter(|_| phase != VmPhase::Deleting && !is_unreachable) {
+            return Self::of_task(task);
+        }
+        match phase {
+            // Terraform expects one of these two until the server is gone.
+            VmPhase::Deleting => (if is_stopped { SHUTOFF } else { ACTIVE }).during("deleting"),
+            _ if is_unreachable && !is_stopped => settled("UNKNOWN", "active"),
+            VmPhase::Crashed if !is_stopped => settled("ERROR", "error"),
+            _ if control.migration.as_ref().is_some_and(|migration| migration.is_in_progress()) => {
+                settled("MIGRATING", if control.is_paused { "paused" } else { "active" }).during("migrating")
+            }
+            _ if control.resize.is_some() => settled("VERIFY_RESIZE", "resized"),
+            VmPhase::Running | VmPhase::Stopping if is_stopped => ACTIVE.during("powering-off"),
+            _ if is_stopped => SHUTOFF,
+            VmPhase::Running if control.is_paused && is_executed => settled("PAUSED", "paused"),
+            VmPhase::Running if control.is_paused => ACTIVE.during("pausing"),
+            VmPhase::Running => ACTIVE,
+            VmPhase::Pending if control.launched_at.is_none() => BUILD.during("scheduling"),
+            VmPhase::Bound | VmPhase::Starting if control.launched_at.is_none() => BUILD.during("spawning"),
+            // It was started, or is failing over.
+            VmPhase::Pending
+            | VmPhase::Bound
+            | VmPhase::Starting
+            | VmPhase::Stopping
+            | VmPhase::Stopped
+            | VmPhase::Crashed => SHUTOFF.during("powering-on"),
+        }
+    }
+
+    fn of_task(task: VmTask) -> Self {
+        let (status, task_state) = match task {
+            VmTask::Reboot => ("REBOOT", "rebooting"),
+            VmTask::HardReboot => ("HARD_REBOOT", "rebooting_hard"),
+            VmTask::Rebuild => ("REBUILD", "rebuilding"),
+            VmTask::Resize => ("RESIZE", "resize_finish"),
+            VmTask::RevertResize => ("REVERT_RESIZE", "resize_reverting"),
+        };
+        settled(status, "active").during(task_state)
+    }
+
+    fn during(self, task_state: &'static str) -> Self {
+        Self { task_state: Some(task_state), ..self }
+    }
+
+    pub(super) fn power_state(self, vm: &Vm) -> u8 {
+        match (self.status, vm.status.phase) {
+            ("BUILD" | "UNKNOWN", _) => 0,
+            ("PAUSED", _) => 3,
+            (_, VmPhase::Running | VmPhase::Stopping) => 1,
+            (_, VmPhase::Crashed) => 6,
+            (
+                _,
+                VmPhase::Pending | VmPhase::Bound | VmPhase::Starting | VmPhase::Stopped | VmPhase::Deleting,
+            ) => 4,
+        }
+    }
+
+    pub(super) fn has_progress(self) -> bool {
+        matches!(self.status, "ACTIVE" | "BUILD" | "REBUILD" | "RESIZE" | "VERIFY_RESIZE")
+    }
+
+    /// Refuses an action unless the server is at rest in one of these statuses.
+    pub(super) fn allows(self, action: &str, statuses: &[&str]) -> Result<()> {
+        let state = match self.task_state {
+            None if statuses.contains(&self.status) => return Ok(()),
+            None => format!("vm_state {}", self.vm_state),
+            Some(task_state) => format!("task_state {task_state}"),
+        };
+        Err(Fault::conflict(format!("Cannot '{action}' the instance while it is in {state}.")))
+    }
+}

@@ -1,0 +1,165 @@
+//! Trove's backups. The platform archives every database continuously, so a backup is a name for a moment of that archive,
+//! stored as an annotation of the instance. It expires with the archive.
+
+use std::time::Duration;
+
+use axum::{Router, http::StatusCode, routing::get};
+use scp_client::v1;
+use scp_model::{
+    ResourceId, Subject, Timestamp,
+    annotation::AnnotationChange,
+    database::{Database, Engine},
+    resource::Resource,
+};
+use scp_state::State;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::{catalog, change, find_own, reply_with_list, timestamp};
+use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, accepted, empty, hex, input, ok};
+
+/// Precedes a backup's id in the name of its attribute.
+const PREFIX: &str = "backup:";
+/// How far back point-in-time recovery reaches.
+const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
+
+pub(super) fn routes() -> Router<Cloud> {
+    Router::new()
+        .route("/backups", get(list).post(create))
+        .route("/backups/{id}", get(show).delete(delete))
+        .route("/instances/{id}/backups", get(list_of_instance))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Backup {
+    pub(super) id: Uuid,
+    pub(super) instance: ResourceId,
+    pub(super) at: Timestamp,
+    name: String,
+    description: Option<String>,
+}
+
+fn recorded(state: &State, instance: &Resource) -> impl Iterator<Item = Backup> + use<> {
+    let attributes = state.annotations(Subject::Resource(instance.key())).attributes.iter();
+    let texts = attributes.filter(|(key, _)| key.starts_with(PREFIX));
+    texts.filter_map(|(_, text)| serde_json::from_str(text).ok()).collect::<Vec<_>>().into_iter()
+}
+
+fn has_expired(os: &Os, backup: &Backup) -> bool {
+    os.cluster().now().since_ms(backup.at) > RETENTION_MS
+}
+
+pub(super) fn of(os: &Os, instance: &Resource) -> impl Iterator<Item = Backup> {
+    recorded(&os.state, instance).filter(move |backup| !has_expired(os, backup))
+}
+
+fn all(os: &Os) -> impl Iterator<Item = Backup> {
+    os.resources::<Database>().flat_map(move |(instance, _)| of(os, instance))
+}
+
+fn find(os: &Os, id: &str) -> Result<Backup> {
+    all(os).find(|backup| backup.id.to_string() == id).ok_or_else(|| Fault::not_found("Backup", id))
+}
+
+fn is_archived(os: &Os, backup: &Backup) -> bool {
+    os.state.storage.databases.get(&backup.instance).is_some_and(|status| status.backup.until >= backup.at)
+}
+
+pub(super) fn restorable(os: &Os, id: &str) -> Result<Backup> {
+    let backup = find(os, id)?;
+    if is_archived(os, &backup) {
+        Ok(backup)
+    } else {
+        Err(Fault::conflict(format!("Backup {id} is not complete yet.")))
+    }
+}
+
+fn view(os: &Os, backup: &Backup) -> Result<Value> {
+    let (instance, database) = super::find(os, &backup.instance.to_string())?;
+    Ok(json!({
+        "id": backup.id,
+        "name": backup.name,
+        "description": backup.description,
+        "instance_id": backup.instance.to_string(),
+        "project_id": instance.project.map(|it| hex(it.0)),
+        "status": if is_archived(os, backup) { "COMPLETED" } else { "BUILDING" },
+        "datastore": catalog::datastore_of(os, instance, database),
+        "created": timestamp(backup.at),
+        "updated": timestamp(backup.at),
+        "expires": timestamp(backup.at.plus_ms(RETENTION_MS)),
+        "parent_id": null,
+        "size": null,
+        "locationRef": null,
+    }))
+}
+
+async fn list(os: Os, mut query: Query) -> Reply {
+    let mut views = all(&os).map(|backup| view(&os, &backup)).collect::<Result<Vec<_>>>()?;
+    let project = hex(os.project_or_own(query.take("project_id").as_deref())?.0);
+    if query.flag("all_projects")? != Some(true) {
+        views.retain(|view| view["project_id"] == project);
+    }
+    if let Some(datastore) = query.take("datastore") {
+        let name = catalog::datastore_name(catalog::engine(&os, &datastore)?);
+        views.retain(|view| view["datastore"]["type"] == name);
+    }
+    query.filter(&mut views, &["instance_id"]);
+    reply_with_list(&os, "backups", "id", query, views)
+}
+
+async fn list_of_instance(os: Os, Id(id): Id, query: Query) -> Reply {
+    let views = of(&os, super::find(&os, &id)?.0).map(|backup| view(&os, &backup)).collect::<Result<_>>()?;
+    reply_with_list(&os, "backups", "id", query, views)
+}
+
+async fn show(os: Os, Id(id): Id) -> Reply {
+    ok(&json!({ "backup": view(&os, &find(&os, &id)?)? }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BackupBody {
+    name: String,
+    instance: String,
+    description: Option<String>,
+    #[serde(default, deserialize_with = "input::boolean")]
+    incremental: Option<bool>,
+}
+
+/// It starts a full backup too, unless it is incremental: the log is archived anyway.
+async fn create(mut os: Os, body: Envelope) -> Reply {
+    let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
+    description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;
+    let instance = find_own(&os, &text)?.0.id;
+    let has_base =
+        |state: &State| state.storage.databases.get(&instance).is_some_and(|it| it.backup.full_at.0 > 0);
+    os.wait(|state| has_base(state) || !state.takes_writes(instance)).await?;
+    if !has_base(&os.state) {
+        let why = format!(
+            "Instance {instance} has not completed its first automatic backup. Try again in a minute."
+        );
+        return Err(Fault::new(422, why));
+    }
+    let backup = Backup { id: Uuid::now_v7(), instance, at: os.cluster().now(), name, description };
+    let record = serde_json::to_string(&backup).expect("a backup is plain data");
+    let mut annotations =
+        AnnotationChange::default().attribute(&format!("{PREFIX}{}", backup.id), Some(record));
+    let expired = recorded(&os.state, find_own(&os, &text)?.0).filter(|it| has_expired(&os, it));
+    annotations.attributes.extend(expired.map(|it| (format!("{PREFIX}{}", it.id), None)));
+    let backup_after = (incremental != Some(true)).then(|| backup.at.into());
+    change(&mut os, &text, &v1::DatabaseChange { backup_after, ..Default::default() }, annotations).await?;
+    // MariaDB restores whole seconds, and the backup must not contain what the client does next.
+    if super::find(&os, &text)?.1.engine == Engine::Mysql {
+        tokio::time::sleep(Duration::from_millis(1000 - backup.at.0 % 1000)).await;
+    }
+    accepted(&json!({ "backup": view(&os, &backup)? }))
+}
+
+async fn delete(mut os: Os, Id(id): Id) -> Reply {
+    let backup = find(&os, &id)?;
+    let subject = Subject::Resource(find_own(&os, &backup.instance.to_string())?.0.key());
+    os.annotate(subject, AnnotationChange::default().remove_attribute(&format!("{PREFIX}{}", backup.id)))
+        .await?;
+    empty(StatusCode::ACCEPTED)
+}

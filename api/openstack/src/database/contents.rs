@@ -1,0 +1,238 @@
+//! The databases and users inside an instance. Every user has access to every database.
+
+use axum::{Router, http::StatusCode, routing::get};
+use scp_client::{problem::shown, v1};
+use scp_model::{
+    Command, Name,
+    annotation::AnnotationChange,
+    command::ChangeResource,
+    database::Database,
+    resource::{Of, Spec},
+};
+use scp_server::{
+    invalid::{Invalid, valid},
+    routes::resource::{Look, Served},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{find, find_own, reply_with_list};
+use crate::{Cloud, Envelope, Fault, Id, Ids, Os, Query, Reply, Result, empty, ok};
+
+/// Users log in from every host.
+const ANY_HOST: &str = "%";
+
+pub(super) fn routes() -> Router<Cloud> {
+    Router::new()
+        .route("/instances/{id}/databases", get(list_databases).post(add_databases))
+        .route("/instances/{id}/users", get(list_users).post(add_users).put(set_passwords))
+        .route("/instances/{id}/users/{user}", get(show_user).put(update_user).delete(delete_user))
+        .route("/instances/{id}/users/{user}/databases", get(list_access).put(grant))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewDatabase {
+    name: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewUser {
+    name: String,
+    password: String,
+    host: Option<String>,
+    #[serde(default)]
+    databases: Vec<NewDatabase>,
+}
+
+pub(super) fn finished(spec: Option<Spec>, invalid: Invalid) -> Result<Database> {
+    invalid.finish()?;
+    Ok(Database::of(&valid(spec)).expect("a database stays a database").clone())
+}
+
+/// The database after a change of `/v1`.
+fn changed(os: &Os, database: &Database, change: &v1::DatabaseChange) -> Result<Database> {
+    let mut invalid = Invalid::default();
+    let spec = database.changed(&Look { state: &os.state, project: Some(os.project) }, change, &mut invalid);
+    finished(spec, invalid)
+}
+
+fn has_database(database: &Database, name: &str) -> bool {
+    database.schemas.iter().any(|it| it.as_str() == name)
+}
+
+fn user<'a>(database: &'a Database, text: &str) -> Result<&'a Name> {
+    // python-troveclient encodes the name twice.
+    let text = text.replace("%2e", ".");
+    let name = text.strip_suffix("@%").unwrap_or(&text);
+    database.users.keys().find(|it| it.as_str() == name).ok_or_else(|| Fault::not_found("User", name))
+}
+
+pub(super) fn with_databases(os: &Os, mut database: Database, new: &[NewDatabase]) -> Result<Database> {
+    for NewDatabase { name } in new {
+        if has_database(&database, name) {
+            return Err(Fault::bad_request(format!(
+                "A database with the name {} exists already.",
+                shown(name)
+            )));
+        }
+        database = changed(
+            os,
+            &database,
+            &v1::DatabaseChange { database: Some(name.clone()), ..Default::default() },
+        )?;
+    }
+    Ok(database)
+}
+
+pub(super) fn with_users(os: &Os, mut database: Database, new: &[NewUser]) -> Result<Database> {
+    for it in new {
+        if user(&database, &it.name).is_ok() {
+            return Err(Fault::bad_request(format!(
+                "A user with the name {} exists already.",
+                shown(&it.name)
+            )));
+        }
+        has_all(&database, &it.databases)?;
+        database = with_password(os, &database, it)?;
+    }
+    Ok(database)
+}
+
+fn with_password(os: &Os, database: &Database, user: &NewUser) -> Result<Database> {
+    if user.host.as_deref().is_some_and(|host| !["", ANY_HOST].contains(&host)) {
+        return Err(Fault::unsupported("A user that is limited to one host"));
+    }
+    if !user.databases.is_empty() {
+        has_all(database, &user.databases)?;
+    }
+    let user = v1::DatabaseUser { name: user.name.clone(), password: user.password.clone() };
+    changed(os, database, &v1::DatabaseChange { user: Some(user), ..Default::default() })
+}
+
+/// Refuses a user who is to have fewer databases than the instance has.
+fn has_all(database: &Database, named: &[NewDatabase]) -> Result<()> {
+    all_exist(database, named)?;
+    if database.schemas.iter().all(|name| named.iter().any(|it| it.name == name.as_str())) {
+        return Ok(());
+    }
+    let all: Vec<&str> = database.schemas.iter().map(Name::as_str).collect();
+    Err(Fault::bad_request(format!(
+        "Every user has access to every database of its instance, so a user has to name all of them: --databases {}",
+        all.join(" ")
+    )))
+}
+
+fn all_exist(database: &Database, named: &[NewDatabase]) -> Result<()> {
+    let missing = named.iter().find(|it| !has_database(database, &it.name));
+    missing.map_or(Ok(()), |it| Err(Fault::not_found("Database", &it.name)))
+}
+
+/// Commits a change. If the instance runs, it waits a moment for the engine, so that a new user can log in at once.
+async fn edit(mut os: Os, id: &str, edit: impl Fn(&Os, &Database) -> Result<Database>) -> Reply {
+    os.commit_change(|os| {
+        let (resource, database) = find_own(os, id)?;
+        let spec = Spec::Database(edit(os, database)?);
+        let change = ChangeResource { id: resource.id, basis: resource.generation, spec };
+        Ok((Command::ChangeResource(Box::new(change)), AnnotationChange::default()))
+    })
+    .await?;
+    let (id, generation) = find(&os, id).map(|(it, _)| (it.id, it.generation))?;
+    os.wait(|state| {
+        !state.takes_writes(id)
+            || state.storage.databases.get(&id).is_none_or(|it| it.generation >= generation)
+    })
+    .await?;
+    empty(StatusCode::ACCEPTED)
+}
+
+fn database_views(database: &Database) -> Vec<Value> {
+    database.schemas.iter().map(|name| json!({ "name": name })).collect()
+}
+
+fn user_view(database: &Database, name: &Name) -> Value {
+    json!({ "name": name, "host": ANY_HOST, "databases": database_views(database) })
+}
+
+async fn list_databases(os: Os, Id(id): Id, query: Query) -> Reply {
+    reply_with_list(&os, "databases", "name", query, database_views(find(&os, &id)?.1))
+}
+
+async fn add_databases(os: Os, Id(id): Id, body: Envelope) -> Reply {
+    let new: Vec<NewDatabase> = body.open("databases")?;
+    edit(os, &id, |os, database| with_databases(os, database.clone(), &new)).await
+}
+
+async fn list_users(os: Os, Id(id): Id, query: Query) -> Reply {
+    let (_, database) = find(&os, &id)?;
+    reply_with_list(
+        &os,
+        "users",
+        "name",
+        query,
+        database.users.keys().map(|it| user_view(database, it)).collect(),
+    )
+}
+
+async fn add_users(os: Os, Id(id): Id, body: Envelope) -> Reply {
+    let new: Vec<NewUser> = body.open("users")?;
+    edit(os, &id, |os, database| with_users(os, database.clone(), &new)).await
+}
+
+async fn set_passwords(os: Os, Id(id): Id, body: Envelope) -> Reply {
+    let users: Vec<NewUser> = body.open("users")?;
+    edit(os, &id, |os, database| {
+        users.iter().try_fold(database.clone(), |database, it| {
+            user(&database, &it.name)?;
+            with_password(os, &database, it)
+        })
+    })
+    .await
+}
+
+async fn show_user(os: Os, Ids(id, name): Ids) -> Reply {
+    let (_, database) = find(&os, &id)?;
+    ok(&json!({ "user": user_view(database, user(database, &name)?) }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UserUpdate {
+    password: String,
+}
+
+async fn update_user(os: Os, Ids(id, name): Ids, body: Envelope) -> Reply {
+    let UserUpdate { password } = body.open("user")?;
+    edit(os, &id, |os, database| {
+        let name = user(database, &name)?.to_string();
+        with_password(
+            os,
+            database,
+            &NewUser { name, password: password.clone(), host: None, databases: Vec::new() },
+        )
+    })
+    .await
+}
+
+async fn delete_user(os: Os, Ids(id, name): Ids) -> Reply {
+    edit(os, &id, |os, database| {
+        let without_user = Some(user(database, &name)?.to_string());
+        changed(os, database, &v1::DatabaseChange { without_user, ..Default::default() })
+    })
+    .await
+}
+
+async fn list_access(os: Os, Ids(id, name): Ids) -> Reply {
+    let (_, database) = find(&os, &id)?;
+    user(database, &name)?;
+    ok(&json!({ "databases": database_views(database) }))
+}
+
+/// The user has that access already.
+async fn grant(os: Os, Ids(id, name): Ids, body: Envelope) -> Reply {
+    let (_, database) = find_own(&os, &id)?;
+    user(database, &name)?;
+    all_exist(database, &body.open::<Vec<NewDatabase>>("databases")?)?;
+    empty(StatusCode::ACCEPTED)
+}

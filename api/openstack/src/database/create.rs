@@ -1,0 +1,145 @@
+//! Creates an instance with its databases and users in one command, blank or from a backup.
+
+use scp_client::v1;
+use scp_model::{
+    Command, Kind, Name, ResourceId,
+    annotation::AnnotationChange,
+    command::CreateResource,
+    database::{Database, Engine, MEMBERS_MAX},
+    network::spec::Network,
+    resource::Spec,
+};
+use scp_server::{
+    Action, Scope,
+    invalid::Invalid,
+    routes::resource::{Look, Made},
+};
+use scp_state::NameScope;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::{
+    Access, FLAVOR, Size, backups, catalog,
+    contents::{self, NewDatabase, NewUser},
+    find, view,
+};
+use crate::{Envelope, Fault, Os, Reply, Result, ok};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct InstanceBody {
+    name: String,
+    #[serde(rename = "flavorRef")]
+    flavor: Value,
+    volume: Option<Size>,
+    #[serde(default)]
+    datastore: Datastore,
+    #[serde(default)]
+    nics: Vec<Nic>,
+    #[serde(default)]
+    access: Access,
+    #[serde(default)]
+    databases: Vec<NewDatabase>,
+    #[serde(default)]
+    users: Vec<NewUser>,
+    #[serde(rename = "restorePoint")]
+    restore_point: Option<RestorePoint>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Datastore {
+    #[serde(rename = "type")]
+    name: Option<String>,
+    version: Option<String>,
+    version_number: Option<String>,
+}
+
+impl Datastore {
+    /// `restored` is the engine of the backup.
+    fn engine(&self, os: &Os, restored: Option<Engine>) -> Result<Engine> {
+        let named = self.name.as_deref().map(|name| catalog::engine(os, name)).transpose()?;
+        named.or(restored).ok_or_else(|| Fault::bad_request("An instance needs a datastore."))
+    }
+
+    fn version(&self, engine: Engine) -> Result<Option<String>> {
+        let stated = self.version.as_ref().or(self.version_number.as_ref());
+        stated.map(|text| catalog::version(engine, text).map(str::to_owned)).transpose()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Nic {
+    #[serde(alias = "net-id")]
+    network_id: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RestorePoint {
+    #[serde(rename = "backupRef")]
+    backup: String,
+}
+
+pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
+    os.may(Action::ResourceManage, Scope::Project(os.project))?;
+    let body: InstanceBody = body.open("instance")?;
+    let flavor = catalog::referenced_flavor(&os, &body.flavor)?;
+    let backup = body.restore_point.as_ref().map(|it| backups::restorable(&os, &it.backup)).transpose()?;
+    let source = backup.as_ref().and_then(|backup| os.state.spec_of::<Database>(backup.instance)).cloned();
+    let engine = body.datastore.engine(&os, source.as_ref().map(|it| it.engine));
+    let engine = engine.map_err(|fault| fault.with_status(400))?;
+    let network = match body.nics.as_slice() {
+        [] => None,
+        [nic] => {
+            Some(os.resource::<Network>("Network", &nic.network_id).map_err(|it| it.with_status(400))?.0.id)
+        }
+        _ => return Err(Fault::unsupported("An instance in several networks")),
+    };
+    let request = v1::DatabaseCreate {
+        engine: engine.word().into(),
+        version: body.datastore.version(engine).map_err(|fault| fault.with_status(400))?,
+        members: u8::try_from(catalog::servers_with(&os, engine).clamp(1, MEMBERS_MAX.into())).ok(),
+        vcpus: Some(flavor.resources.vcpus),
+        memory_mib: Some(flavor.resources.memory_mib),
+        storage_mib: body.volume.map(Size::mib).transpose()?.flatten(),
+        network: network.map(|id| id.to_string()),
+        // Of the user that /v1 adds, and that is removed again.
+        password: Uuid::new_v4().to_string(),
+        from: backup.as_ref().map(|backup| backup.instance.to_string()),
+        at: backup.as_ref().map(|backup| backup.at.into()),
+        public: body.access.public(None)?,
+        ..Default::default()
+    };
+    let annotations = AnnotationChange::default()
+        .display_name(Some(body.name))
+        .attribute(FLAVOR, Some(flavor.id.to_string()));
+    let (id, project) = (ResourceId(Uuid::now_v7()), Some(os.project));
+    let command = |os: &Os, name: Name| {
+        let mut database = validated(os, &v1::DatabaseCreate { name: name.to_string(), ..request.clone() })?;
+        database.users = source.as_ref().map(|it| it.users.clone()).unwrap_or_default();
+        if source.is_none() && !body.databases.is_empty() {
+            database.schemas.clear();
+        }
+        let database =
+            contents::with_users(os, contents::with_databases(os, database, &body.databases)?, &body.users)?;
+        Ok(Command::CreateResource(Box::new(CreateResource {
+            id,
+            name,
+            project,
+            spec: Spec::Database(database),
+        })))
+    };
+    os.commit_new(NameScope::Resources(Kind::Database, project), annotations, command).await?;
+    let (resource, database) = find(&os, &id.to_string())?;
+    ok(&json!({ "instance": view(&os, resource, database) }))
+}
+
+/// The database that `/v1` would create.
+fn validated(os: &Os, request: &v1::DatabaseCreate) -> Result<Database> {
+    let mut invalid = Invalid::default();
+    let spec = Database::asked(&Look { state: &os.state, project: Some(os.project) }, request, &mut invalid);
+    contents::finished(spec, invalid)
+}

@@ -1,0 +1,184 @@
+//! Errors, and each service's error body. A handler returns a [`Fault`] or a `Problem`; [`super::finish`] writes the body.
+
+use axum::{
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use scp_client::{problem::shown, v1::Problem};
+use scp_server::{Code, json_text};
+use serde_json::{Value, json};
+
+use super::Service;
+
+pub(super) type Result<T, E = Fault> = std::result::Result<T, E>;
+pub(super) type Reply = Result<Response>;
+
+#[derive(Debug, Clone)]
+pub(super) struct Fault {
+    pub(super) message: String,
+    status: u16,
+    /// The platform's error code, while that decides the status.
+    code: Option<Code>,
+    /// Neutron's name for the error, such as `NetworkInUse`.
+    error_type: Option<String>,
+    retry_after_s: Option<u64>,
+}
+
+impl Fault {
+    pub(super) fn new(status: u16, message: impl Into<String>) -> Self {
+        Self { message: message.into(), status, code: None, error_type: None, retry_after_s: None }
+    }
+
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(400, message)
+    }
+
+    pub(super) fn unauthorized(message: impl Into<String>) -> Self {
+        Self::new(401, message)
+    }
+
+    pub(super) fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(403, message)
+    }
+
+    pub(super) fn conflict(message: impl Into<String>) -> Self {
+        Self::new(409, message)
+    }
+
+    /// `noun` is capitalised, as in `Security group`.
+    pub(super) fn not_found(noun: &str, id: &str) -> Self {
+        let capitalised = |word: &str| -> String {
+            word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect()
+        };
+        let name: String = noun.split([' ', '_']).map(capitalised).collect();
+        let is_plain = id.len() <= 64 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let id = if is_plain { id.to_owned() } else { shown(id) };
+        Self::new(404, format!("{noun} {id} could not be found.")).of_type(&format!("{name}NotFound"))
+    }
+
+    /// For a field or value whose effect the platform lacks.
+    pub(super) fn unsupported(what: &str) -> Self {
+        Self::bad_request(format!("{what} is not supported by this cloud."))
+    }
+
+    pub(super) fn with_status(self, status: u16) -> Self {
+        Self { status, code: None, ..self }
+    }
+
+    pub(super) fn of_type(self, error_type: &str) -> Self {
+        Self { error_type: Some(error_type.to_owned()), ..self }
+    }
+
+    pub(super) fn has_status(&self, status: u16) -> bool {
+        self.status == status
+    }
+
+    /// Whether a route of `/v1` failed with this code.
+    pub(super) fn is(&self, code: Code) -> bool {
+        self.code == Some(code)
+    }
+
+    fn status(&self, service: Service) -> StatusCode {
+        let status = match (self.code, service) {
+            (Some(Code::QuotaExceeded), Service::Compute | Service::LoadBalancer) => 403,
+            (Some(Code::QuotaExceeded), Service::Image | Service::Volume | Service::Database) => 413,
+            _ => self.status,
+        };
+        StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    fn body(&self, service: Service, status: StatusCode) -> Value {
+        let (code, message) = (status.as_u16(), &self.message);
+        let title = status.canonical_reason().unwrap_or_default();
+        match service {
+            Service::Identity => json!({ "error": { "code": code, "message": message, "title": title } }),
+            Service::Compute | Service::Volume | Service::Database => {
+                json!({ (nova_name(code)): { "code": code, "message": message } })
+            }
+            Service::Image => {
+                json!({ "code": format!("{code} {title}"), "message": message, "title": title })
+            }
+            Service::Network => {
+                let error_type = match &self.error_type {
+                    Some(error_type) => error_type.clone(),
+                    None if self.is(Code::QuotaExceeded) => "OverQuota".to_owned(),
+                    None => format!("HTTP{}", title.replace(' ', "")),
+                };
+                json!({ "NeutronError": { "type": error_type, "message": message, "detail": "" } })
+            }
+            Service::LoadBalancer => {
+                let side = if status.is_server_error() { "Server" } else { "Client" };
+                json!({ "faultcode": side, "faultstring": message, "debuginfo": null })
+            }
+        }
+    }
+
+    pub(super) fn rendered(&self, service: Service) -> Response {
+        let status = self.status(service);
+        let mut response = (status, json_text(self.body(service, status).to_string())).into_response();
+        let headers = response.headers_mut();
+        if status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Keystone uri=\"/identity\""));
+        }
+        // Trove's client raises a TypeError for this header, and does not show the message.
+        let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+        if is_temporary && !matches!(service, Service::Database) {
+            headers.insert(header::RETRY_AFTER, self.retry_after_s.unwrap_or(1).into());
+        }
+        response
+    }
+}
+
+fn nova_name(status: u16) -> &'static str {
+    match status {
+        400 => "badRequest",
+        401 => "unauthorized",
+        403 => "forbidden",
+        404 => "itemNotFound",
+        405 => "badMethod",
+        409 => "conflictingRequest",
+        413 | 429 => "overLimit",
+        415 => "badMediaType",
+        501 => "notImplemented",
+        503 => "serviceUnavailable",
+        _ => "computeFault",
+    }
+}
+
+impl From<Problem> for Fault {
+    fn from(problem: Problem) -> Self {
+        let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
+        let fields: Vec<_> = problem.invalid.iter().map(|it| format!("{}: {}", it.field, it.why)).collect();
+        // The remedies of the other codes are about the headers and routes of /v1.
+        let remedy = problem.remedy.filter(|_| matches!(problem.status, 403 | 409 | 507));
+        let message = match (code, remedy) {
+            (Some(Code::RouteUnknown | Code::MethodNotAllowed), _) => {
+                format!("This cloud does not implement the request: {}.", problem.detail)
+            }
+            _ if !fields.is_empty() => format!("Invalid input for {}.", fields.join("; ")),
+            (Some(Code::TokenRefused), _) => format!("Authentication failed: {}.", problem.detail),
+            (_, Some(remedy)) => format!("{}: {}. {remedy}", problem.title, problem.detail),
+            (_, None) => format!("{}: {}.", problem.title, problem.detail),
+        };
+        let status = match problem.status {
+            422 => 400,
+            412 => 409,
+            status => status,
+        };
+        Self { message, status, code, error_type: None, retry_after_s: problem.retry_after_s }
+    }
+}
+
+impl std::fmt::Display for Fault {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl IntoResponse for Fault {
+    fn into_response(self) -> Response {
+        let mut response = StatusCode::from_u16(self.status).unwrap_or_default().into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}

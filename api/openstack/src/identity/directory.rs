@@ -1,0 +1,296 @@
+//! Keystone's collections in the [directory](scp_model::directory). Some also list the platform's own, immutable objects.
+
+use axum::{
+    Router,
+    http::StatusCode,
+    routing::{MethodRouter, get},
+};
+use scp_model::{
+    Command,
+    command::ChangeDirectory,
+    directory::{DEFAULT_DOMAIN, Entry, EntryKey, EntryKind, HOME_REGION, Region},
+};
+use scp_server::{Action, Code, Scope};
+use serde_json::{Map, Value, json};
+use uuid::Uuid;
+
+use super::{catalog, check_name, check_no_options, domains, finish_lookup, links, roles::Role, s3};
+use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, created, empty, hex, input, merged, ok};
+
+/// Of concurrent changes to one entry, at least one succeeds in each round.
+const ATTEMPTS_MAX: usize = 16;
+
+type Fields = Map<String, Value>;
+
+#[derive(Clone, Copy)]
+pub(super) struct Collection {
+    kind: EntryKind,
+    plural: &'static str,
+    filters: &'static [&'static str],
+}
+
+const REGIONS: Collection =
+    Collection { kind: EntryKind::Region, plural: "regions", filters: &["parent_region_id"] };
+pub(super) const ROLES: Collection =
+    Collection { kind: EntryKind::Role, plural: "roles", filters: &["name", "domain_id"] };
+pub(super) const GROUPS: Collection =
+    Collection { kind: EntryKind::Group, plural: "groups", filters: &["name", "domain_id"] };
+const COLLECTIONS: [Collection; 8] = [
+    REGIONS,
+    ROLES,
+    GROUPS,
+    Collection { kind: EntryKind::Domain, plural: "domains", filters: &["name", "enabled"] },
+    Collection { kind: EntryKind::Service, plural: "services", filters: &["type", "name"] },
+    Collection {
+        kind: EntryKind::Endpoint,
+        plural: "endpoints",
+        filters: &["service_id", "interface", "region_id"],
+    },
+    Collection { kind: EntryKind::Policy, plural: "policies", filters: &["type"] },
+    Collection { kind: EntryKind::Credential, plural: "credentials", filters: &["type", "user_id"] },
+];
+
+pub(super) fn routes() -> Router<Cloud> {
+    COLLECTIONS.into_iter().fold(Router::new(), |router, it| {
+        let all = get(move |os: Os, query: Query| async move { it.list(&os, query, |_| true) })
+            .post(move |os: Os, body: Envelope| it.create(os, None, body));
+        let mut one: MethodRouter<Cloud> =
+            get(move |os: Os, Id(id): Id, query: Query| async move { it.show(&os, &id, query) })
+                .patch(move |os: Os, Id(id): Id, body: Envelope| it.update(os, id, body))
+                .delete(move |os: Os, Id(id): Id| it.delete(os, id));
+        if it.kind == EntryKind::Region {
+            one = one.put(move |os: Os, Id(id): Id, body: Envelope| it.create(os, Some(id), body));
+        }
+        router
+            .route(&format!("/{}", it.plural), all)
+            .route(&format!("/{}/{{{}}}", it.plural, it.kind.word()), one)
+    })
+}
+
+/// Stores or deletes an entry that is computed from the state. After a concurrent change, it is computed again.
+pub(super) async fn store(
+    os: &mut Os,
+    key: &EntryKey,
+    entry: impl Fn(&Os) -> Result<Option<Entry>>,
+) -> Result<()> {
+    os.may(Action::UserManage, Scope::City)?;
+    let mut attempt = 1;
+    loop {
+        let version = os.state.tenancy.directory.get(key).map(|it| it.version);
+        let change = ChangeDirectory { key: key.clone(), version, entry: entry(os)? };
+        match os.commit(Command::ChangeDirectory(Box::new(change)), None).await {
+            Err(fault) if fault.is(Code::Changed) && attempt < ATTEMPTS_MAX => attempt += 1,
+            result => return result,
+        }
+        os.refresh().await?;
+    }
+}
+
+/// The entry with its blob decrypted. On a locked server the blob stays sealed, so that an update keeps it.
+pub(super) fn opened(os: &Os, entry: &Entry) -> Entry {
+    let Entry::Credential(credential) = entry else { return entry.clone() };
+    os.opened(scp_model::secret::key_of_user(credential.user_id), entry).unwrap_or_else(|_| entry.clone())
+}
+
+fn fields_of(os: &Os, entry: &Entry) -> Value {
+    json!(opened(os, entry))[entry.kind().word()].take()
+}
+
+impl Collection {
+    fn own(self, os: &Os) -> Vec<Value> {
+        match self.kind {
+            EntryKind::Domain => vec![domains::default_view(&os.state)],
+            EntryKind::Region => {
+                vec![json!({ "id": HOME_REGION, "description": "", "parent_region_id": null })]
+            }
+            EntryKind::Service => catalog::own_services(),
+            EntryKind::Endpoint => catalog::own_endpoints(&os.origin),
+            EntryKind::Role => Role::ALL.map(Role::view).into(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Adds the fields that are not stored.
+    fn completed(self, os: &Os, mut view: Value) -> Value {
+        view["links"] = links(os, self.plural, view["id"].as_str().unwrap_or_default());
+        let more = match self.kind {
+            EntryKind::Domain => json!({ "tags": [], "options": {} }),
+            EntryKind::Role => json!({ "domain_id": null, "options": {} }),
+            EntryKind::Endpoint => json!({ "region": view["region_id"] }),
+            _ => Value::Null,
+        };
+        merged(view, more)
+    }
+
+    pub(super) fn view(self, os: &Os, id: &str, entry: &Entry) -> Value {
+        let mut view = merged(fields_of(os, entry), json!({ "id": id }));
+        if let Entry::Credential(it) = entry {
+            view["user_id"] = hex(it.user_id.0).into();
+            view["project_id"] = it.project_id.map(|project| hex(project.0)).into();
+        }
+        self.completed(os, view)
+    }
+
+    /// Blobs are for administrators, and other entries for auditors too. Everybody sees regions and the platform's own objects.
+    fn views(self, os: &Os, keep: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
+        match self.kind {
+            EntryKind::Policy | EntryKind::Credential => os.may(Action::UserManage, Scope::City)?,
+            EntryKind::Group => os.may(Action::UserRead, Scope::City)?,
+            _ => {}
+        }
+        let sees_entries = self.kind == EntryKind::Region || os.allowed(Action::UserRead, Scope::City);
+        let entries = os.state.entries(self.kind).filter(|(id, _)| sees_entries && keep(id));
+        let own = self.own(os).into_iter().filter(|view| view["id"].as_str().is_some_and(&keep));
+        let own = own.map(|view| self.completed(os, view));
+        Ok(own.chain(entries.map(|(id, entry)| self.view(os, id, entry))).collect())
+    }
+
+    pub(super) fn list(self, os: &Os, query: Query, keep: impl Fn(&str) -> bool) -> Reply {
+        os.list(self.plural, query, self.views(os, keep)?, self.filters)
+    }
+
+    fn one(self, os: &Os, id: &str) -> Result<Value> {
+        self.views(os, |other| other == id)?.pop().ok_or_else(|| Fault::not_found(self.kind.word(), id))
+    }
+
+    fn show(self, os: &Os, id: &str, query: Query) -> Reply {
+        let view = self.one(os, id)?;
+        finish_lookup(query, &view)?;
+        ok(&json!({ (self.kind.word()): view }))
+    }
+
+    /// An entry that can be changed. It does not check the caller's permission.
+    pub(super) fn find<'a>(self, os: &'a Os, id: &str) -> Result<&'a Entry> {
+        let word = self.kind.word();
+        if self.own(os).iter().any(|view| view["id"] == id) {
+            return Err(Fault::forbidden(format!(
+                "The {word} {id} is the platform's own, and is immutable."
+            )));
+        }
+        os.state.entry(&self.kind.key(id)).ok_or_else(|| Fault::not_found(word, id))
+    }
+
+    /// The fields of a request, without those that only repeat a constant.
+    fn given(self, body: Envelope) -> Result<Fields> {
+        let mut fields: Fields = body.open(self.kind.word())?;
+        if matches!(self.kind, EntryKind::Domain | EntryKind::Role) {
+            let options: Option<Fields> =
+                input::typed("options", fields.remove("options").unwrap_or_default())?;
+            check_no_options(options.as_ref())?;
+        }
+        fields.retain(|key, value| match (self.kind, key.as_str()) {
+            (EntryKind::Domain, "tags") => *value != json!([]),
+            (EntryKind::Role, "domain_id") => !value.is_null(),
+            _ => true,
+        });
+        for (key, value) in fields.iter().filter(|(key, _)| !matches!(key.as_str(), "blob" | "url")) {
+            value.as_str().map_or(Ok(()), |text| input::check_length(key, text))?;
+        }
+        Ok(fields)
+    }
+
+    fn defaults(self) -> Value {
+        match self.kind {
+            EntryKind::Domain | EntryKind::Service => json!({ "description": "", "enabled": true }),
+            EntryKind::Endpoint => json!({ "enabled": true }),
+            EntryKind::Group => json!({ "description": "", "domain_id": DEFAULT_DOMAIN }),
+            EntryKind::Region => json!({ "description": "" }),
+            _ => json!({}),
+        }
+    }
+
+    /// The entry with the given fields on top of `base`.
+    fn entry(self, os: &Os, id: &str, base: Value, given: &Fields) -> Result<Entry> {
+        let mut fields = given.clone();
+        if fields.remove("id").is_some_and(|given| given != id) {
+            return Err(Fault::bad_request("Invalid input for id: it cannot be chosen or changed."));
+        }
+        if self.kind == EntryKind::Endpoint
+            && let Some(region) = fields.remove("region")
+            && *fields.entry("region_id").or_insert_with(|| region.clone()) != region
+        {
+            return Err(Fault::bad_request("Invalid input for region: it differs from region_id."));
+        }
+        let entry = input::typed("body", json!({ (self.kind.word()): merged(base, fields.into()) }))?;
+        check(os, id, &entry)?;
+        Ok(entry)
+    }
+
+    /// As in Keystone, an endpoint's `region`, unlike its `region_id`, is created if it does not exist.
+    async fn write(
+        self,
+        os: &mut Os,
+        id: &str,
+        given: &Fields,
+        base: impl Fn(&Os) -> Result<Value>,
+    ) -> Result<Value> {
+        let entry = |os: &Os| self.entry(os, id, base(os)?, given).map(Some);
+        entry(os)?;
+        if let Some(region) = given.get("region").and_then(Value::as_str)
+            && REGIONS.one(os, region).is_err()
+        {
+            let key = EntryKind::Region.key(region);
+            let new = Entry::Region(Region { description: Some(String::new()), parent_region_id: None });
+            store(os, &key, |os| Ok(Some(os.state.entry(&key).unwrap_or(&new).clone()))).await?;
+        }
+        store(os, &self.kind.key(id), entry).await?;
+        Ok(json!({ (self.kind.word()): self.one(os, id)? }))
+    }
+
+    async fn create(self, mut os: Os, id: Option<String>, body: Envelope) -> Reply {
+        os.may(Action::UserManage, Scope::City)?;
+        let mut given = self.given(body)?;
+        given.retain(|_, value| !value.is_null());
+        let chosen = given.get("id").and_then(Value::as_str).filter(|_| self.kind == EntryKind::Region);
+        let id = id.or(chosen.map(str::to_owned)).unwrap_or_else(|| hex(Uuid::now_v7()));
+        let base = |os: &Os| match self.one(os, &id) {
+            Ok(_) => Err(Fault::conflict(format!("{} exists.", self.kind.key(&id)))),
+            Err(_) => Ok(self.defaults()),
+        };
+        created(&self.write(&mut os, &id, &given, base).await?)
+    }
+
+    async fn update(self, mut os: Os, id: String, body: Envelope) -> Reply {
+        os.may(Action::UserManage, Scope::City)?;
+        let given = self.given(body)?;
+        ok(&self.write(&mut os, &id, &given, |os| self.find(os, &id).map(|it| fields_of(os, it))).await?)
+    }
+
+    async fn delete(self, mut os: Os, id: String) -> Reply {
+        store(&mut os, &self.kind.key(&id), |os| match self.find(os, &id)? {
+            Entry::Domain(domain) if domain.enabled => {
+                Err(Fault::forbidden("An enabled domain cannot be deleted. Disable it first."))
+            }
+            _ => Ok(None),
+        })
+        .await?;
+        empty(StatusCode::NO_CONTENT)
+    }
+}
+
+/// The rules of each kind. The state checks references, unique names and sizes.
+fn check(os: &Os, id: &str, entry: &Entry) -> Result<()> {
+    match entry {
+        Entry::Domain(domain) => domains::check(&os.state, id, domain),
+        Entry::Role(role) => check_name("role", &role.name, Role::ALL.into_iter().map(|it| it.name())),
+        Entry::Group(group) => {
+            check_name("group", &group.name, std::iter::empty())?;
+            match os.state.entry(&EntryKind::Group.key(id)) {
+                Some(Entry::Group(before)) => {
+                    domains::check_unchanged(Some(&group.domain_id), &before.domain_id)
+                }
+                _ => domains::check_exists(&os.state, &group.domain_id),
+            }
+        }
+        Entry::Service(service) => catalog::check_service(service),
+        Entry::Endpoint(endpoint) => catalog::check_endpoint(endpoint),
+        Entry::Credential(credential) => match credential.r#type.as_str() {
+            s3::TYPE => s3::check(credential),
+            "totp" => Err(Fault::bad_request(
+                "A credential of the type totp is not supported by this cloud. The user runs: scpctl user totp secret",
+            )),
+            _ => Ok(()),
+        },
+        Entry::Region(_) | Entry::Policy(_) | Entry::Membership(_) | Entry::Assignment(_) => Ok(()),
+    }
+}

@@ -1,0 +1,121 @@
+//! The members of groups, and assignments of the directory's roles to users and groups.
+//!
+//! Such a role is in tokens, for registered services. Only administrators assign it, because its meaning there is unknown.
+
+use axum::{
+    extract::Path,
+    http::{Method, StatusCode},
+};
+use scp_model::{
+    ProjectId, Subject,
+    directory::{Assignment, Entry, EntryKey, EntryKind, GroupMember, Holder},
+};
+use scp_server::{Action, Scope};
+use scp_state::State;
+use serde_json::{Value, json};
+
+use super::{
+    directory::{GROUPS, ROLES, store},
+    domains, projects, reference,
+    roles::Role,
+    users,
+};
+use crate::{Fault, Id, Ids, Os, Query, Reply, Result, empty};
+
+/// Checks, makes or removes a membership or an assignment.
+async fn relation(mut os: Os, method: &Method, key: EntryKey, entry: Entry) -> Reply {
+    if method != Method::PUT && os.state.entry(&key).is_none() {
+        return Err(Fault::new(404, format!("The {} does not exist.", key.kind.word())));
+    }
+    if !method.is_safe() {
+        let entry = (method == Method::PUT).then_some(entry);
+        store(&mut os, &key, |_| Ok(entry.clone())).await?;
+    }
+    empty(StatusCode::NO_CONTENT)
+}
+
+pub(super) async fn membership(os: Os, method: Method, Ids(group_id, user): Ids) -> Reply {
+    os.may(Action::UserRead, Scope::City)?;
+    GROUPS.find(&os, &group_id)?;
+    let membership = GroupMember { group_id, user_id: users::by_id(&os, &user)?.id };
+    relation(os, &method, membership.key(), Entry::Membership(membership)).await
+}
+
+pub(super) async fn list_members(os: Os, Id(group): Id, query: Query) -> Reply {
+    os.may(Action::UserRead, Scope::City)?;
+    GROUPS.find(&os, &group)?;
+    users::list_some(&os, query, |user| os.state.is_in_group(user, &group))
+}
+
+pub(super) async fn list_of_user(os: Os, Id(user): Id, query: Query) -> Reply {
+    let user = users::find(&os, &user)?.id;
+    GROUPS.list(&os, query, |group| os.state.is_in_group(user, group))
+}
+
+pub(super) async fn assign(os: Os, method: &Method, assignment: Assignment) -> Reply {
+    os.may(Action::UserRead, Scope::City)?;
+    ROLES.find(&os, &assignment.role_id)?;
+    relation(os, method, assignment.key(), Entry::Assignment(assignment)).await
+}
+
+fn project_and_group(os: &Os, project: &str, group: String) -> Result<(ProjectId, Holder)> {
+    os.may(Action::UserRead, Scope::City)?;
+    GROUPS.find(os, &group)?;
+    Ok((projects::find(os, project)?.id, Holder::Group(group)))
+}
+
+pub(super) async fn assignment(os: Os, method: Method, Path(path): Path<[String; 3]>) -> Reply {
+    let [project, group, role_id] = path;
+    let (project_id, holder) = project_and_group(&os, &project, group)?;
+    match Role::by_id(&role_id) {
+        None => assign(os, &method, Assignment { project_id, holder, role_id }).await,
+        Some(role) if method == Method::PUT => Err(Fault::forbidden(format!(
+            "A group cannot have the role {}: the platform grants access to users only. Assign it to each member.",
+            role.name()
+        ))),
+        Some(_) => Err(Fault::new(404, "The assignment does not exist.")),
+    }
+}
+
+pub(super) async fn list_roles(os: Os, Ids(project, group): Ids, query: Query) -> Reply {
+    let (project, holder) = project_and_group(&os, &project, group)?;
+    os.list("roles", query, roles_of(&os, project, &holder), &[])
+}
+
+/// The directory's roles that are assigned to this holder itself, if the caller may see them.
+pub(super) fn roles_of(os: &Os, project: ProjectId, holder: &Holder) -> Vec<Value> {
+    let is_visible = os.allowed(Action::UserRead, Scope::City);
+    let held =
+        os.state.assignments().filter(|it| is_visible && it.project_id == project && it.holder == *holder);
+    held.filter_map(|it| Some(ROLES.view(os, &it.role_id, ROLES.find(os, &it.role_id).ok()?))).collect()
+}
+
+pub(super) fn role_reference(state: &State, id: &str) -> Value {
+    json!({ "id": id, "name": state.entry(&EntryKind::Role.key(id)).and_then(Entry::unique_name) })
+}
+
+/// An item of the list of role assignments.
+pub(super) fn assignment_view(state: &State, assignment: &Assignment, holder: &Holder) -> Value {
+    let (key, holder) = match holder {
+        Holder::User(user) => ("user", reference(state, Subject::User(*user), user.0)),
+        Holder::Group(id) => match state.entry(&EntryKind::Group.key(id)) {
+            Some(Entry::Group(it)) => {
+                let domain = domains::reference(state, &it.domain_id);
+                ("group", json!({ "id": id, "name": it.name, "domain": domain }))
+            }
+            _ => ("group", json!({ "id": id })),
+        },
+    };
+    let project = reference(state, Subject::Project(assignment.project_id), assignment.project_id.0);
+    json!({ "role": role_reference(state, &assignment.role_id), key: holder, "scope": { "project": project } })
+}
+
+/// The users who have a role through this holder.
+pub(super) fn users_of(state: &State, holder: &Holder) -> Vec<Holder> {
+    let Holder::Group(group) = holder else { return vec![holder.clone()] };
+    let members = state.entries(EntryKind::Membership).filter_map(|(_, entry)| match entry {
+        Entry::Membership(it) if it.group_id == *group => Some(Holder::User(it.user_id)),
+        _ => None,
+    });
+    members.collect()
+}

@@ -1,0 +1,81 @@
+//! Credentials of the type `ec2`. An object store elsewhere asks whose key signed a request of S3's protocol.
+
+use data_encoding::{BASE64, BASE64URL, HEXLOWER};
+use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
+use scp_model::directory::{Credential, Entry, EntryKind};
+use scp_server::{
+    Action, Claims, Scope,
+    token_scope::{Scoped, TokenScope},
+};
+use serde::Deserialize;
+
+use super::tokens;
+use crate::{Envelope, Fault, Os, Reply, Result, ok};
+
+pub(super) const TYPE: &str = "ec2";
+
+#[derive(Deserialize)]
+struct Keys {
+    access: String,
+    secret: String,
+}
+
+fn keys(credential: &Credential) -> Option<Keys> {
+    let keys: Keys = serde_json::from_str(&credential.blob.0).ok()?;
+    (credential.r#type == TYPE && !keys.secret.is_empty()).then_some(keys)
+}
+
+pub(super) fn check(credential: &Credential) -> Result<()> {
+    match keys(credential).and(credential.project_id) {
+        Some(_) => Ok(()),
+        None => Err(Fault::bad_request(
+            "A credential of the type ec2 needs a project_id, and a JSON blob with access and secret.",
+        )),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Signed {
+    access: String,
+    /// The signed text, in base64url.
+    token: String,
+    signature: String,
+}
+
+impl Signed {
+    /// Verifies a signature of version 4 or 2. `None` if it is wrong.
+    fn verify(&self, secret: &str) -> Option<()> {
+        let text = String::from_utf8(BASE64URL.decode(self.token.as_bytes()).ok()?).ok()?;
+        let (key, encoding) = match text.strip_prefix("AWS4-HMAC-SHA256\n") {
+            Some(rest) => {
+                let scope = rest.lines().nth(1).filter(|scope| scope.ends_with("/s3/aws4_request"))?;
+                let first = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
+                let derive =
+                    |key: Key, part: &str| Key::new(HMAC_SHA256, hmac::sign(&key, part.as_bytes()).as_ref());
+                (scope.split('/').fold(first, derive), HEXLOWER)
+            }
+            None => (Key::new(HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
+        };
+        hmac::verify(&key, text.as_bytes(), &encoding.decode(self.signature.as_bytes()).ok()?).ok()
+    }
+}
+
+/// Returns the signer's user, project and roles in the form of a token. It issues no token.
+pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
+    os.may(Action::UserRead, Scope::City)?;
+    let signed: Signed = body.open("credentials")?;
+    let (state, now) = (&*os.state, os.cluster().now());
+    let view = state.entries(EntryKind::Credential).find_map(|(_, entry)| {
+        let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
+        signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
+        let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
+        let scope = TokenScope::Project(credential.project_id?);
+        let scoped = Scoped { methods: tokens::EC2, scope, api_token: None };
+        let claims = Claims::new(os.cluster(), state, user, now.plus_ms(tokens::LIFETIME_MS));
+        Some(tokens::view(state, &claims, scoped, &scoped.identity(user, state, now).ok()?, None))
+    });
+    ok(&view.ok_or_else(|| {
+        Fault::unauthorized("The signature is wrong, or its user has no access to the project.")
+    })?)
+}

@@ -1,0 +1,253 @@
+//! Glance v2 on the platform's images.
+//!
+//! Properties and tags are annotations. Snapshots of volumes are images on the platform too; they belong to Cinder and are not
+//! shown here.
+
+mod data;
+mod declared;
+mod fields;
+mod listing;
+mod members;
+mod schemas;
+
+use axum::{
+    Router,
+    body::Bytes,
+    http::{HeaderMap, HeaderValue, StatusCode, header},
+    routing::{get, post, put},
+};
+use scp_model::{
+    Command, ImageId, Subject,
+    annotation::AnnotationChange,
+    command::{ChangeImage, ImageChange, RetireImage},
+    image::{Image, ImageFormat, Pending, Visibility},
+};
+use scp_server::{Action, Code, Scope, routes::image::action_for};
+use serde_json::{Value, json};
+
+use self::fields::Edit;
+pub(super) use self::{
+    data::{Layout, NewImage, from_volume, is_quorum_back, start_copy},
+    fields::check_property,
+};
+use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, hex, ok, time};
+
+/// Attributes: what a client declared.
+const DISK_FORMAT: &str = "disk_format";
+const CONTAINER_FORMAT: &str = "container_format";
+const HIDDEN: &str = "os_hidden";
+/// `shared` or `private`. They differ only once the image has members.
+const VISIBILITY: &str = "visibility";
+
+pub(super) fn routes() -> Router<Cloud> {
+    Router::new()
+        .route("/images", get(listing::list).post(create))
+        .route("/images/{id}", get(show).patch(update).delete(remove))
+        .route("/images/{id}/file", get(data::download).put(data::upload))
+        .route("/images/{id}/tasks", get(tasks))
+        .route("/images/{id}/tags/{tag}", put(add_tag).delete(remove_tag))
+        .route("/images/{id}/actions/{action}", post(act))
+        .route("/images/{id}/members", get(members::list).post(members::add))
+        .route(
+            "/images/{id}/members/{member}",
+            get(members::show).put(members::answer).delete(members::remove),
+        )
+        .route("/schemas/{name}", get(schemas::show))
+        .route("/info/import", get(import_methods))
+}
+
+/// Whether the image is a copy of a volume that Cinder manages.
+pub(super) fn is_of_cinder(image: &Image) -> bool {
+    image.visibility == Visibility::Private && (image.source.is_some() || image.snapshot.is_some())
+}
+
+fn is_visible(os: &Os, image: &Image) -> bool {
+    let may_see =
+        image.is_open_to(os.project) || os.allowed(Action::ImageRead, Scope::Project(image.project));
+    may_see && !image.is_deleted && !is_of_cinder(image)
+}
+
+/// The images that the caller may see, the oldest first.
+pub(super) fn visible(os: &Os) -> impl Iterator<Item = &Image> {
+    let mut images: Vec<_> = os.state.compute.images.values().filter(|it| is_visible(os, it)).collect();
+    images.sort_by_key(|image| image.created_at);
+    images.into_iter()
+}
+
+pub(super) fn find<'a>(os: &'a Os, id: &str) -> Result<&'a Image> {
+    let image = id.parse().ok().and_then(|id: ImageId| os.state.compute.images.get(&id));
+    image.filter(|image| is_visible(os, image)).ok_or_else(|| Fault::not_found("Image", id))
+}
+
+/// An image that the caller may change.
+fn find_own<'a>(os: &'a Os, id: &str) -> Result<&'a Image> {
+    let image = find(os, id)?;
+    os.may(action_for(image.visibility), Scope::Project(image.project))?;
+    Ok(image)
+}
+
+pub(super) fn status(os: &Os, image: &Image) -> &'static str {
+    match &image.pending {
+        None if image.settings.is_deactivated => "deactivated",
+        None => "active",
+        Some(Pending::Queued) => "queued",
+        Some(Pending::Saving { node, since }) if !data::is_abandoned(os, *node, *since) => "saving",
+        Some(Pending::Saving { .. } | Pending::Failed { .. }) => "killed",
+    }
+}
+
+fn visibility(os: &Os, image: &Image) -> &'static str {
+    let is_shared = os.state.annotations(Subject::Image(image.id)).attribute(VISIBILITY) == Some("shared");
+    match image.visibility {
+        Visibility::Public => "public",
+        Visibility::Private if is_shared || !image.settings.members.is_empty() => "shared",
+        Visibility::Private => "private",
+    }
+}
+
+fn format_name(format: ImageFormat) -> &'static str {
+    match format {
+        ImageFormat::Raw => "raw",
+        ImageFormat::Qcow2 => "qcow2",
+        ImageFormat::Iso => "iso",
+    }
+}
+
+pub(super) fn view(os: &Os, image: &Image) -> Value {
+    let (subject, id) = (Subject::Image(image.id), image.id);
+    let annotations = os.state.annotations(subject);
+    let content = image.pending.is_none().then_some(&image.content);
+    let (hash_name, hash) = match &image.checksums {
+        Some(checksums) => Some(("sha512", checksums.sha512.clone())),
+        None => content.map(|content| ("sha256", content.digest.to_string())),
+    }
+    .unzip();
+    let mut view = json!({
+        "id": id.to_string(),
+        "name": Some(os.state.display_name(subject)).filter(|name| !name.is_empty()),
+        "status": status(os, image),
+        "visibility": visibility(os, image),
+        "owner": hex(image.project.0),
+        "protected": image.settings.is_protected,
+        "os_hidden": annotations.attribute(HIDDEN) == Some("true"),
+        "disk_format": content.map(|it| format_name(it.format)).or(annotations.attribute(DISK_FORMAT)),
+        "container_format": content.map(|_| "bare").or(annotations.attribute(CONTAINER_FORMAT)),
+        "size": content.map(|it| it.size_bytes),
+        "virtual_size": content.map(|it| it.virtual_size_bytes),
+        "checksum": image.checksums.as_ref().map(|it| &it.md5),
+        "os_hash_algo": hash_name,
+        "os_hash_value": hash,
+        "min_disk": image.settings.min_disk_mib.div_ceil(1 << 10),
+        "min_ram": image.settings.min_memory_mib,
+        "tags": annotations.tags,
+        "created_at": time::seconds(image.created_at),
+        "updated_at": time::seconds(os.updated_at(subject, image.created_at)),
+        "self": format!("/v2/images/{id}"),
+        "file": format!("/v2/images/{id}/file"),
+        "schema": "/v2/schemas/image",
+    });
+    let object = view.as_object_mut().expect("the view is an object");
+    if let Some(Pending::Failed { why }) = &image.pending {
+        object.insert("os_glance_failure".into(), why.as_str().into());
+    }
+    for (key, value) in &annotations.metadata {
+        object.entry(key).or_insert_with(|| value.as_str().into());
+    }
+    view
+}
+
+async fn show(os: Os, Id(id): Id) -> Reply {
+    ok(&view(&os, find(&os, &id)?))
+}
+
+async fn create(mut os: Os, Envelope(mut body): Envelope) -> Reply {
+    let id = match body.remove("id").filter(|id| !id.is_null()) {
+        None => ImageId(uuid::Uuid::now_v7()),
+        Some(id) => {
+            let id = id.as_str().and_then(|id| id.parse().ok());
+            id.ok_or_else(|| Fault::bad_request("Invalid input for id: expected a UUID."))?
+        }
+    };
+    let owner: Option<String> = super::input::typed("owner", body.remove("owner").unwrap_or_default())?;
+    let project = os.project_or_own(owner.as_deref())?;
+    body.entry("visibility").or_insert_with(|| "shared".into());
+    let mut edit = Edit::default();
+    body.into_iter().try_for_each(|(key, value)| edit.set(&os, None, &key, value))?;
+    let Edit { changes, annotations, visibility } = edit;
+    let visibility = visibility.unwrap_or(Visibility::Private);
+    data::register(&mut os, NewImage { id, project, visibility, changes, annotations }, Pending::Queued)
+        .await?;
+    let mut response = created(&view(&os, find(&os, &id.to_string())?))?;
+    let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
+    response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
+    Ok(response)
+}
+
+async fn update(mut os: Os, Id(id): Id, headers: HeaderMap, body: Bytes) -> Reply {
+    let image = find_own(&os, &id)?;
+    let Edit { mut changes, annotations, visibility } = fields::patch(&os, image, &headers, &body)?;
+    if let Some(visibility) = visibility {
+        os.may(action_for(visibility), Scope::Project(image.project))?;
+        changes.push(ImageChange::Visibility(visibility));
+    }
+    let command = Command::ChangeImage(ChangeImage { id: image.id, changes });
+    os.commit(command, Some(annotations)).await?;
+    ok(&view(&os, find(&os, &id)?))
+}
+
+/// Deletes an image or a snapshot. Volumes that were created from it keep its data for as long as they exist.
+pub(super) async fn delete(os: &mut Os, id: ImageId) -> Result<()> {
+    let image = os.state.compute.images.get(&id).ok_or_else(|| Fault::not_found("Image", &id.to_string()))?;
+    os.may(action_for(image.visibility), Scope::Project(image.project))?;
+    let deleted = os.commit(Command::RetireImage(RetireImage { id }), None).await;
+    deleted.map_err(|fault| if fault.is(Code::WrongState) { fault.with_status(403) } else { fault })
+}
+
+async fn remove(mut os: Os, Id(id): Id) -> Reply {
+    let id = find(&os, &id)?.id;
+    delete(&mut os, id).await?;
+    empty(StatusCode::NO_CONTENT)
+}
+
+async fn add_tag(mut os: Os, Ids(id, tag): Ids) -> Reply {
+    let subject = Subject::Image(find(&os, &id)?.id);
+    os.annotate(subject, AnnotationChange::default().add_tag(&tag)).await?;
+    empty(StatusCode::NO_CONTENT)
+}
+
+async fn remove_tag(mut os: Os, Ids(id, tag): Ids) -> Reply {
+    let subject = Subject::Image(find_own(&os, &id)?.id);
+    if !os.state.annotations(subject).tags.contains(&tag) {
+        return Err(Fault::not_found("Tag", &tag));
+    }
+    os.annotate(subject, AnnotationChange::default().remove_tag(&tag)).await?;
+    empty(StatusCode::NO_CONTENT)
+}
+
+async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
+    let image = find_own(&os, &id)?;
+    let is_deactivated = match action.as_str() {
+        "deactivate" => true,
+        "reactivate" => false,
+        _ => return Err(Fault::not_found("Action", &action)),
+    };
+    if image.pending.is_some() {
+        return Err(Fault::forbidden(format!("Image {id} has no data, so its status cannot change.")));
+    }
+    let change = ChangeImage { id: image.id, changes: vec![ImageChange::Deactivated(is_deactivated)] };
+    os.commit(Command::ChangeImage(change), None).await?;
+    empty(StatusCode::NO_CONTENT)
+}
+
+/// Tasks belong to imports, so an image has none.
+async fn tasks(os: Os, Id(id): Id) -> Reply {
+    find(&os, &id)?;
+    ok(&json!({ "tasks": [] }))
+}
+
+/// There is none: data is uploaded to an image's `file`.
+async fn import_methods(_: Os) -> Reply {
+    ok(
+        &json!({ "import-methods": { "description": "Import methods available.", "type": "array", "value": [] } }),
+    )
+}

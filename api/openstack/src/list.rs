@@ -1,0 +1,255 @@
+//! Query strings and lists: filters, sorting, pages and their links.
+
+use std::cmp::Ordering;
+
+use axum::{extract::FromRequestParts, http::request::Parts};
+use reqwest::Url;
+use scp_client::{problem::shown, v1::LIMIT_MAX};
+use scp_server::body::Params;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{Fault, Os, Reply, Result, Service, input::truth, ok};
+
+/// The parameters that the handler has not taken yet.
+pub(super) struct Query(Vec<(String, String)>);
+
+impl<S: Send + Sync> FromRequestParts<S> for Query {
+    type Rejection = Fault;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self> {
+        let Params(pairs) = Params::from_request_parts(parts, state).await?;
+        Ok(Self(pairs))
+    }
+}
+
+fn invalid(key: &str, value: &str, expected: &str) -> Fault {
+    Fault::bad_request(format!(
+        "Invalid input for query parameter {key}: {} is not {expected}.",
+        shown(value)
+    ))
+}
+
+impl Query {
+    pub(super) fn take_all(&mut self, key: &str) -> Vec<String> {
+        self.0.extract_if(.., |(name, _)| name == key).map(|(_, value)| value).collect()
+    }
+
+    /// The last value of a parameter.
+    pub(super) fn take(&mut self, key: &str) -> Option<String> {
+        self.take_all(key).pop()
+    }
+
+    pub(super) fn number(&mut self, key: &str) -> Result<Option<u64>> {
+        let parse = |text: String| text.parse().map_err(|_| invalid(key, &text, "an integer of at least 0"));
+        self.take(key).map(parse).transpose()
+    }
+
+    /// A parameter without a value is true.
+    pub(super) fn flag(&mut self, key: &str) -> Result<Option<bool>> {
+        let parse = |text: String| {
+            truth(&text).or(text.is_empty().then_some(true)).ok_or_else(|| invalid(key, &text, "a boolean"))
+        };
+        self.take(key).map(parse).transpose()
+    }
+
+    /// All that is left, for a service whose filters are not known in advance.
+    pub(super) fn rest(self) -> Vec<(String, String)> {
+        self.0
+    }
+
+    /// Refuses the parameters that are left.
+    pub(super) fn finish(self) -> Result<()> {
+        match self.0.first() {
+            Some((key, _)) => Err(Fault::unsupported(&format!("The query parameter {}", shown(key)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes `limit`, `marker`, `offset`, `page_reverse` and the sort order, which may use the keys in `sortable`.
+    pub(super) fn page(&mut self, os: &Os, sortable: &[&str]) -> Result<Page> {
+        let (service, marker) = (os.service, self.take("marker"));
+        let is_neutron_like = matches!(service, Service::Network | Service::LoadBalancer);
+        let limit = self.number("limit")?.filter(|limit| *limit > 0 || !is_neutron_like);
+        // Keystone's and Neutron's clients expect complete lists unless they set a limit.
+        let most = (!is_neutron_like && service != Service::Identity).then_some(LIMIT_MAX);
+        let limit = limit.into_iter().chain(most).min().map(|limit| limit as usize);
+        let offset = self.number("offset")?.unwrap_or_default() as usize;
+        let is_reverse = self.flag("page_reverse")?.unwrap_or_default();
+        let is_newest_first = matches!(service, Service::Compute | Service::Image | Service::Volume);
+        let direction = |text: Option<&str>| match text {
+            Some("desc") => Ok(true),
+            Some("asc") => Ok(false),
+            None => Ok(is_newest_first),
+            Some(other) => Err(invalid("sort_dir", other, "asc or desc")),
+        };
+        let (keys, directions) = (self.take_all("sort_key"), self.take_all("sort_dir"));
+        let mut order = Vec::new();
+        for (at, key) in keys.into_iter().enumerate() {
+            order.push((key, direction(directions.get(at).or(directions.first()).map(String::as_str))?));
+        }
+        for item in self.take("sort").iter().flat_map(|text| text.split(',')) {
+            let (key, given) = item.split_once(':').map_or((item, None), |(key, given)| (key, Some(given)));
+            order.push((key.trim().to_owned(), direction(given)?));
+        }
+        if let Some((key, _)) = order.iter().find(|(key, _)| !sortable.contains(&key.as_str())) {
+            return Err(invalid("sort_key", key, &format!("one of {}", sortable.join(", "))));
+        }
+        let is_descending = direction(directions.first().map(String::as_str))?;
+        Ok(Page { limit, marker, offset, is_reverse, order, is_descending })
+    }
+
+    /// Takes the parameters that name one of `fields`, and `tags` and its variants. Retains the views that match all of them.
+    pub(super) fn filter(&mut self, views: &mut Vec<Value>, fields: &[&str]) {
+        for field in fields.iter().filter(|field| **field != "tags") {
+            let wanted = self.take_all(field);
+            views.retain(|view| wanted.is_empty() || wanted.iter().any(|text| equals(&view[*field], text)));
+        }
+        if !fields.contains(&"tags") {
+            return;
+        }
+        for key in ["tags", "tags-any", "not-tags", "not-tags-any"] {
+            let Some(text) = Some(self.take_all(key).join(",")).filter(|text| !text.is_empty()) else {
+                continue;
+            };
+            views.retain(|view| {
+                let (mut tags, has) = (text.split(','), |tag| equals(&view["tags"], tag));
+                let matches = if key.ends_with("-any") { tags.any(has) } else { tags.all(has) };
+                matches != key.starts_with("not-")
+            });
+        }
+    }
+}
+
+/// Whether a field, or one of its items, has the value that a query gives as text.
+fn equals(field: &Value, text: &str) -> bool {
+    match field {
+        Value::String(value) => value == text,
+        Value::Bool(value) => truth(text) == Some(*value),
+        Value::Number(value) => value.to_string() == text,
+        Value::Array(items) => items.iter().any(|item| equals(item, text)),
+        Value::Null => text.is_empty(),
+        Value::Object(_) => false,
+    }
+}
+
+fn compare(left: &Value, right: &Value) -> Ordering {
+    let key = |value| (Value::as_bool(value), Value::as_i64(value), Value::as_str(value));
+    key(left).cmp(&key(right))
+}
+
+/// Which part of a list a request wants, in which order.
+pub(super) struct Page {
+    limit: Option<usize>,
+    marker: Option<String>,
+    offset: usize,
+    is_reverse: bool,
+    /// Each key, and whether it is descending.
+    order: Vec<(String, bool)>,
+    /// The direction of the items' own order, which breaks ties.
+    is_descending: bool,
+}
+
+pub(super) struct Paged<T> {
+    pub(super) items: Vec<T>,
+    /// Absolute URLs.
+    pub(super) next: Option<String>,
+    previous: Option<String>,
+}
+
+impl Page {
+    /// `items` are the oldest first. `field` returns the value of `id` or of a sortable key.
+    pub(super) fn of<T>(
+        &self,
+        os: &Os,
+        mut items: Vec<T>,
+        field: impl Fn(&T, &str) -> Value,
+    ) -> Result<Paged<T>> {
+        if self.is_descending {
+            items.reverse();
+        }
+        for (key, is_descending) in self.order.iter().rev() {
+            let mut keyed: Vec<_> = items.into_iter().map(|item| (field(&item, key), item)).collect();
+            keyed.sort_by(|a, b| if *is_descending { compare(&b.0, &a.0) } else { compare(&a.0, &b.0) });
+            items = keyed.into_iter().map(|(_, item)| item).collect();
+        }
+        if self.is_reverse {
+            items.reverse();
+        }
+        let mut start = self.offset;
+        if let Some(marker) = &self.marker {
+            let status = if os.service == Service::Volume { 404 } else { 400 };
+            let at = items.iter().position(|item| equals(&field(item, "id"), marker));
+            start = start.saturating_add(
+                1 + at.ok_or_else(|| Fault::not_found("Marker", marker).with_status(status))?,
+            );
+        }
+        let mut items: Vec<T> =
+            items.into_iter().skip(start).take(self.limit.unwrap_or(usize::MAX)).collect();
+        if self.is_reverse {
+            items.reverse();
+        }
+        let (is_full, is_limited) = (self.limit == Some(items.len()), self.limit.is_some());
+        let has_previous = matches!(os.service, Service::Network | Service::LoadBalancer) && is_limited;
+        let link = |item: &T, extra| link(os, field(item, "id").as_str()?, extra);
+        let next = items.last().filter(|_| is_full || is_limited && self.is_reverse);
+        let previous = items.first().filter(|_| has_previous && (is_full || !self.is_reverse));
+        let (next, previous) = (
+            next.and_then(|item| link(item, None)),
+            previous.and_then(|item| link(item, Some(("page_reverse", "True")))),
+        );
+        Ok(Paged { items, next, previous })
+    }
+}
+
+/// The request's URL with another marker.
+fn link(os: &Os, marker: &str, extra: Option<(&str, &str)>) -> Option<String> {
+    let current = Url::parse(&os.url(os.uri.path_and_query()?.as_str())).ok()?;
+    let same =
+        current.query_pairs().filter(|(key, _)| !matches!(&**key, "marker" | "offset" | "page_reverse"));
+    let mut url = current.clone();
+    url.query_pairs_mut().clear().extend_pairs(same).append_pair("marker", marker).extend_pairs(extra);
+    Some(url.into())
+}
+
+impl<T> Paged<T> {
+    /// `{"KEY": […], "KEY_links": […]}`, or Keystone's `links`. Views are serialised directly, without a tree of values.
+    pub(super) fn reply<V: Serialize>(self, os: &Os, key: &str, view: impl FnMut(T) -> V) -> Reply {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Part<V> {
+            Items(Vec<V>),
+            Links(Value),
+        }
+        let mut body = std::collections::BTreeMap::new();
+        body.insert(key.to_owned(), Part::Items(self.items.into_iter().map(view).collect()));
+        if os.service == Service::Identity {
+            let links = json!({ "self": os.url(os.uri.path()), "next": self.next, "previous": null });
+            body.insert("links".to_owned(), Part::Links(links));
+        } else if self.next.is_some() || self.previous.is_some() {
+            let links = [("next", self.next), ("previous", self.previous)].into_iter();
+            let links = links.filter_map(|(rel, href)| Some(json!({ "rel": rel, "href": href? })));
+            body.insert(format!("{key}_links"), Part::Links(links.collect()));
+        }
+        ok(&body)
+    }
+}
+
+impl Os {
+    /// A whole list from JSON views, the oldest first. `fields` can be filtered and sorted by; other parameters are refused.
+    pub(super) fn list(&self, key: &str, mut query: Query, mut views: Vec<Value>, fields: &[&str]) -> Reply {
+        let (page, selected) = (query.page(self, fields)?, query.take_all("fields"));
+        query.filter(&mut views, fields);
+        query.finish()?;
+        let paged = page.of(self, views, |view, field| view[field].clone())?;
+        paged.reply(self, key, |view| select(view, &selected))
+    }
+}
+
+/// Only these fields of a view; all of them if none is named.
+pub(super) fn select(mut view: Value, fields: &[String]) -> Value {
+    if let Some(object) = view.as_object_mut().filter(|_| fields.iter().any(|field| !field.is_empty())) {
+        object.retain(|key, _| fields.contains(key));
+    }
+    view
+}

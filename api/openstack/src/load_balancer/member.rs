@@ -1,0 +1,162 @@
+//! Members: servers of the project, each at the first address of its first port. All of a pool listen at one port.
+
+use std::net::IpAddr;
+
+use axum::{Router, http::StatusCode, routing::get};
+use scp_client::v1;
+use scp_model::{ResourceId, VmId, annotation::AnnotationChange, vm::Vm};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    parts::{self, Balancer, Part, edit, open},
+    subnet_at,
+};
+use crate::{Cloud, Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, created, empty, ok};
+
+pub(super) fn routes() -> Router<Cloud> {
+    Router::new()
+        .route("/lbaas/pools/{id}/members", get(list).post(create))
+        .route("/lbaas/pools/{id}/members/{member}", get(show).put(update).delete(delete))
+}
+
+fn fixed() -> Value {
+    json!({ "admin_state_up": true, "weight": 1, "backup": false, "monitor_address": null, "monitor_port": null, "tags": [] })
+}
+
+/// The address to which the router connects, and the id of its subnet.
+fn place(os: &Os, vm: &Vm) -> Option<(IpAddr, String)> {
+    let (network, address) = os.state.balanced_address(vm)?;
+    Some((address, subnet_at(os, network, address)?.id.to_string()))
+}
+
+fn view(balancer: Balancer<'_>, vm: &Vm, health: &[v1::MemberHealth]) -> Value {
+    let healthy = health.iter().find(|it| it.vm.id == vm.id.to_string()).and_then(|it| it.healthy);
+    let (address, subnet) = place(balancer.os, vm).unzip();
+    let own = json!({
+        "address": address,
+        "subnet_id": subnet,
+        "protocol_port": balancer.spec.member_port,
+        "operating_status": match healthy {
+            _ if !balancer.has(Part::Monitor) => "NO_MONITOR",
+            Some(true) => "ONLINE",
+            Some(false) => "ERROR",
+            None => "OFFLINE",
+        },
+    });
+    balancer.view(Part::Member(vm.id), own, fixed())
+}
+
+/// All members of a pool, with the results of their health checks.
+async fn views(os: &mut Os, pool: &str) -> Result<Vec<Value>> {
+    let balancer = parts::find(os, Part::Pool, pool)?;
+    let request = balancer
+        .has(Part::Monitor)
+        .then(|| V1::get(format!("/v1/load-balancers/{}/health", balancer.resource.id)));
+    let health = match request {
+        Some(request) => os.fetch::<v1::LoadBalancerHealth>(request).await?.members,
+        None => Vec::new(),
+    };
+    let balancer = parts::find(os, Part::Pool, pool)?;
+    Ok(balancer.members().into_iter().map(|vm| view(balancer, vm, &health)).collect())
+}
+
+async fn one(os: &mut Os, pool: &str, id: &str) -> Result<Value> {
+    let found = views(os, pool).await?.into_iter().find(|view| view["id"] == id);
+    Ok(json!({ "member": found.ok_or_else(|| Fault::not_found("Member", id))? }))
+}
+
+fn find(os: &Os, pool: &str, id: &str) -> Result<(ResourceId, VmId)> {
+    let balancer = parts::find(os, Part::Pool, pool)?;
+    let vm = balancer.members().into_iter().find(|vm| balancer.id_of(Part::Member(vm.id)) == id);
+    Ok((balancer.resource.id, vm.ok_or_else(|| Fault::not_found("Member", id))?.id))
+}
+
+async fn list(mut os: Os, Id(pool): Id, query: Query) -> Reply {
+    let views = views(&mut os, &pool).await?;
+    parts::reply_with_list(&os, "members", query, views, &["address", "protocol_port", "subnet_id", "weight"])
+}
+
+async fn show(mut os: Os, Ids(pool, id): Ids) -> Reply {
+    ok(&one(&mut os, &pool, &id).await?)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewMember {
+    address: IpAddr,
+    protocol_port: u16,
+    subnet_id: Option<String>,
+    name: Option<String>,
+}
+
+impl NewMember {
+    fn server(&self, balancer: Balancer<'_>) -> Result<VmId> {
+        let os = balancer.os;
+        let is_meant = |vm: &&Vm| {
+            place(os, vm).is_some_and(|(at, subnet)| {
+                at == self.address && self.subnet_id.iter().all(|id| *id == subnet)
+            })
+        };
+        let own =
+            os.state.compute.vms.values().filter(|vm| Some(vm.spec.project) == balancer.resource.project);
+        let found: Vec<_> = own.filter(|vm| !vm.is_deleting()).filter(is_meant).collect();
+        let why = match found[..] {
+            [vm] => return Ok(vm.id),
+            [] => "is not the first address of a server of the project in that subnet",
+            _ => "is the address of several servers; give subnet_id",
+        };
+        Err(Fault::bad_request(format!("{} {why}.", self.address)))
+    }
+}
+
+async fn create(mut os: Os, Id(pool): Id, body: Envelope) -> Reply {
+    let balancer = parts::find(&os, Part::Pool, &pool)?;
+    let body: NewMember = open(body, "member", &fixed())?;
+    let vm = body.server(balancer)?;
+    let (id, member) = (balancer.resource.id, balancer.id_of(Part::Member(vm)));
+    edit(&mut os, id, |before, spec| {
+        if before.has(Part::Member(vm)) {
+            return Err(Fault::conflict(format!("{} is a member of the pool already.", body.address)));
+        }
+        if spec.member_port != body.protocol_port && !before.members().is_empty() {
+            return Err(Fault::unsupported(&format!(
+                "A member at another port than the others, {},",
+                spec.member_port
+            )));
+        }
+        spec.member_port = body.protocol_port;
+        spec.members.insert(vm);
+        Part::Member(vm).texts(&[("name", &body.name)])
+    })
+    .await?;
+    created(&one(&mut os, &pool, &member).await?)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Update {
+    name: Option<String>,
+}
+
+async fn update(mut os: Os, Ids(pool, id): Ids, body: Envelope) -> Reply {
+    let (balancer, vm) = find(&os, &pool, &id)?;
+    let body: Update = open(body, "member", &fixed())?;
+    edit(&mut os, balancer, |_, _| Part::Member(vm).texts(&[("name", &body.name)])).await?;
+    ok(&one(&mut os, &pool, &id).await?)
+}
+
+async fn delete(mut os: Os, Ids(pool, id): Ids) -> Reply {
+    let (balancer, vm) = find(&os, &pool, &id)?;
+    edit(&mut os, balancer, |before, spec| {
+        spec.members.remove(&vm);
+        match (Balancer { spec, ..before }).has(Part::Member(vm)) {
+            true => Err(Fault::conflict(
+                "The server is a member by its labels. Remove one: scpctl vm label NAME KEY=",
+            )),
+            false => Ok(AnnotationChange::default()),
+        }
+    })
+    .await?;
+    empty(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,202 @@
+//! What listeners, pools, members and health monitors share: ids, texts, and the change of their load balancer.
+
+use scp_client::problem::shown;
+use scp_model::{
+    Command, ResourceId, Subject, VmId,
+    annotation::AnnotationChange,
+    command::ChangeResource,
+    resource::{Resource, Spec},
+    site::{Front, LoadBalancer},
+    vm::VmPhase,
+};
+use scp_server::{Action, Scope, derived, routes::resource::Made};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+
+pub(super) use crate::merged;
+use crate::{Envelope, Fault, Os, Query, Reply, Result, hex, input, time};
+
+/// The attribute of a listener or pool with the protocol that it was created with. All of them are relayed as TCP.
+pub(super) const PROTOCOL: &str = "protocol";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    Listener,
+    Pool,
+    Monitor,
+    Member(VmId),
+}
+
+impl Part {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Listener => "Listener",
+            Self::Pool => "Pool",
+            Self::Monitor => "Health monitor",
+            Self::Member(_) => "Member",
+        }
+    }
+
+    /// The name of one of its attributes.
+    pub(super) fn key(self, field: &str) -> String {
+        match self {
+            Self::Listener => format!("listener:{field}"),
+            Self::Pool => format!("pool:{field}"),
+            Self::Monitor => format!("monitor:{field}"),
+            Self::Member(vm) => format!("member:{vm}:{field}"),
+        }
+    }
+
+    /// Sets those that are given.
+    pub(super) fn texts(self, texts: &[(&str, &Option<String>)]) -> Result<AnnotationChange> {
+        texts.iter().try_fold(AnnotationChange::default(), |change, (field, text)| {
+            text.iter().try_for_each(|text| input::check_length(field, text))?;
+            Ok(change.attribute(&self.key(field), (*text).clone()))
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Balancer<'a> {
+    pub(super) os: &'a Os,
+    pub(super) resource: &'a Resource,
+    pub(super) spec: &'a LoadBalancer,
+}
+
+pub(super) fn all(os: &Os) -> impl Iterator<Item = Balancer<'_>> {
+    os.resources().map(move |(resource, spec)| Balancer { os, resource, spec })
+}
+
+/// The load balancer whose part has this id.
+pub(super) fn find<'a>(os: &'a Os, part: Part, id: &str) -> Result<Balancer<'a>> {
+    all(os).find(|it| it.has(part) && it.id_of(part) == id).ok_or_else(|| Fault::not_found(part.noun(), id))
+}
+
+impl<'a> Balancer<'a> {
+    pub(super) fn id_of(self, part: Part) -> String {
+        derived(self.resource.id.0, &[part.key("").as_bytes()]).to_string()
+    }
+
+    pub(super) fn attribute(self, part: Part, field: &str) -> Option<&'a str> {
+        self.os.state.annotations(Subject::Resource(self.resource.key())).attribute(&part.key(field))
+    }
+
+    pub(super) fn port(self) -> Option<u16> {
+        match &self.spec.front {
+            Front::Http(_) => Some(self.os.state.app_settings().https_port),
+            Front::Tcp(port) => *port,
+            Front::Private(front) => front.port,
+            Front::Closed => None,
+        }
+    }
+
+    pub(super) fn members(self) -> Vec<&'a scp_model::vm::Vm> {
+        self.os.state.balanced_vms(self.resource, self.spec)
+    }
+
+    pub(super) fn has(self, part: Part) -> bool {
+        let spec = self.spec;
+        match part {
+            Part::Listener => self.port().is_some(),
+            Part::Pool => {
+                self.attribute(part, PROTOCOL).is_some()
+                    || !spec.members.is_empty()
+                    || !spec.selector.is_empty()
+            }
+            Part::Monitor => spec.monitor.is_some() || spec.health_path.is_some(),
+            Part::Member(vm) => self.members().iter().any(|member| member.id == vm),
+        }
+    }
+
+    pub(super) fn must_lack(self, part: Part) -> Result<()> {
+        let (id, noun) = (self.resource.id, part.noun().to_lowercase());
+        let why =
+            format!("Load balancer {id} has the {noun} {} already, and can have no other.", self.id_of(part));
+        if self.has(part) { Err(Fault::conflict(why)) } else { Ok(()) }
+    }
+
+    pub(super) fn references(self, part: Part) -> Vec<Value> {
+        self.has(part).then(|| json!({ "id": self.id_of(part) })).into_iter().collect()
+    }
+
+    /// By the phases of the members' VMs. Only a member's own status includes its health check.
+    pub(super) fn operating_status(self) -> &'static str {
+        let members = self.members();
+        match members.iter().filter(|vm| vm.status.phase == VmPhase::Running).count() {
+            _ if !self.has(Part::Listener) => "OFFLINE",
+            running if running == members.len() => "ONLINE",
+            0 => "ERROR",
+            _ => "DEGRADED",
+        }
+    }
+
+    /// The fields that all parts have, with `own` and the `fixed` ones. The times are the load balancer's.
+    pub(super) fn view(self, part: Part, own: Value, fixed: Value) -> Value {
+        let Self { os, resource, .. } = self;
+        let common = json!({
+            "id": self.id_of(part),
+            "name": self.attribute(part, "name").unwrap_or_default(),
+            "project_id": resource.project.map(|it| hex(it.0)),
+            "provisioning_status": "ACTIVE",
+            "operating_status": self.operating_status(),
+            "created_at": time::seconds(resource.created_at),
+            "updated_at": time::seconds(os.updated_at(Subject::Resource(resource.key()), resource.created_at)),
+        });
+        merged(merged(common, own), fixed)
+    }
+}
+
+/// The body without the `fixed` fields, each of which has to have its value or be null.
+pub(super) fn open<T: DeserializeOwned>(body: Envelope, key: &str, fixed: &Value) -> Result<T> {
+    let mut fields: Map<String, Value> = body.open(key)?;
+    for (field, only) in fixed.as_object().into_iter().flatten() {
+        if let Some(other) = fields.remove(field).filter(|value| !value.is_null() && value != only) {
+            return Err(Fault::unsupported(&format!("The value {} of {field}", shown(&other.to_string()))));
+        }
+    }
+    input::typed(key, fields.into())
+}
+
+pub(super) fn reply_with_list(
+    os: &Os,
+    key: &str,
+    mut query: Query,
+    mut views: Vec<Value>,
+    own: &[&str],
+) -> Reply {
+    if let Some(id) = query.take("loadbalancer_id").or_else(|| query.take("load_balancer_id")) {
+        views.retain(|view| view["loadbalancers"][0]["id"] == id);
+    }
+    let common =
+        ["id", "name", "project_id", "provisioning_status", "operating_status", "admin_state_up", "tags"];
+    os.list(key, query, views, &[&common[..], own].concat())
+}
+
+/// Changes a load balancer's spec, and removes the attributes of the parts that it no longer has.
+pub(super) async fn edit(
+    os: &mut Os,
+    id: ResourceId,
+    edit: impl Fn(Balancer<'_>, &mut LoadBalancer) -> Result<AnnotationChange>,
+) -> Result<()> {
+    os.commit_change(|os| {
+        let before = super::find(os, &id.to_string())?;
+        os.may(Action::ResourceManage, before.resource.project.map_or(Scope::City, Scope::Project))?;
+        let mut spec = before.spec.clone();
+        spec.members.retain(|vm| os.state.compute.vms.contains_key(vm));
+        let mut annotations = edit(before, &mut spec)?;
+        if spec.front != before.spec.front {
+            spec.may_be_made(os)?;
+        }
+        let after = Balancer { spec: &spec, ..before };
+        let members = before.spec.members.iter().copied().map(Part::Member);
+        let gone = members.chain([Part::Listener, Part::Monitor]).filter(|part| !after.has(*part));
+        annotations.attributes.extend(gone.flat_map(removal));
+        let change = ChangeResource { id, basis: before.resource.generation, spec: Spec::LoadBalancer(spec) };
+        Ok((Command::ChangeResource(Box::new(change)), annotations))
+    })
+    .await
+}
+
+pub(super) fn removal(part: Part) -> [(String, Option<String>); 3] {
+    ["name", "description", PROTOCOL].map(|field| (part.key(field), None))
+}

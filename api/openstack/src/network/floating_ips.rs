@@ -1,0 +1,143 @@
+//! Floating IPs.
+
+use std::net::Ipv4Addr;
+
+use scp_model::{
+    Kind, ProjectId, ResourceId,
+    network::spec::{FloatingIp, Port},
+    resource::Resource,
+};
+use scp_server::Code;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    collection::{Collection, Common, given, merged, path, read_only, refuse, view},
+    networks::external_network,
+    ports::Ports,
+    routers::has_gateway_in,
+    subnets::external_subnet_id,
+};
+use crate::{Fault, Os, Query, Result, V1, input};
+
+pub(crate) struct FloatingIps;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Body {
+    floating_network_id: Option<String>,
+    floating_ip_address: Option<String>,
+    subnet_id: Option<String>,
+    #[serde(deserialize_with = "input::present")]
+    port_id: Option<Option<String>>,
+    fixed_ip_address: Option<String>,
+}
+
+impl Body {
+    /// The port and its address for `/v1`, if the body names a port.
+    fn target(&self, os: &Os, external: ResourceId) -> Result<Option<Value>> {
+        let fixed = given(self.fixed_ip_address.as_deref()).map(str::parse::<Ipv4Addr>).transpose();
+        let fixed = fixed.map_err(|_| Fault::bad_request("'fixed_ip_address' is not an IPv4 address."))?;
+        let Some(id) = given(self.port_id.as_ref().and_then(Option::as_deref)) else {
+            return fixed
+                .map_or(Ok(None), |_| Err(Fault::bad_request("'fixed_ip_address' needs 'port_id'.")));
+        };
+        let (resource, port) = os.resource::<Port>("Port", id)?;
+        let target = FloatingIp { fixed_address: fixed, ..FloatingIp::of_network(external) }.target(port);
+        let target = target.filter(|target| fixed.is_none_or(|fixed| fixed == *target));
+        let target =
+            target.ok_or_else(|| Fault::bad_request(format!("Port {id} has no such IPv4 address.")))?;
+        let router = os.state.router_of(port.network).filter(|(_, router)| has_gateway_in(router, external));
+        let subnets = router.map(|(_, router)| os.state.connected_subnets(router)).unwrap_or_default();
+        if !subnets.iter().any(|(_, it)| it.network == port.network && it.range.contains(target.into())) {
+            let why = format!("No router connects the subnet of port {id} to external network {external}.");
+            return Err(Fault::new(404, why).of_type("ExternalGatewayForFloatingIPNotFound"));
+        }
+        Ok(Some(json!({ "port": resource.id.to_string(), "fixed_address": target })))
+    }
+}
+
+fn floating_view(os: &Os, resource: &Resource, floating: &FloatingIp) -> Value {
+    let port = floating.port.and_then(|id| os.state.spec_of::<Port>(id));
+    let details = floating.port.and_then(|id| Ports::view(os, &id.to_string()).ok()).map(|port| {
+        let fields =
+            ["name", "network_id", "mac_address", "admin_state_up", "status", "device_id", "device_owner"];
+        Value::Object(fields.into_iter().map(|field| (field.to_owned(), port[field].clone())).collect())
+    });
+    let own = json!({
+        "floating_ip_address": floating.address,
+        "floating_network_id": floating.external.to_string(),
+        "port_id": floating.port.map(|id| id.to_string()),
+        "fixed_ip_address": port.and_then(|port| floating.target(port)),
+        "router_id": port.and_then(|port| os.state.router_of(port.network)).map(|(it, _)| it.id.to_string()),
+        "status": if port.is_some() || !floating.forwards.is_empty() { "ACTIVE" } else { "DOWN" },
+        "port_details": details,
+    });
+    let mut view = view(os, resource, own);
+    // Clients show the address as the name.
+    if let Some(fields) = view.as_object_mut() {
+        fields.remove("name");
+    }
+    view
+}
+
+impl Collection for FloatingIps {
+    const PATH: &str = "floatingips";
+    const KEY: &str = "floatingip";
+    const FIELDS: &[&str] =
+        &["floating_ip_address", "floating_network_id", "port_id", "fixed_ip_address", "router_id", "status"];
+
+    fn views(os: &Os, _: &mut Query, _: &[ProjectId]) -> Result<Vec<Value>> {
+        Ok(os.resources::<FloatingIp>().map(|(it, floating)| floating_view(os, it, floating)).collect())
+    }
+
+    fn view(os: &Os, id: &str) -> Result<Value> {
+        os.resource::<FloatingIp>("Floating IP", id).map(|(it, floating)| floating_view(os, it, floating))
+    }
+
+    async fn create(os: &mut Os, body: Value) -> Result<String> {
+        let (mut common, body) = Common::split::<Body>(Self::KEY, body)?;
+        let network = body.floating_network_id.as_deref();
+        let network =
+            network.ok_or_else(|| Fault::bad_request("A floating IP needs 'floating_network_id'."))?;
+        let (project, external) = (common.owner(os, None)?, external_network(os, network)?.id);
+        let is_other = |subnet: &str| subnet != external_subnet_id(external).to_string();
+        refuse(&[
+            ("name", common.name.is_some()),
+            ("subnet_id", given(body.subnet_id.as_deref()).is_some_and(is_other)),
+        ])?;
+        let address = given(body.floating_ip_address.as_deref());
+        let own = json!({ "external_network": external.to_string(), "address": address });
+        let body = merged(own, body.target(os, external)?.unwrap_or_default());
+        common.name = Some("floating-ip".into());
+        let created = common.create(os, Kind::FloatingIp, project, body).await;
+        created.map_err(
+            |it| if it.is(Code::LimitReached) { it.of_type("IpAddressGenerationFailure") } else { it },
+        )
+    }
+
+    async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
+        let (common, body) = Common::split::<Body>(Self::KEY, body)?;
+        if body.floating_network_id.is_some()
+            || body.floating_ip_address.is_some()
+            || body.subnet_id.is_some()
+        {
+            return Err(read_only("floating_network_id, floating_ip_address or subnet_id"));
+        }
+        refuse(&[("name", common.name.is_some())])?;
+        let (resource, floating) = os.resource::<FloatingIp>("Floating IP", id)?;
+        // Neutron takes an empty body for a disassociation. Forwarded ports are no association, and stay.
+        let disassociates =
+            floating.port.is_some() && (body.port_id.is_some() || common.description.is_none());
+        let (key, target) = (resource.key(), body.target(os, floating.external)?);
+        match target.or_else(|| disassociates.then(|| json!({ "vm": "" }))) {
+            Some(change) => common.update(os, key.kind, key.id, change).await,
+            None => os.annotate(scp_model::Subject::Resource(key), common.changes()?).await,
+        }
+    }
+
+    async fn delete(os: &mut Os, id: &str) -> Result<()> {
+        let id = os.resource::<FloatingIp>("Floating IP", id)?.0.id;
+        os.run(V1::delete(path(Kind::FloatingIp, id))).await
+    }
+}

@@ -1,0 +1,182 @@
+//! Security groups.
+//!
+//! Clients expect the group `default` in every project, but the platform creates it when it is first needed. Until then it is
+//! shown as it will be, under the id that it will have. A read therefore never writes.
+
+use std::borrow::Cow;
+
+use scp_model::{
+    Kind, Name, ProjectId, ResourceId, ResourceKey,
+    network::spec::SecurityGroup,
+    resource::{Of, Resource, Spec},
+};
+use scp_state::{apply::default_group, resources::rules::all_rules};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    collection::{Collection, Common, may_manage, merged, path, refuse, view},
+    rules::{rule_attributes, without},
+};
+use crate::{Fault, Os, Query, Result, V1, input};
+
+const DEFAULT: &str = "default";
+const NOUN: &str = "Security group";
+
+pub(crate) struct SecurityGroups;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Body {
+    #[serde(deserialize_with = "input::boolean")]
+    stateful: Option<bool>,
+}
+
+fn stored_default(os: &Os, project: ProjectId) -> Option<ResourceId> {
+    os.state.find_resource(Kind::SecurityGroup, Some(project), DEFAULT).map(|it| it.id)
+}
+
+/// The default group of a visible project that does not have it yet.
+fn future_default(os: &Os, project: ProjectId) -> Option<Resource> {
+    let owner = os.state.tenancy.projects.get(&project).filter(|_| os.sees_project(Some(project)))?;
+    let (id, group) = default_group(project);
+    let is_taken = os.state.resources.contains_key(&ResourceKey { kind: Kind::SecurityGroup, id });
+    (stored_default(os, project).is_none() && !is_taken).then(|| Resource {
+        id,
+        name: Name::new(DEFAULT).expect("`default` is a name"),
+        project: Some(project),
+        made_for: None,
+        generation: 1,
+        spec: Spec::SecurityGroup(group),
+        created_at: owner.created_at,
+        is_protected: false,
+        trashed: None,
+    })
+}
+
+/// Every visible group, with the future default groups of the token's project and of `projects`.
+pub(super) fn groups<'a>(os: &'a Os, projects: &[ProjectId]) -> Vec<Cow<'a, Resource>> {
+    let projects: std::collections::BTreeSet<_> = projects.iter().copied().chain([os.project]).collect();
+    let future = projects.into_iter().filter_map(|project| future_default(os, project)).map(Cow::Owned);
+    future.chain(os.resources::<SecurityGroup>().map(|(it, _)| Cow::Borrowed(it))).collect()
+}
+
+/// The projects whose future default groups the caller may see.
+pub(super) fn visible_projects(os: &Os) -> Vec<ProjectId> {
+    if os.is_admin() { os.state.tenancy.projects.keys().copied().collect() } else { vec![os.project] }
+}
+
+pub(super) fn group<'a>(os: &'a Os, id: &str) -> Result<Cow<'a, Resource>> {
+    os.resource::<SecurityGroup>(NOUN, id).map(|(it, _)| Cow::Borrowed(it)).or_else(|missing| {
+        let owner = visible_projects(os).into_iter().find(|it| default_group(*it).0.to_string() == id);
+        owner.and_then(|project| future_default(os, project)).map(Cow::Owned).ok_or(missing)
+    })
+}
+
+/// The id of a project's default group, which is created if necessary.
+pub(crate) async fn ensure_default_group(os: &mut Os, project: ProjectId) -> Result<ResourceId> {
+    if let Some(id) = stored_default(os, project) {
+        return Ok(id);
+    }
+    let (id, group) = default_group(project);
+    let body = json!({
+        "id": id.to_string(), "name": DEFAULT, "project": project.to_string(), "admits_members": group.admits_members,
+    });
+    let Err(fault) = os.run(V1::post("/v1/security-groups", &body)).await else { return Ok(id) };
+    // A concurrent request may have created and changed it.
+    os.refresh().await?;
+    stored_default(os, project).ok_or(fault)
+}
+
+/// The group with this id, which is created first if it is a future default group.
+pub(crate) async fn stored_group(os: &mut Os, id: &str) -> Result<ResourceId> {
+    let project = match group(os, id)? {
+        Cow::Borrowed(stored) => return Ok(stored.id),
+        Cow::Owned(future) => future.project.unwrap_or_default(),
+    };
+    ensure_default_group(os, project).await
+}
+
+pub(super) fn spec(group: &Resource) -> &SecurityGroup {
+    SecurityGroup::of(&group.spec).expect("it was looked up among the security groups")
+}
+
+fn group_view(os: &Os, group: &Resource) -> Value {
+    let rules = all_rules(group.id, spec(group));
+    let rules: Vec<_> = rules.iter().map(|(id, rule)| rule_attributes(os, group, *id, rule)).collect();
+    let view = view(os, group, json!({ "security_group_rules": rules, "stateful": true, "shared": false }));
+    if group.name.as_str() == DEFAULT { merged(view, json!({ "name": DEFAULT })) } else { view }
+}
+
+fn parse(body: Value) -> Result<Common> {
+    let (common, body) = Common::split::<Body>(SecurityGroups::KEY, body)?;
+    refuse(&[("stateful", body.stateful == Some(false))]).map(|()| common)
+}
+
+fn default_exists() -> Fault {
+    Fault::conflict("Default security group already exists.").of_type("SecurityGroupDefaultAlreadyExists")
+}
+
+impl Collection for SecurityGroups {
+    const PATH: &str = "security-groups";
+    const KEY: &str = "security_group";
+    const FIELDS: &[&str] = &["stateful", "shared"];
+
+    fn views(os: &Os, _: &mut Query, projects: &[ProjectId]) -> Result<Vec<Value>> {
+        Ok(groups(os, projects).iter().map(|group| group_view(os, group)).collect())
+    }
+
+    fn view(os: &Os, id: &str) -> Result<Value> {
+        group(os, id).map(|group| group_view(os, &group))
+    }
+
+    async fn create(os: &mut Os, body: Value) -> Result<String> {
+        let common = parse(body)?;
+        let project = common.owner(os, None)?;
+        if common.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(DEFAULT)) {
+            return Err(default_exists());
+        }
+        // Otherwise a name such as `default!` would become the platform's name `default`.
+        ensure_default_group(os, project).await?;
+        common.create(os, Kind::SecurityGroup, project, json!({})).await
+    }
+
+    async fn update(os: &mut Os, id: &str, body: Value) -> Result<()> {
+        let (common, group) = (parse(body)?, group(os, id)?.into_owned());
+        may_manage(os, group.project.unwrap_or_default())?;
+        match (group.name.as_str() == DEFAULT, common.name.as_deref()) {
+            (true, Some(name)) if name != DEFAULT => {
+                let message = "The default security group cannot be renamed.";
+                return Err(Fault::conflict(message).of_type("SecurityGroupCannotUpdateDefault"));
+            }
+            (false, Some(name)) if name.eq_ignore_ascii_case(DEFAULT) => return Err(default_exists()),
+            _ => {}
+        }
+        let id = stored_group(os, id).await?;
+        let subject = scp_model::Subject::Resource(ResourceKey { kind: Kind::SecurityGroup, id });
+        os.annotate(subject, common.changes()?).await
+    }
+
+    async fn delete(os: &mut Os, id: &str) -> Result<()> {
+        let group = group(os, id)?.into_owned();
+        may_manage(os, group.project.unwrap_or_default())?;
+        if group.name.as_str() == DEFAULT && !os.is_admin() {
+            let message = "Only administrators may remove the default security group.";
+            return Err(Fault::conflict(message).of_type("SecurityGroupCannotRemoveDefault"));
+        }
+        let users: Vec<ResourceKey> = os.state.users_of(group.key()).map(Resource::key).collect();
+        if let Some(user) = users.iter().find(|user| user.kind != Kind::SecurityGroup) {
+            let message = format!("Security Group {} in use by {user}.", group.id);
+            return Err(Fault::conflict(message).of_type("SecurityGroupInUse"));
+        }
+        // As in Neutron, the rules that refer to the group go with it.
+        for user in users.into_iter().filter(|user| user.id != group.id) {
+            os.change(|os| without(os, user.id, |_, rule| rule.effect().from.group() == Some(group.id)))
+                .await?;
+        }
+        match os.state.resources.contains_key(&group.key()) {
+            true => os.run(V1::delete(path(Kind::SecurityGroup, group.id))).await,
+            false => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Runs routes of `/v1` in this process, as the caller. Afterwards the caller's state includes the change.
+
+use axum::{
+    body::{Body, to_bytes},
+    extract::Request,
+    http::{HeaderValue, Method, header},
+    response::Response,
+};
+use scp_client::v1::{self, BODY_BYTES_MAX, Problem};
+use scp_model::{Command, Subject, annotation::AnnotationChange};
+use scp_server::{
+    Code,
+    call::{Call, OnBehalfOf},
+    errors::internal,
+    frame,
+};
+use scp_state::NameScope;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tower::ServiceExt;
+use uuid::Uuid;
+
+use super::{Fault, Os, Result, input, names};
+
+/// Of concurrent changes to one object, at least one succeeds in each round. Terraform sends ten at a time.
+const ATTEMPTS_MAX: usize = 32;
+/// A response describes one object, or is the end of a log.
+const RESPONSE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+
+/// A request to `/v1`. Its path holds ids and platform names only, never a client's text.
+pub(super) struct V1 {
+    method: Method,
+    path: String,
+    body: Body,
+    annotations: Option<AnnotationChange>,
+    tag: Option<u64>,
+}
+
+impl V1 {
+    fn new(method: Method, path: impl Into<String>, body: Body) -> Self {
+        Self { method, path: path.into(), body, annotations: None, tag: None }
+    }
+
+    fn json(method: Method, path: impl Into<String>, body: &impl Serialize) -> Self {
+        Self::new(method, path, serde_json::to_vec(body).expect("a request's body is plain data").into())
+    }
+
+    pub(super) fn get(path: impl Into<String>) -> Self {
+        Self::new(Method::GET, path, Body::empty())
+    }
+
+    pub(super) fn delete(path: impl Into<String>) -> Self {
+        Self::new(Method::DELETE, path, Body::empty())
+    }
+
+    pub(super) fn post(path: impl Into<String>, body: &impl Serialize) -> Self {
+        Self::json(Method::POST, path, body)
+    }
+
+    pub(super) fn put(path: impl Into<String>, body: &impl Serialize) -> Self {
+        Self::json(Method::PUT, path, body)
+    }
+
+    pub(super) fn patch(path: impl Into<String>, body: &impl Serialize) -> Self {
+        Self::json(Method::PATCH, path, body)
+    }
+
+    /// Committed with the route's first command, for that command's subject.
+    pub(super) fn annotations(self, annotations: AnnotationChange) -> Self {
+        Self { annotations: Some(annotations), ..self }
+    }
+
+    /// Refused if the subject no longer has this [tag](scp_state::State::tag).
+    pub(super) fn if_match(self, tag: Option<u64>) -> Self {
+        Self { tag, ..self }
+    }
+}
+
+#[derive(Deserialize)]
+struct Created {
+    id: Uuid,
+}
+
+impl Os {
+    fn step_with(&self, annotations: Option<AnnotationChange>) -> Result<Call> {
+        annotations.as_ref().map_or(Ok(()), input::check_annotations)?;
+        let mut call = self.step();
+        call.annotations = annotations.map(Box::new);
+        Ok(call)
+    }
+
+    /// The route's successful response, with its body unread.
+    pub(super) async fn send(&mut self, request: V1) -> Result<Response> {
+        let V1 { method, path, body, annotations, tag } = request;
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
+            .extension(OnBehalfOf(self.step_with(annotations)?));
+        if let Some(tag) = tag {
+            request = request.header(header::IF_MATCH, format!("\"{tag:016x}\""));
+        }
+        let request = request.body(body).map_err(|error| internal(&error.to_string()))?;
+        let Ok(mut response) = self.v1.clone().oneshot(request).await;
+        if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+            return Err(problem.into());
+        }
+        if !response.status().is_success() {
+            return Err(frame::foreign(&mut response).await.into());
+        }
+        let index = response.headers().get(v1::APPLIED_INDEX).and_then(|it| it.to_str().ok()?.parse().ok());
+        self.catch_up(index.unwrap_or_default()).await?;
+        Ok(response)
+    }
+
+    /// Runs a route and discards its response.
+    pub(super) async fn run(&mut self, request: V1) -> Result<()> {
+        self.send(request).await.map(drop)
+    }
+
+    /// Runs a route and parses its response.
+    pub(super) async fn fetch<T: DeserializeOwned>(&mut self, request: V1) -> Result<T> {
+        let body = self.send(request).await?.into_body();
+        let bytes = to_bytes(body, RESPONSE_BYTES_MAX).await.map_err(|error| internal(&error.to_string()))?;
+        Ok(serde_json::from_slice(&bytes).map_err(|error| internal(&error.to_string()))?)
+    }
+
+    /// Runs a change that is computed from the state. After a concurrent change, it is computed and run again.
+    pub(super) async fn change(&mut self, request: impl Fn(&Self) -> Result<V1>) -> Result<()> {
+        let mut attempt = 1;
+        loop {
+            let request = request(self)?;
+            match self.run(request).await {
+                Err(fault) if is_race(&fault) && attempt < ATTEMPTS_MAX => attempt += 1,
+                result => return result,
+            }
+            self.refresh().await?;
+        }
+    }
+
+    /// Creates an object with any display name, and returns its id. `request` gets a name that is free in `scope`.
+    pub(super) async fn create(
+        &mut self,
+        scope: NameScope,
+        display_name: &str,
+        request: impl Fn(&Self, String) -> Result<V1>,
+    ) -> Result<Uuid> {
+        let mut attempt = 1;
+        loop {
+            let name = names::free(&self.state, scope, display_name);
+            let mut request = request(self, name.into())?;
+            request.annotations.get_or_insert_default().display_name = Some(display_name.to_owned());
+            match self.fetch::<Created>(request).await {
+                Err(fault) if (is_race(&fault) || fault.is(Code::NameTaken)) && attempt < ATTEMPTS_MAX => {
+                    attempt += 1;
+                }
+                result => return result.map(|created| created.id),
+            }
+            self.refresh().await?;
+        }
+    }
+
+    /// As [`Self::create`] for a command without a route. The handler has to check the permission first.
+    pub(super) async fn commit_new(
+        &mut self,
+        scope: NameScope,
+        mut annotations: AnnotationChange,
+        command: impl Fn(&Self, scp_model::Name) -> Result<Command>,
+    ) -> Result<()> {
+        let display_name = annotations.display_name.get_or_insert_default().clone();
+        let mut attempt = 1;
+        loop {
+            let command = command(self, names::free(&self.state, scope, &display_name))?;
+            match self.commit(command, Some(annotations.clone())).await {
+                Err(fault) if fault.is(Code::NameTaken) && attempt < ATTEMPTS_MAX => attempt += 1,
+                result => return result,
+            }
+            self.refresh().await?;
+        }
+    }
+
+    /// As [`Self::change`] for a command without a route. The handler has to check the permission first.
+    pub(super) async fn commit_change(
+        &mut self,
+        change: impl Fn(&Self) -> Result<(Command, AnnotationChange)>,
+    ) -> Result<()> {
+        let mut attempt = 1;
+        loop {
+            let (command, annotations) = change(self)?;
+            match self.commit(command, Some(annotations)).await {
+                Err(fault) if is_race(&fault) && attempt < ATTEMPTS_MAX => attempt += 1,
+                result => return result,
+            }
+            self.refresh().await?;
+        }
+    }
+
+    /// Changes only annotations. It checks the permission to change the subject.
+    pub(super) async fn annotate(&mut self, subject: Subject, annotations: AnnotationChange) -> Result<()> {
+        self.may_annotate(subject)?;
+        let mut call = self.step_with(Some(annotations))?;
+        call.commit_labels(subject).await?;
+        self.catch_up(call.state.index).await
+    }
+
+    /// Commits a command for which `/v1` has no route. The handler has to check the permission first.
+    pub(super) async fn commit(
+        &mut self,
+        command: Command,
+        annotations: Option<AnnotationChange>,
+    ) -> Result<()> {
+        let mut call = self.step_with(annotations)?;
+        call.commit(command).await?;
+        self.catch_up(call.state.index).await
+    }
+}
+
+fn is_race(fault: &Fault) -> bool {
+    fault.is(Code::Stale) || fault.is(Code::Changed)
+}

@@ -1,0 +1,116 @@
+//! Serves the web console's files, and sets the headers that restrict what a browser does with any response.
+//!
+//! The page is never cached, because it has a new nonce each time. Scripts and styles have a hash in their names, and are
+//! cached for good. None of this needs a login or a quorum.
+
+use axum::{
+    Router,
+    extract::{Path, Request, State},
+    http::{HeaderMap, HeaderValue, header},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use data_encoding::HEXLOWER;
+use scp_cluster::Consistency;
+
+use super::{Server, problem::Code, session};
+use crate::v1::Problem;
+
+/// The built console.
+#[derive(Debug, Clone, Copy)]
+pub struct Bundle {
+    /// `index.html`. Each `{{nonce}}` in it is replaced.
+    pub page: &'static str,
+    /// The third-party licence notices.
+    pub licenses: &'static str,
+    /// What is below `/assets/`: its name, its bytes, and its bytes in gzip.
+    pub files: &'static [(&'static str, &'static [u8], &'static [u8])],
+}
+
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'; font-src 'self'; connect-src 'self'; \
+    base-uri 'none'; form-action 'none'; frame-ancestors 'none'; style-src 'self'";
+/// For all other responses, which may hold tenants' bytes.
+const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
+const MEDIA_TYPES: [(&str, &str); 6] = [
+    (".js", "text/javascript; charset=utf-8"),
+    (".css", "text/css; charset=utf-8"),
+    (".json", "application/json"),
+    (".svg", "image/svg+xml"),
+    (".png", "image/png"),
+    (".woff2", "font/woff2"),
+];
+
+pub(crate) fn routes(bundle: Bundle) -> Router<Server> {
+    Router::new()
+        .route("/", get(move |State(server): State<Server>, request: Request| page(bundle, server, request)))
+        .route("/assets/licenses.txt", get(move || async move { bundle.licenses }))
+        .route(
+            "/assets/{name}",
+            get(move |Path(name): Path<String>, headers: HeaderMap| async move { file(bundle, &name, &headers) }),
+        )
+}
+
+/// For every response.
+pub(crate) fn restrict(headers: &mut HeaderMap) {
+    headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DATA_POLICY));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+}
+
+async fn page(bundle: Bundle, server: Server, request: Request) -> Response {
+    let (parts, _) = request.into_parts();
+    let nonce = HEXLOWER.encode(&rand::random::<[u8; 16]>());
+    let policy = format!("{PAGE_POLICY} 'nonce-{nonce}'");
+    let headers = [
+        ("content-type", "text/html; charset=utf-8"),
+        ("content-security-policy", policy.as_str()),
+        ("cache-control", "no-store"),
+        ("cross-origin-opener-policy", "same-origin"),
+        ("referrer-policy", "same-origin"),
+        ("x-frame-options", "DENY"),
+    ];
+    let mut response = (headers, bundle.page.replace("{{nonce}}", &nonce)).into_response();
+    // HSTS covers all ports of a host, so users cannot accept a tenant's certificate at a load balancer's port and send it
+    // their cookie. Other host names may also serve applications over plain HTTP.
+    if is_console_host(&server, session::authority(&parts).unwrap_or_default()).await {
+        response
+            .headers_mut()
+            .insert(header::STRICT_TRANSPORT_SECURITY, HeaderValue::from_static("max-age=2592000"));
+    }
+    response
+}
+
+async fn is_console_host(server: &Server, authority: &str) -> bool {
+    let host = authority.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    let snapshot = server.shared.cluster.read(Consistency::Stale).await;
+    snapshot.is_ok_and(|it| {
+        it.state.console_certificate().is_some_and(|(_, it)| it.host == host && it.issued.is_some())
+    })
+}
+
+fn file(bundle: Bundle, name: &str, request: &HeaderMap) -> Response {
+    let Some((_, plain, gzip)) = bundle.files.iter().find(|(known, ..)| *known == name) else {
+        return Problem::new(Code::NotFound, "this version of the console has no such file")
+            .remedy("Reload the page.")
+            .into_response();
+    };
+    let media = MEDIA_TYPES.iter().find(|(extension, _)| name.ends_with(extension));
+    let headers = [
+        (header::CONTENT_TYPE, media.map_or("application/octet-stream", |(_, media)| *media)),
+        (header::CACHE_CONTROL, "public, max-age=31536000, immutable"),
+        (header::VARY, "Accept-Encoding"),
+    ];
+    match accepts_gzip(request) {
+        true => (headers, [(header::CONTENT_ENCODING, "gzip")], *gzip).into_response(),
+        false => (headers, *plain).into_response(),
+    }
+}
+
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).any(|coding| {
+        let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
+        let weight = weight.trim().trim_start_matches("q=").parse::<f32>();
+        name.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)
+    })
+}

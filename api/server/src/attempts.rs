@@ -1,0 +1,284 @@
+//! Records in the audit log what the state never sees: logins, denied requests, and audited accesses that then failed.
+//!
+//! ```text
+//!   frame ─▶ observed ─▶ route: notes the caller and its accesses in the task's trail ─▶ error response ─▶ entry
+//! ```
+//! # Guarantees
+//! - Logins, failed logins and denials each have a budget per server and [`WINDOW`], so a flood of one kind neither fills the log
+//!   nor hides another kind. What exceeds a budget is counted, and summarised when the window ends.
+//! - A response waits at most [`WRITTEN_WITHIN`] for its entry, and never fails because of it.
+//!
+//! # Caveats
+//! - Without a quorum, or below level 3, the attempt is only in the log of `scpd`. Counts are lost when `scpd` stops.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    http::{Method, StatusCode, Uri},
+    response::Response,
+};
+use futures::future::join_all;
+use scp_cluster::{Cluster, Consistency};
+use scp_model::{
+    Actor, Command, Level, Name, ProjectId, Proposal, RequestId, Subject, UserId,
+    command::{Attempt, RecordAttempt},
+    tenancy::User,
+};
+use tokio::time::{Instant, sleep_until, timeout};
+use uuid::Uuid;
+
+use super::{
+    Code, Server,
+    authorize::{Identity, Scope},
+    call::Call,
+    throttle::origin,
+};
+use crate::v1::Problem;
+
+const WINDOW: Duration = Duration::from_secs(600);
+/// Entries of one kind for one user and address in a window.
+const EACH_SOURCE_MAX: u32 = 10;
+/// Failures of one kind in a window: a permanent flood writes a few MB a day.
+const FAILURES_MAX: u32 = 100;
+/// Successful logins in a window.
+const LOGINS_MAX: u32 = 1000;
+/// A commit takes milliseconds. A slower one continues in the background.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
+/// Of a path or a reason.
+const TEXT_CHARACTERS_MAX: usize = 200;
+const NOBODY: UserId = UserId::from_u128(0);
+
+/// What is known of the request that this task serves.
+#[derive(Default)]
+struct Trail {
+    actor: Option<Actor>,
+    /// A user of another city.
+    visitor: Option<String>,
+    /// In which a permission was missing.
+    project: Option<ProjectId>,
+    /// The index and the subject of each audited access.
+    accesses: Vec<(u64, Subject)>,
+    /// The state has rejected its command, which is an entry already.
+    is_rejected: bool,
+}
+
+tokio::task_local! {
+    static TRAIL: RefCell<Trail>;
+}
+
+fn note(change: impl FnOnce(&mut Trail)) {
+    // Work that outlives its request has no trail.
+    let _ = TRAIL.try_with(|trail| change(&mut trail.borrow_mut()));
+}
+
+pub(super) fn note_caller(call: &Call) {
+    let visitor = matches!(call.identity, Identity::Visitor(_)).then(|| call.who());
+    note(|trail| (trail.actor, trail.visitor) = (Some(call.actor()), visitor));
+}
+
+pub(super) fn note_denial(scope: Scope) {
+    if let Scope::Project(project) = scope {
+        note(|trail| trail.project = Some(project));
+    }
+}
+
+pub(super) fn note_access(index: u64, subject: Subject) {
+    note(|trail| trail.accesses.push((index, subject)));
+}
+
+pub(super) fn note_rejection() {
+    note(|trail| trail.is_rejected = true);
+}
+
+/// Serves a request, and records its denial or the failure of its accesses.
+pub(super) async fn observed(
+    server: Server,
+    method: Method,
+    uri: Uri,
+    work: impl Future<Output = Response>,
+) -> Response {
+    let traced = async { (work.await, TRAIL.with(RefCell::take)) };
+    let (response, trail) = TRAIL.scope(RefCell::default(), traced).await;
+    let status = response.status();
+    let Some(actor) = trail.actor.filter(|_| status.as_u16() >= 400) else { return response };
+    let (who, failure) = (trail.visitor.map(|who| short(&who, 60)), Some(reason(&server, &response)));
+    let record = |attempt, subject| RecordAttempt {
+        attempt,
+        subject,
+        who: who.clone(),
+        failure: failure.clone(),
+        omitted: 0,
+    };
+    if !trail.accesses.is_empty() {
+        let is_refused = status.is_client_error() && status != StatusCode::FAILED_DEPENDENCY;
+        let mut writes = Vec::new();
+        for (index, subject) in trail.accesses {
+            writes.push(write(
+                &server.shared.cluster,
+                actor,
+                record(Attempt::Access { index, is_refused }, subject),
+            ));
+        }
+        join_all(writes).await;
+    } else if status == StatusCode::FORBIDDEN && !trail.is_rejected {
+        let own = match actor.without_address() {
+            Actor::User(user, _) if user != NOBODY => Subject::User(user),
+            _ => Subject::City,
+        };
+        let request = Attempt::Request(short(&format!("{method} {}", uri.path()), TEXT_CHARACTERS_MAX));
+        limited(&server, Class::Denial, actor, record(request, trail.project.map_or(own, Subject::Project)))
+            .await;
+    }
+    response
+}
+
+fn reason(server: &Server, response: &Response) -> String {
+    let problem = response.extensions().get::<Problem>().map(|problem| problem.detail.as_str());
+    let text = problem.or_else(|| server.shared.translation.error_message(response));
+    text.map_or_else(|| response.status().to_string(), |text| short(text, TEXT_CHARACTERS_MAX))
+}
+
+fn short(text: &str, characters_max: usize) -> String {
+    text.chars().take(characters_max).collect()
+}
+
+/// Records a login with a password, as `user` if the name that was `typed` is a user's.
+pub(super) async fn login(
+    server: &Server,
+    user: Option<&User>,
+    typed: &str,
+    address: IpAddr,
+    error: Option<&Problem>,
+) {
+    let is = |code: Code| error.is_some_and(|problem| problem.code == code.text());
+    if is(Code::TotpRequired) {
+        // The first half of a login with a second factor.
+        return;
+    }
+    let failure = error.map(|problem| match user {
+        None if is(Code::LoginFailed) => "there is no such user".to_owned(),
+        Some(user) if is(Code::LoginFailed) && !user.enabled => "the user is disabled".to_owned(),
+        Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
+        None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
+    });
+    // What is not a name may be a password in the wrong field.
+    let unknown = || Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string());
+    let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
+    let class = if failure.is_some() { Class::FailedLogin } else { Class::Login };
+    let record = RecordAttempt {
+        attempt: Attempt::Login,
+        subject: user.map_or(Subject::City, |user| Subject::User(user.id)),
+        who: user.is_none().then(unknown),
+        failure,
+        omitted: 0,
+    };
+    limited(server, class, Actor::User(user.map_or(NOBODY, |user| user.id), address), record).await;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Login,
+    FailedLogin,
+    Denial,
+}
+
+/// The budgets of one server.
+#[derive(Default)]
+pub(crate) struct Budgets(Mutex<BTreeMap<Class, Window>>);
+
+struct Window {
+    ends: Instant,
+    written: u32,
+    /// Entries by user and address. Only a source that got an entry is here.
+    sources: BTreeMap<Source, u32>,
+    /// The last attempt of each source that exceeded a budget, with their count. None: all sources without an entry.
+    omitted: BTreeMap<Option<Source>, (Actor, RecordAttempt)>,
+}
+
+type Source = (Actor, Option<IpAddr>);
+
+enum Admission {
+    Write(RecordAttempt),
+    Omitted,
+    /// The caller has the window summarised at this time.
+    FirstOmitted(Instant),
+}
+
+impl Budgets {
+    fn windows(&self) -> MutexGuard<'_, BTreeMap<Class, Window>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn admit(&self, class: Class, actor: Actor, record: RecordAttempt) -> Admission {
+        let (mut windows, now) = (self.windows(), Instant::now());
+        windows.retain(|_, window| now < window.ends || !window.omitted.is_empty());
+        let new =
+            || Window { ends: now + WINDOW, written: 0, sources: BTreeMap::new(), omitted: BTreeMap::new() };
+        let window = windows.entry(class).or_insert_with(new);
+        let address = match actor {
+            Actor::User(_, address) | Actor::Program { address, .. } => address.map(origin),
+            Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
+        };
+        let source = (actor.without_address(), address);
+        let written = window.sources.get(&source).copied();
+        let budget = if class == Class::Login { LOGINS_MAX } else { FAILURES_MAX };
+        if window.written < budget && written.unwrap_or(0) < EACH_SOURCE_MAX {
+            window.written += 1;
+            *window.sources.entry(source).or_default() += 1;
+            return Admission::Write(record);
+        }
+        let is_first = window.omitted.is_empty();
+        let key = written.map(|_| source);
+        let omitted = window.omitted.get(&key).map_or(0, |(_, last)| last.omitted) + 1;
+        let summary = match key {
+            Some(_) => (actor, RecordAttempt { omitted, ..record }),
+            None => {
+                let who = Some("(various)".to_owned());
+                (Actor::User(NOBODY, None), RecordAttempt { subject: Subject::City, who, omitted, ..record })
+            }
+        };
+        window.omitted.insert(key, summary);
+        if is_first { Admission::FirstOmitted(window.ends) } else { Admission::Omitted }
+    }
+}
+
+async fn limited(server: &Server, class: Class, actor: Actor, record: RecordAttempt) {
+    match server.shared.budgets.admit(class, actor, record) {
+        Admission::Write(record) => write(&server.shared.cluster, actor, record).await,
+        Admission::Omitted => {}
+        Admission::FirstOmitted(ends) => {
+            // The task must not keep a node alive that has left its city.
+            let shared = Arc::downgrade(&server.shared);
+            tokio::spawn(async move {
+                sleep_until(ends).await;
+                let Some(shared) = shared.upgrade() else { return };
+                let window = shared.budgets.windows().remove(&class);
+                for (actor, record) in window.map(|window| window.omitted).unwrap_or_default().into_values() {
+                    write(&shared.cluster, actor, record).await;
+                }
+            });
+        }
+    }
+}
+
+async fn write(cluster: &Arc<dyn Cluster>, actor: Actor, record: RecordAttempt) {
+    let (cluster, has_leader) = (cluster.clone(), cluster.leader().is_some());
+    let is_known = cluster.read(Consistency::Stale).await.is_ok_and(|read| read.state.level >= Level::THIRD);
+    if !(has_leader && is_known) {
+        return tracing::info!(?actor, ?record, "an attempt is not in the audit log");
+    }
+    let written = tokio::spawn(async move {
+        let command = Command::RecordAttempt(Box::new(record.clone()));
+        let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };
+        if let Err(error) = cluster.propose(proposal).await {
+            tracing::warn!(?actor, ?record, %error, "an attempt is not in the audit log");
+        }
+    });
+    let _ = timeout(WRITTEN_WITHIN, written).await;
+}

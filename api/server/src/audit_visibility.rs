@@ -1,0 +1,45 @@
+//! Access control for audit log entries.
+//!
+//! | subject of the entry | visible to |
+//! |---|---|
+//! | a project and its resources | its members, auditors, administrators |
+//! | a user | the user, auditors, administrators |
+//! | an API token | the user who created or used it, auditors, administrators |
+//! | servers, join tokens, flavors, external networks | operators, auditors, administrators |
+//! | anything else in the city | auditors, administrators |
+
+use scp_cluster::audit::AuditEntry;
+use scp_model::{Actor, Kind, ResourceKey, Subject, UserId};
+
+use super::authorize::{Action, Identity, Scope, authorize};
+
+pub(crate) fn is_visible(identity: &Identity, entry: &AuditEntry) -> bool {
+    let may = |action, scope| authorize(identity, action, scope).is_ok();
+    match (entry.note.project, entry.note.subject) {
+        (Some(project), _) => may(Action::AuditRead, Scope::Project(project)),
+        (None, Subject::User(user)) if identity.user() == Some(user) => true,
+        (None, Subject::ApiToken(_)) if identity.user().is_some_and(|user| is_by(user, entry)) => true,
+        (None, subject) if is_of_machines(subject) => may(Action::NodeRead, Scope::City),
+        (None, _) => may(Action::AuditRead, Scope::City),
+    }
+}
+
+fn is_by(user: UserId, entry: &AuditEntry) -> bool {
+    entry.proposal.actor.without_address() == Actor::User(user, None)
+}
+
+/// What operators work with. What a tenant had and is gone is not among it.
+fn is_of_machines(subject: Subject) -> bool {
+    match subject {
+        Subject::Node(_) | Subject::JoinToken(_) | Subject::Flavor(_) => true,
+        Subject::Resource(ResourceKey { kind, .. }) => kind == Kind::ExternalNetwork,
+        Subject::City
+        | Subject::Department(_)
+        | Subject::Project(_)
+        | Subject::User(_)
+        | Subject::ApiToken(_)
+        | Subject::Keypair(_)
+        | Subject::Image(_)
+        | Subject::Vm(_) => false,
+    }
+}

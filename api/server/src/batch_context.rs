@@ -1,0 +1,69 @@
+//! Context shared by the changes of a batch: the caller, the state snapshot, and proposals to the leader.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use scp_cluster::{Cluster, ClusterError};
+use scp_model::{Answer, Proposal};
+use tokio::sync::{mpsc, oneshot};
+
+use super::call::Call;
+use crate::v1::BATCH_CHANGES_MAX;
+
+/// Given to each change of a batch: it need not find out again who asks.
+#[derive(Clone)]
+pub(crate) struct BatchContext {
+    pub(crate) call: Call,
+    pub(crate) proposals: Proposals,
+}
+
+struct Waiting {
+    proposal: Proposal,
+    answer: oneshot::Sender<Result<Answer, ClusterError>>,
+}
+
+/// Takes a proposal of each change.
+#[derive(Clone)]
+pub(crate) struct Proposals(mpsc::Sender<Waiting>);
+
+impl Proposals {
+    /// Proposals are carried to the leader while the second part is polled, all that wait at once. Polled after the
+    /// changes, and by the same task, it finds those of all that got so far. It ends with the last of them.
+    pub(crate) fn carried(cluster: Arc<dyn Cluster>) -> (Self, impl Future<Output = ()> + Send) {
+        let (queue, waiting) = mpsc::channel(BATCH_CHANGES_MAX);
+        (Self(queue), carry(cluster, waiting))
+    }
+
+    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
+        let gone = || ClusterError::NoQuorum { why: "the request was given up".into() };
+        let (answer, answered) = oneshot::channel();
+        self.0.send(Waiting { proposal, answer }).await.map_err(|_| gone())?;
+        answered.await.unwrap_or_else(|_| Err(gone()))
+    }
+}
+
+async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) {
+    let mut under_way = FuturesUnordered::new();
+    let mut next = Vec::new();
+    loop {
+        tokio::select! {
+            biased;
+            count = waiting.recv_many(&mut next, BATCH_CHANGES_MAX) => {
+                if count == 0 {
+                    break;
+                }
+                under_way.push(propose(&*cluster, std::mem::take(&mut next)));
+            }
+            Some(()) = under_way.next(), if !under_way.is_empty() => {}
+        }
+    }
+    while under_way.next().await.is_some() {}
+}
+
+async fn propose(cluster: &dyn Cluster, group: Vec<Waiting>) {
+    let (proposals, callers): (_, Vec<_>) = group.into_iter().map(|it| (it.proposal, it.answer)).unzip();
+    for (caller, answer) in callers.into_iter().zip(cluster.propose_many(proposals).await) {
+        // Whoever asked may have gone.
+        let _ = caller.send(answer);
+    }
+}

@@ -1,0 +1,127 @@
+//! Parses request bodies and query strings. Every error becomes a problem that names the field.
+
+use std::time::Duration;
+
+use axum::{
+    body::Bytes,
+    extract::{DefaultBodyLimit, FromRequest, FromRequestParts, Query, Request},
+    http::{StatusCode, header, request::Parts},
+};
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::{faults, idempotency::BodySum, problem::Code};
+use crate::v1::{BODY_BYTES_MAX, Problem};
+
+/// A JSON body is small, and its request is given up after 30 s.
+const BODY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A login has a name, a password of at most [`crate::v1::PASSWORD_BYTES_MAX`] bytes, and a code or a token.
+const STRANGER_BYTES_MAX: usize = 16 << 10;
+
+/// In a request's extensions: a lower limit than [`BODY_BYTES_MAX`].
+#[derive(Clone, Copy)]
+struct Limit(usize);
+
+/// Limits the body of a request that needs no login.
+pub fn of_stranger(mut request: Request) -> Request {
+    DefaultBodyLimit::max(STRANGER_BYTES_MAX).apply(&mut request);
+    request.extensions_mut().insert(Limit(STRANGER_BYTES_MAX));
+    request
+}
+
+/// A JSON body.
+pub struct Body<T>(pub T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, server: &S) -> Result<Self, Problem> {
+        let sum = request.extensions().get::<BodySum>().cloned();
+        let bytes_max = request.extensions().get().map_or(BODY_BYTES_MAX, |Limit(bytes)| *bytes);
+        let media = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let media = media.unwrap_or_default().split(';').next().unwrap_or_default().trim();
+        if !media.eq_ignore_ascii_case("application/json") {
+            return Err(Problem::new(Code::MediaType, format!("the body is {media:?}, not JSON"))
+                .remedy("Send Content-Type: application/json"));
+        }
+        let slow = || {
+            Problem::new(
+                Code::SlowBody,
+                format!("the body did not arrive within {} s", BODY_TIMEOUT.as_secs()),
+            )
+            .remedy("Nothing was changed. Send the complete request again.")
+        };
+        let read = timeout(BODY_TIMEOUT, Bytes::from_request(request, server)).await.map_err(|_| slow())?;
+        let bytes = read.map_err(|rejection| match rejection.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => {
+                Problem::new(Code::TooLarge, format!("a body has at most {bytes_max} bytes"))
+            }
+            _ => Problem::new(Code::MalformedRequest, rejection.body_text()),
+        })?;
+        if let Some(sum) = sum {
+            sum.set(&bytes);
+        }
+        parse(&bytes).map(Self)
+    }
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    // Notepad and PowerShell put a byte order mark in front.
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    // An array would be taken for the fields in their order.
+    if bytes.trim_ascii_start().first() != Some(&b'{') {
+        return Err(Problem::new(Code::MalformedRequest, "the body is not a JSON object"));
+    }
+    let mut source = serde_json::Deserializer::from_slice(bytes);
+    let value = match serde_path_to_error::deserialize(&mut source) {
+        Ok(value) => value,
+        Err(error) => return not_taken(bytes, &error),
+    };
+    source.end().map_err(|error| malformed(&error))?;
+    Ok(value)
+}
+
+/// A second and closer look at a body: seldom needed, so that it may take its time.
+fn not_taken<T: DeserializeOwned>(
+    bytes: &[u8],
+    error: &serde_path_to_error::Error<serde_json::Error>,
+) -> Result<T, Problem> {
+    let path = error.path().to_string();
+    if !matches!(error.inner().classify(), serde_json::error::Category::Data) {
+        return Err(malformed(error.inner()));
+    }
+    let body: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| malformed(&error))?;
+    if let Some(value) = faults::with_whole_numbers(&body) {
+        return Ok(value);
+    }
+    let all = faults::all::<T>(body);
+    let field = if path == "." { "body" } else { &path };
+    Err(if all.is_empty() {
+        Problem::invalid_field(field, error.inner().to_string())
+    } else {
+        Problem::invalid(all)
+    })
+}
+
+fn malformed(error: &serde_json::Error) -> Problem {
+    Problem::new(Code::MalformedRequest, format!("the body is not JSON: {error}"))
+}
+
+/// The query.
+pub struct Params<T>(pub T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        match Query::try_from_uri(&parts.uri) {
+            Ok(Query(value)) => Ok(Self(value)),
+            Err(rejection) => {
+                let why = std::error::Error::source(&rejection)
+                    .map_or_else(|| rejection.body_text(), |e| e.to_string());
+                Err(Problem::invalid_field("query", why))
+            }
+        }
+    }
+}

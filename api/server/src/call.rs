@@ -1,0 +1,477 @@
+//! One authenticated request: the caller's identity, the state that it reads, and committing its change.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    body::Body,
+    extract::{ConnectInfo, FromRequestParts},
+    http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
+    response::{IntoResponse, Response},
+};
+use scp_cluster::{ByteStream, Cluster, ClusterError, Consistency, Snapshot};
+use scp_model::{
+    Actor, Command, Level, Proposal, Rejection, RequestId, Subject,
+    annotation::AnnotationChange,
+    command::Amend,
+    keys::KeyName,
+    label::LabelChanges,
+    secret::{self, HasSecrets},
+};
+use scp_state::{State, audit::subject_of};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::{
+    Door, Server, attempts,
+    authorize::{Action, Denial, Identity, Scope, authorize},
+    batch_context::{BatchContext, Proposals},
+    cities::Visit,
+    credential::{Credential, record_use},
+    errors::internal,
+    idempotency::{Key, idempotency_key},
+    naming::Asked,
+    problem::{Code, shown},
+    revocation::{Permit, PermitSlot},
+    session, tag,
+    token::TokenError,
+    view::Names,
+};
+use crate::v1::{self, Problem};
+
+/// A node that has not applied what was committed after this long reads through the leader instead.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+
+pub(crate) type Answer = Result<Response, Problem>;
+
+#[derive(Clone)]
+pub struct Call {
+    pub server: Server,
+    pub state: Arc<State>,
+    pub age_ms: u64,
+    pub identity: Identity,
+    /// What says who asks.
+    pub(crate) proof: Proof,
+    /// For what outlasts the request.
+    pub permit: Permit,
+    /// Where the asker is; none: on this server, or in another city.
+    address: Option<IpAddr>,
+    key: Key,
+    /// What the asker read of what is to be changed.
+    read: Option<u64>,
+    /// What is to be labelled with its change.
+    pub(crate) labels: LabelChanges,
+    /// Annotations to commit with the change.
+    pub annotations: Option<Box<AnnotationChange>>,
+    /// Where its change is proposed with others.
+    proposals: Option<Proposals>,
+}
+
+/// In the extensions of a request that the server sends to its own routes: the caller, who is already authenticated.
+#[derive(Clone)]
+pub struct OnBehalfOf(pub Call);
+
+impl FromRequestParts<Server> for Call {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, server: &Server) -> Result<Self, Problem> {
+        if let Some(OnBehalfOf(call)) = parts.extensions.remove() {
+            return Ok(Self { read: tag::read(&parts.headers)?, ..call });
+        }
+        if let Some(company) = parts.extensions.remove::<BatchContext>() {
+            let BatchContext { call, proposals } = company;
+            attempts::note_caller(&call);
+            let key = Key::new(idempotency_key(&parts.headers)?, &call.identity, parts);
+            return Ok(Self { key, read: tag::read(&parts.headers)?, proposals: Some(proposals), ..call });
+        }
+        let proof = match server.door {
+            Door::Local => Proof::Socket,
+            Door::Network => Proof::Token(match session::cookie(&parts.headers) {
+                Some(cookie) => session::credential(parts, cookie)?,
+                None => bearer(&parts.headers)?,
+            }),
+            Door::City => Proof::Treaty(Visit::new(parts)?),
+        };
+        Self::authenticated(parts, server, proof).await
+    }
+}
+
+impl Call {
+    /// Reads the state, and checks the proof against it.
+    pub async fn authenticated(parts: &mut Parts, server: &Server, proof: Proof) -> Result<Self, Problem> {
+        let key = idempotency_key(&parts.headers)?;
+        let cluster = &server.shared.cluster;
+        let asked = consistency(parts)?;
+        let consistency = if server.door == Door::City { Visit::consistency() } else { asked };
+        let Snapshot { state, age_ms } = cluster.read(consistency).await?;
+        let check = if is_enrolment(parts) { Check::Enrolment } else { Check::Signature };
+        let identity = identify(&proof, &state, server, check)?;
+        let key = Key::new(key, &identity, parts);
+        let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
+        let address = peer.map(|ConnectInfo(peer)| peer.ip().to_canonical());
+        let (read, labels) = (tag::read(&parts.headers)?, LabelChanges::new());
+        let (server, proposals) = (server.clone(), None);
+        let permit = Permit::new(server.clone(), proof.clone());
+        if let Some(PermitSlot(slot)) = parts.extensions.get() {
+            slot.get_or_init(|| permit.clone());
+        }
+        let call = Self {
+            server,
+            state,
+            age_ms,
+            identity,
+            proof,
+            permit,
+            address,
+            key,
+            read,
+            labels,
+            annotations: None,
+            proposals,
+        };
+        record_use(&call.server.shared.cluster, &call.state, call.actor());
+        attempts::note_caller(&call);
+        call.is_questioned(parts).await?;
+        Ok(call)
+    }
+}
+
+/// What says who asks.
+#[derive(Debug, Clone)]
+pub enum Proof {
+    /// The local socket, which only root can open.
+    Socket,
+    Token(Credential),
+    /// A link with another city, and what that city says.
+    Treaty(Visit),
+}
+
+impl Proof {
+    pub(crate) fn token(&self) -> Option<&Credential> {
+        match self {
+            Self::Token(token) => Some(token),
+            Self::Socket | Self::Treaty(_) => None,
+        }
+    }
+}
+
+/// How thoroughly a token is looked at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Check {
+    Signature,
+    /// The same, but a user who must still enable a second factor gets an identity without roles.
+    Enrolment,
+    /// It was verified when the stream began; is it still good?
+    Again,
+}
+
+/// Whether the request is one of those that enable a second factor.
+fn is_enrolment(parts: &Parts) -> bool {
+    let path: Vec<&str> = parts.uri.path().split('/').collect();
+    matches!(path[..], ["", "v1", "whoami" | "session"] | ["", "v1", "users", _, "totp"])
+}
+
+pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> Result<Identity, Problem> {
+    let cluster = &server.shared.cluster;
+    let token = match proof {
+        Proof::Socket => return Ok(Identity::Local(cluster.node())),
+        Proof::Treaty(visit) => {
+            if let (Check::Signature | Check::Enrolment, Some(limit)) = (check, visit.limit(state)) {
+                server.shared.visits.count(visit, limit)?;
+            }
+            return visit.judge(state, cluster.now()).map(Identity::Visitor);
+        }
+        Proof::Token(token) => token,
+    };
+    server.shared.logouts.check(token)?;
+    let verified = match check {
+        Check::Signature | Check::Enrolment => token.verify(&server.shared.signatures, state, cluster.now()),
+        Check::Again => token.check(state, cluster.now()),
+    };
+    let Credential::Access(access) = token else { return Ok(verified?) };
+    if access.claims.is_provisional() && access.claims.signer != cluster.node() {
+        return Err(TokenError::Provisional.into());
+    }
+    match verified {
+        Err(TokenError::NotEnrolled) if check == Check::Enrolment => Ok(Identity::User {
+            id: access.claims.user,
+            city_roles: Default::default(),
+            grants: Default::default(),
+            token: None,
+        }),
+        other => Ok(other?),
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Result<Credential, Problem> {
+    let mut values = headers.get_all(header::AUTHORIZATION).iter();
+    let (Some(value), None) = (values.next(), values.next()) else {
+        return Err(Problem::new(Code::Unauthenticated, "one Authorization header is needed")
+            .remedy("Log in (scpctl login, or POST /v1/tokens) and send Authorization: Bearer TOKEN"));
+    };
+    let text = value.to_str().unwrap_or_default();
+    let (scheme, token) = text.split_once(' ').unwrap_or_default();
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return Err(Problem::new(Code::Unauthenticated, "the Authorization header is not a bearer token's")
+            .remedy("Send Authorization: Bearer TOKEN"));
+    }
+    Ok(Credential::parse(token)?)
+}
+
+/// By header or query; the query goes first, being the more visible.
+pub(crate) fn consistency(parts: &Parts) -> Result<Consistency, Problem> {
+    let query = parts.uri.query().unwrap_or_default();
+    let asked = query.split('&').find_map(|pair| pair.strip_prefix("consistency="));
+    let asked =
+        asked.or_else(|| parts.headers.get(v1::CONSISTENCY).map(|value| value.to_str().unwrap_or("?")));
+    match asked {
+        None | Some("linearizable") => Ok(Consistency::Linearizable),
+        Some("stale") => Ok(Consistency::Stale),
+        Some(other) => Err(Problem::invalid_field(
+            "consistency",
+            format!("{} is neither linearizable nor stale", shown(other)),
+        )),
+    }
+}
+
+/// Bytes in which a UUID of version 7 has its time.
+const ORDER_BYTES: usize = 6;
+
+/// A UUID that follows from another and the parts, and only from them. It stands in the same order: ids of
+/// version 7 are in order of their making, and so are those derived from them. The state's tables are
+/// ordered, and what is made together is then kept together, which costs a fraction of what scattered ids do.
+pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
+    let mut hash = Sha256::new();
+    hash.update(from.as_bytes());
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    let hash: [u8; 32] = hash.finalize().into();
+    let mut bytes: [u8; 16] = *hash.first_chunk().expect("SHA-256 has 32 bytes");
+    bytes[..ORDER_BYTES].copy_from_slice(&from.as_bytes()[..ORDER_BYTES]);
+    uuid::Builder::from_custom_bytes(bytes).into_uuid()
+}
+
+/// What is told to whom may not do something.
+pub(crate) fn forbidden(denial: &Denial) -> Problem {
+    let remedy = match denial.by_token {
+        true => "Use another token, or make one that may: scpctl token create NAME".to_owned(),
+        false => format!("Ask an administrator for {}.", denial.needs),
+    };
+    Problem::new(Code::Forbidden, format!("you may not do this: {denial}")).remedy(remedy)
+}
+
+impl Call {
+    pub fn cluster(&self) -> &dyn Cluster {
+        &*self.server.shared.cluster
+    }
+
+    /// Who asks, and from where.
+    pub fn actor(&self) -> Actor {
+        match (self.identity.actor(), self.address) {
+            (Actor::User(user, _), address) => Actor::User(user, address),
+            (Actor::Program { user, token, .. }, address) => Actor::Program { user, token, address },
+            (actor, _) => actor,
+        }
+    }
+
+    /// The asker by name, for people of other cities.
+    pub(crate) fn who(&self) -> String {
+        match &self.identity {
+            Identity::Local(node) => {
+                let name = self.state.nodes.get(node).map(|node| node.profile.name.to_string());
+                format!("root on {}", name.unwrap_or_else(|| node.to_string()))
+            }
+            Identity::User { id, .. } => {
+                self.state.tenancy.users.get(id).map_or_else(|| id.to_string(), |user| user.name.to_string())
+            }
+            Identity::Visitor(visitor) => format!("{} of {}", visitor.user, visitor.city),
+        }
+    }
+
+    pub fn allowed(&self, action: Action, scope: Scope) -> bool {
+        authorize(&self.identity, action, scope).is_ok()
+    }
+
+    /// Whether the asker sees what all tenants have.
+    pub(crate) fn names(&self) -> Names {
+        if self.allowed(Action::VmRead, Scope::City) { Names::Told } else { Names::Withheld }
+    }
+
+    pub fn may(&self, action: Action, scope: Scope) -> Result<(), Problem> {
+        authorize(&self.identity, action, scope)
+            .inspect_err(|_| attempts::note_denial(scope))
+            .map_err(|denial| forbidden(&denial).reason(format!("{action:?}")))?;
+        self.permit.record(action, scope);
+        Ok(())
+    }
+
+    /// Refuses what the city cannot store before all its servers are upgraded.
+    pub(crate) fn needs_level(&self, needed: Level) -> Result<(), Problem> {
+        let state = &self.state;
+        if state.level >= needed {
+            return Ok(());
+        }
+        let behind = state.held_back_by(needed, state.time).map(|node| node.profile.name.to_string());
+        Err(ClusterError::LevelTooLow { needed, level: state.level, behind: behind.collect() }.into())
+    }
+
+    /// A copy of a value with its secrets decrypted.
+    pub fn opened<T: HasSecrets + Clone>(&self, key: KeyName, value: &T) -> Result<T, Problem> {
+        Ok(secret::opened(value, |sealed| self.cluster().open_secret(key, sealed))?)
+    }
+
+    /// Another request of the same caller, which the server makes as a part of this one.
+    pub fn step(&self) -> Self {
+        Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
+    }
+
+    /// An id for what the client gave none: a repeat with the same key gets the same.
+    pub(crate) fn made_id(&self) -> Uuid {
+        derived(self.request().0, &[b"id"])
+    }
+
+    /// The answer to this request, when it was carried out before. Asked first by what takes away the
+    /// ground it stands on: a repeated deletion finds nothing to delete.
+    pub(crate) fn repeated(&self) -> Option<Result<(), Problem>> {
+        let answer = self.state.requests.get(&self.request())?;
+        Some(answer.result.clone().map_err(|rejection| self.concealed(rejection).into()))
+    }
+
+    fn request(&self) -> RequestId {
+        self.key.request(self.state.level)
+    }
+
+    /// With the condition and the labels that came with the request.
+    fn amended(&mut self, command: Command) -> Result<Command, Problem> {
+        let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
+        let annotations = self.annotations.take();
+        if tag.is_none() && labels.is_empty() && annotations.is_none() {
+            return Ok(command);
+        }
+        let subject = subject_of(&command);
+        if tag.is_some() && !tag::applies_to(&command) {
+            return Err(tag::is_of_no_use());
+        }
+        Ok(Command::Amend(Box::new(Amend { subject, tag, labels, command: Some(command), annotations })))
+    }
+
+    /// Changes only labels and annotations.
+    pub async fn commit_labels(&mut self, subject: Subject) -> Result<(), Problem> {
+        let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
+        let amend = Amend { subject, tag, labels, command: None, annotations: self.annotations.take() };
+        self.commit(Command::Amend(Box::new(amend))).await
+    }
+
+    /// Has it committed, and goes on with a state that has it applied.
+    pub async fn commit(&mut self, command: Command) -> Result<(), Problem> {
+        let cluster = self.server.shared.cluster.clone();
+        let request = self.request();
+        let name = Asked::of(&self.state, &command);
+        let project = self.state.project_concerned(&command);
+        if !self.state.requests.contains(&request) {
+            self.key.is_not_used_for_another(&self.state)?;
+            name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
+        }
+        let command = self.amended(command)?;
+        let proposal = Proposal { request, actor: self.actor(), time: cluster.now(), command };
+        let answer = match &self.proposals {
+            Some(proposals) => proposals.propose(proposal).await?,
+            None => cluster.propose(proposal).await?,
+        };
+        match answer.result.inspect_err(|_| attempts::note_rejection()) {
+            Ok(()) => {}
+            Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
+            Err(rejection) => return Err(self.refused(name.as_ref(), project, rejection)),
+        }
+        let mut applied = cluster.applied();
+        let here =
+            matches!(timeout(CATCH_UP_MAX, applied.wait_for(|at| *at >= answer.index)).await, Ok(Ok(_)));
+        let mut snapshot =
+            cluster.read(if here { Consistency::Stale } else { Consistency::Linearizable }).await?;
+        if snapshot.state.index < answer.index {
+            // The index is told a moment before its state is.
+            snapshot = cluster.read(Consistency::Linearizable).await?;
+        }
+        let Snapshot { state, age_ms } = snapshot;
+        if state.index < answer.index {
+            return Err(internal("a state older than what was applied was read"));
+        }
+        (self.state, self.age_ms) = (state, age_ms);
+        Ok(())
+    }
+
+    /// Applies a command to a copy of the state, to find out whether it would be refused.
+    pub(crate) fn try_out(&self, command: Command) -> Result<(), Problem> {
+        let (name, project) = (Asked::of(&self.state, &command), self.state.project_concerned(&command));
+        name.as_ref().map_or(Ok(()), |name| name.is_free_in_any_case(&self.state))?;
+        let (request, time) = (Key::fresh().request(self.state.level), self.cluster().now());
+        let proposal = Proposal { request, actor: self.actor(), time, command };
+        let applied = State::clone(&self.state).apply(self.state.index + 1, &proposal);
+        applied.answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))
+    }
+
+    /// What a committed creation made. Not there: the key was another request's, or it is gone again.
+    pub(crate) fn made<T>(&self, value: Option<T>) -> Result<T, Problem> {
+        value.ok_or_else(|| {
+            Problem::new(
+                Code::KeyReused,
+                "this request was already executed, and the object that it names does not exist",
+            )
+            .reason("the Idempotency-Key was used with other contents, or the object that it created has been deleted")
+            .remedy("Send a new Idempotency-Key.")
+        })
+    }
+
+    pub fn ok(&self, body: &impl Serialize) -> Answer {
+        self.answer(StatusCode::OK, body)
+    }
+
+    pub(crate) fn created(&self, body: &impl Serialize) -> Answer {
+        self.answer(StatusCode::CREATED, body)
+    }
+
+    /// About one thing that can be changed: with its tag.
+    pub fn one(&self, subject: Subject, body: &impl Serialize) -> Answer {
+        self.ok(body).map(|answer| tag::put(&self.state, subject, answer))
+    }
+
+    pub(crate) fn created_one(&self, subject: Subject, body: &impl Serialize) -> Answer {
+        self.created(body).map(|answer| tag::put(&self.state, subject, answer))
+    }
+
+    /// So many bytes, as they come, for as long as the request stays permitted.
+    pub fn bytes(&self, length: u64, bytes: ByteStream) -> Response {
+        let mut response = Response::new(Body::from_stream(self.permit.clone().guard(bytes)));
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        headers.insert(header::CONTENT_LENGTH, length.into());
+        self.stamp(response)
+    }
+
+    pub(crate) fn no_content(&self) -> Answer {
+        Ok(self.stamp(StatusCode::NO_CONTENT.into_response()))
+    }
+
+    fn answer(&self, status: StatusCode, body: &impl Serialize) -> Answer {
+        let text = serde_json::to_string(body).map_err(|error| internal(&error.to_string()))?;
+        let mut response = super::json_text(text);
+        *response.status_mut() = status;
+        Ok(self.stamp(response))
+    }
+
+    /// Says which state the answer is from.
+    pub(crate) fn stamp(&self, mut response: Response) -> Response {
+        let headers = response.headers_mut();
+        headers.insert(v1::APPLIED_INDEX, HeaderValue::from(self.state.index));
+        headers.insert(v1::AGE_MS, HeaderValue::from(self.age_ms));
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+    }
+}

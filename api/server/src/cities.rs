@@ -1,0 +1,392 @@
+//! Federation: queries between cities that have a treaty.
+//!
+//! ```text
+//! user ─▶ home node: authenticate, find treaty ──link──▶ other city's node: is the treaty in force here too?
+//!                                                        does it allow the query? ─▶ the same routes as for local users
+//! ```
+//! A visitor has at most the rights of their roles in their home city, has read-only access, and sees only the projects that
+//! the treaty names.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    body::to_bytes,
+    extract::{FromRequestParts, MatchedPath, Request, State},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use scp_cluster::{CityQuestion, Consistency};
+use scp_model::{
+    Country, ImageId, Name, ProjectId, ResourceId, Timestamp,
+    command::{Abroad, Access},
+    residency::DataClass,
+    tenancy::CityRole,
+    treaty::Question,
+};
+use scp_state::State as CityState;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{
+    Door, Server,
+    authorize::Identity,
+    call::Call,
+    errors::internal,
+    problem::{Code, shown},
+};
+use crate::v1::{self, Problem};
+
+/// Who asks, between the two cities.
+const ASKER: HeaderName = HeaderName::from_static("x-scp-asker");
+/// Headers of a question that mean the same in every city.
+const PASSED_ON: [HeaderName; 3] =
+    [header::ACCEPT, HeaderName::from_static(v1::CONSISTENCY), HeaderName::from_static(v1::REQUEST_ID)];
+/// A city whose servers have all moved but one is still found.
+const ADDRESSES_MAX: usize = 32;
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// In a request's extensions: the treaty under which its link was accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FromCity(pub ResourceId);
+
+/// A person of another city, as that city says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Asker {
+    user: String,
+    roles: BTreeSet<CityRole>,
+}
+
+/// A question of another city, before the treaty was asked.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Visit {
+    treaty: ResourceId,
+    question: Question,
+    asker: Asker,
+}
+
+/// Somebody whom a treaty lets ask.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Visitor {
+    pub city: Name,
+    pub country: Country,
+    pub user: String,
+    pub roles: BTreeSet<CityRole>,
+    /// Those of which the treaty lets them know.
+    pub projects: BTreeSet<ProjectId>,
+    /// The most sensitive class that the treaty names.
+    pub data: DataClass,
+}
+
+/// What a route tells, as treaties name it. All others are closed to other cities: contents, consoles and secrets among them.
+pub(crate) fn question_of(route: &str) -> Option<Question> {
+    let path: Vec<&str> = route.strip_prefix("/v1/")?.split('/').collect();
+    Some(match path[..] {
+        ["status"] | ["flavors"] | ["flavors", _] => Question::Status,
+        ["nodes"] | ["nodes", _] => Question::Nodes,
+        ["images"] | ["images", _] | ["images", _, "pieces", _] => Question::Images,
+        ["catalog"] | ["catalog", _, "signed" | "package"] => Question::Apps,
+        ["departments" | "projects" | "vms" | "volumes" | "databases" | "networks"]
+        | ["departments" | "projects" | "vms" | "volumes" | "databases" | "networks", _] => {
+            Question::Projects
+        }
+        _ => return None,
+    })
+}
+
+/// Passes questions for other cities on, and lets in what other cities may ask.
+pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Request, next: Next) -> Response {
+    if server.door == Door::City {
+        let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
+        let is_greeting = route.as_deref() == Some("/healthz");
+        let question = route.as_deref().filter(|_| request.method() == Method::GET).and_then(question_of);
+        match question {
+            Some(question) => drop(request.extensions_mut().insert(question)),
+            None if is_greeting => {}
+            None => {
+                let why = "no treaty lets other cities ask for this";
+                return Problem::new(Code::NoTreaty, why).into_response();
+            }
+        }
+        let mut answer = next.run(request).await;
+        if let Some(addresses) = addresses(&server).await {
+            answer.headers_mut().insert(v1::ADDRESSES, addresses);
+        }
+        return answer;
+    }
+    match request.headers().get(v1::CITY).cloned() {
+        None => next.run(request).await,
+        Some(city) => match pass_on(&server, &city, request).await {
+            Ok(Passed::Answered(response)) => response,
+            Ok(Passed::IsOurs(request)) => next.run(request).await,
+            Err(problem) => problem.into_response(),
+        },
+    }
+}
+
+/// Where this city can be reached, for the other one to remember.
+async fn addresses(server: &Server) -> Option<HeaderValue> {
+    let state = server.shared.cluster.read(Consistency::Stale).await.ok()?.state;
+    let nodes = state.nodes.values().take(ADDRESSES_MAX);
+    let addresses: Vec<String> = nodes.map(|node| node.profile.mesh_address.to_string()).collect();
+    HeaderValue::from_str(&addresses.join(",")).ok()
+}
+
+enum Passed {
+    Answered(Response),
+    /// It is for this city.
+    IsOurs(Request),
+}
+
+async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Result<Passed, Problem> {
+    let (mut parts, body) = request.into_parts();
+    let call = Call::from_request_parts(&mut parts, server).await?;
+    let text = String::from_utf8_lossy(city.as_bytes());
+    let own = call.state.city.as_ref().map(|city| city.name.as_str());
+    if own == Some(text.trim()) {
+        return Ok(Passed::IsOurs(Request::from_parts(parts, body)));
+    }
+    if parts.method != Method::GET {
+        return Err(Problem::new(Code::NoTreaty, "another city can be asked, and not changed from here")
+            .remedy("Log in there with an account of that city: scpctl login --node ADDRESS --ca FILE"));
+    }
+    let name = Name::new(text.trim()).map_err(|_| no_treaty(&text))?;
+    let treaty = treaty_in_force(&call, &name).await?;
+    // Not the whole URI, which has a scheme and a host in HTTP/2.
+    let path = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    call.asks_abroad(name, path.clone()).await?;
+    let headers = asked_by(&call, &parts.headers)?;
+    let question = CityQuestion { treaty, path, headers };
+    let answer = call.cluster().ask_city(question).await?;
+    let mut answer =
+        if answer.status().is_success() { answer } else { refusal(answer).await.into_response() };
+    answer.headers_mut().insert(v1::CITY, city.clone());
+    Ok(Passed::Answered(answer))
+}
+
+/// Why the other city does not answer the question, in its own words.
+pub(crate) async fn refusal(answer: Response) -> Problem {
+    const BYTES_MAX: usize = 64 << 10;
+    let silent = || Problem::new(Code::CityUnreachable, "the other city refuses, and does not say why");
+    let body = to_bytes(answer.into_body(), BYTES_MAX).await;
+    body.ok().and_then(|body| serde_json::from_slice(&body).ok()).unwrap_or_else(silent)
+}
+
+/// The treaty with a city, if it is in force now: the state that the request sees may be older.
+pub(crate) async fn treaty_in_force(call: &Call, city: &Name) -> Result<ResourceId, Problem> {
+    let state = call.cluster().read(Consistency::Linearizable).await?.state;
+    let (resource, treaty) = state.treaty_with(city).ok_or_else(|| no_treaty(city.as_str()))?;
+    if !scp_mutant::on("suspended-city-asks") {
+        in_force(city, treaty, call.cluster().now())?;
+    }
+    Ok(resource.id)
+}
+
+/// Headers of a question to another city: who asks, and what of a request's own means the same there.
+pub(crate) fn asked_by(call: &Call, given: &HeaderMap) -> Result<HeaderMap, Problem> {
+    let passed_on =
+        PASSED_ON.into_iter().filter_map(|name| given.get(&name).cloned().map(|value| (name, value)));
+    let mut headers: HeaderMap = passed_on.collect();
+    let asker = serde_json::to_vec(&asker(call)).expect("names and roles are plain data");
+    let asker = HeaderValue::from_bytes(&asker);
+    headers.insert(ASKER, asker.map_err(|_| internal("a user's name is no header"))?);
+    Ok(headers)
+}
+
+fn no_treaty(city: &str) -> Problem {
+    Problem::new(Code::NoTreaty, format!("there is no treaty with a city {}", shown(city)))
+        .remedy("List them: scpctl federate list")
+}
+
+fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> Result<(), Problem> {
+    let (why, remedy) = match () {
+        () if treaty.is_suspended => {
+            ("is suspended", format!("An administrator ends that: scpctl federate resume {name}"))
+        }
+        () if now >= treaty.until => (
+            "has ended",
+            format!("Make a new one: scpctl federate invite {name} --controller TEXT --until DAY"),
+        ),
+        () => return Ok(()),
+    };
+    Err(Problem::new(Code::NoTreaty, format!("the treaty with {name} {why}")).remedy(remedy))
+}
+
+fn asker(call: &Call) -> Asker {
+    let roles = match &call.identity {
+        Identity::Local(_) => [CityRole::Admin].into(),
+        // What a token may is said of this city's projects; it takes no role abroad.
+        Identity::User { token: Some(token), .. } if token.is_for_projects() => BTreeSet::new(),
+        Identity::User { city_roles, .. } => city_roles.clone(),
+        Identity::Visitor(_) => BTreeSet::new(),
+    };
+    Asker { user: call.who(), roles }
+}
+
+impl Visit {
+    /// Whatever the visitor asks for: a server that is cut off from its city does not know whether the treaty still holds.
+    pub(crate) fn consistency() -> Consistency {
+        if scp_mutant::on("old-treaty-believed") { Consistency::Stale } else { Consistency::Linearizable }
+    }
+
+    pub(crate) fn new(parts: &Parts) -> Result<Self, Problem> {
+        let unreadable = || Problem::new(Code::MalformedRequest, "the other city does not say who asks");
+        let FromCity(treaty) = *parts.extensions.get::<FromCity>().ok_or_else(unreadable)?;
+        let question = *parts.extensions.get::<Question>().ok_or_else(unreadable)?;
+        let asker = parts.headers.get(ASKER).ok_or_else(unreadable)?;
+        let asker = serde_json::from_slice(asker.as_bytes()).map_err(|_| unreadable())?;
+        Ok(Self { treaty, question, asker })
+    }
+
+    /// What the treaty, as it is now, lets the asker do here.
+    pub(crate) fn judge(&self, state: &CityState, now: Timestamp) -> Result<Visitor, Problem> {
+        let own = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
+        let refused = |why: String| Problem::new(Code::NoTreaty, why);
+        let key = scp_model::ResourceKey { kind: scp_model::Kind::Treaty, id: self.treaty };
+        let known = state.resources.get(&key).zip(state.spec_of::<scp_model::treaty::Treaty>(self.treaty));
+        let (resource, treaty) = known.ok_or_else(|| refused(format!("{own} has left the treaty")))?;
+        if !treaty.is_in_force(now) && !scp_mutant::on("suspended-city-answers") {
+            return Err(refused(format!("{own} has suspended the treaty, or its time is over"))
+                .remedy("Ask the administrators there."));
+        }
+        if !treaty.questions.contains(&self.question) && !scp_mutant::on("any-question-answered") {
+            let named = self.question.word();
+            return Err(refused(format!("the treaty with {own} does not let you ask about its {named}"))
+                .remedy("Another treaty can: scpctl federate invite CITY --controller TEXT --until DAY"));
+        }
+        // Whoever asks for images or servers sees nothing that a project keeps to itself.
+        let projects = match self.question == Question::Projects {
+            true => {
+                let is_named = |project: &&ProjectId| {
+                    state.class_of_project(**project) <= treaty.data || scp_mutant::on("any-project-shown")
+                };
+                let may_leave =
+                    |project: &&ProjectId| state.forbids_project(**project, treaty.country, now).is_none();
+                state.tenancy.projects.keys().filter(is_named).filter(may_leave).copied().collect()
+            }
+            false => BTreeSet::new(),
+        };
+        let Asker { user, roles } = self.asker.clone();
+        let (city, country, data) = (resource.name.clone(), treaty.country, treaty.data);
+        Ok(Visitor { city, country, user, roles, projects, data })
+    }
+
+    /// How many questions a minute its treaty allows; none when there is no treaty any more.
+    pub(crate) fn limit(&self, state: &CityState) -> Option<u32> {
+        state.spec_of::<scp_model::treaty::Treaty>(self.treaty).map(|treaty| treaty.questions_a_minute)
+    }
+}
+
+impl Call {
+    /// Writes a question to another city down, before it is asked.
+    pub(crate) async fn asks_abroad(&self, city: Name, question: String) -> Result<(), Problem> {
+        self.question(Access::QuestionAbroad, Abroad { city, user: None, question }).await
+    }
+
+    /// Writes a question of another city down, before it is answered. Pieces of an image are part of one.
+    pub(crate) async fn is_questioned(&self, parts: &Parts) -> Result<(), Problem> {
+        let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
+        if parts.uri.path().contains("/pieces/") {
+            return Ok(());
+        }
+        let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
+        self.question(Access::Question, Abroad { city, user, question: parts.uri.to_string() }).await
+    }
+
+    /// That an image may go to whoever asks. Within the city it may; to another one, as the treaty and its owner's policy say.
+    pub(crate) fn may_copy(&self, image: ImageId) -> Result<(), Problem> {
+        let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
+        let class = self.state.class_of_image(image);
+        if class > visitor.data && !scp_mutant::on("any-class-copied") {
+            let why = format!(
+                "the treaty is about data that is at most {}, and the image is {class}",
+                visitor.data
+            );
+            return Err(Problem::new(Code::NoTreaty, why));
+        }
+        self.may_know(image)
+    }
+
+    /// That its owner's policy lets whoever asks see an image's name and labels.
+    pub(crate) fn may_know(&self, image: ImageId) -> Result<(), Problem> {
+        let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
+        match self.state.forbids_copy(image, visitor.country, self.cluster().now()) {
+            None => Ok(()),
+            Some(_) if scp_mutant::on("policy-ends-at-border") => Ok(()),
+            Some(forbidden) => {
+                let why = format!("the image may not be in {}: {forbidden}", visitor.country);
+                Err(Problem::new(Code::NoTreaty, why).reason("policy of the image's project"))
+            }
+        }
+    }
+}
+
+/// Counts the questions of each city.
+#[derive(Debug, Default)]
+pub(crate) struct Visits(Mutex<BTreeMap<ResourceId, (Instant, u32)>>);
+
+impl Visits {
+    /// One more question, where so many a minute are allowed.
+    pub(crate) fn count(&self, visit: &Visit, limit: u32) -> Result<(), Problem> {
+        let now = Instant::now();
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (since, count) = all.entry(visit.treaty).or_insert((now, 0));
+        if now.duration_since(*since) >= MINUTE {
+            (*since, *count) = (now, 0);
+        }
+        if *count >= limit {
+            return Err(Problem::new(
+                Code::TooManyQuestions,
+                format!("the treaty allows {limit} questions a minute to each server"),
+            )
+            .remedy("Try again in a minute."));
+        }
+        *count += 1;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routes;
+
+    /// A new route is not among them until somebody decides that it may be.
+    #[test]
+    fn other_cities_reach_these_routes_and_no_other() {
+        let (_, document) = routes::all().split_for_parts();
+        let reads = document.paths.paths.iter().filter(|(_, item)| item.get.is_some());
+        let open = reads.filter_map(|(path, _)| Some(format!("{} {path}", question_of(path)?.word())));
+        let open: BTreeSet<String> = open.collect();
+        let expected = [
+            "apps /v1/catalog",
+            "apps /v1/catalog/{name}/package",
+            "apps /v1/catalog/{name}/signed",
+            "images /v1/images",
+            "images /v1/images/{image}",
+            "images /v1/images/{image}/pieces/{digest}",
+            "nodes /v1/nodes",
+            "nodes /v1/nodes/{node}",
+            "projects /v1/databases",
+            "projects /v1/databases/{name}",
+            "projects /v1/departments",
+            "projects /v1/departments/{department}",
+            "projects /v1/networks",
+            "projects /v1/networks/{name}",
+            "projects /v1/projects",
+            "projects /v1/projects/{project}",
+            "projects /v1/vms",
+            "projects /v1/vms/{vm}",
+            "projects /v1/volumes",
+            "projects /v1/volumes/{name}",
+            "status /v1/flavors",
+            "status /v1/flavors/{flavor}",
+            "status /v1/status",
+        ];
+        assert_eq!(open.iter().map(String::as_str).collect::<Vec<_>>(), expected);
+    }
+}

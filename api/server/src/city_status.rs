@@ -1,0 +1,107 @@
+//! The city's status as one node sees it: the response to `GET /v1/status`, and the source of alerts.
+
+use std::collections::BTreeSet;
+
+use scp_cluster::{Agreement, Cluster, ClusterError, Consistency, Contact, Snapshot, probe::Recency};
+use scp_model::{NodeId, ProjectId, backup::BackupSchedule};
+use scp_state::State;
+
+use super::{
+    probes::{Prober, plan},
+    view::{self, Names, Quorum, Seen},
+};
+use crate::{health::VOTERS_MIN, v1};
+
+/// A node that has everything says so every second. What is older than this may not be so any more.
+const CURRENT_MS_MAX: u64 = 5_000;
+
+/// What is known of the state that an answer is made from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// A majority confirmed it.
+    Confirmed,
+    /// Nobody was asked; it was up to date so long ago.
+    Old { age_ms: u64 },
+    /// A majority was asked, and did not confirm it.
+    Unconfirmed,
+}
+
+/// What the receiver of a status may see, and how recent its probes have to be.
+pub(crate) struct Audience {
+    /// None: the whole city with its nodes.
+    pub projects: Option<BTreeSet<ProjectId>>,
+    pub names: Names,
+    pub recency: Recency,
+}
+
+/// The status that this node gives without asking for a majority.
+pub async fn seen_here(cluster: &dyn Cluster) -> Result<v1::Status, ClusterError> {
+    let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
+    let audience = Audience { projects: None, names: Names::Told, recency: Recency::Minute };
+    Ok(status(cluster, &state, Reading::Old { age_ms }, audience).await)
+}
+
+pub(crate) async fn status(
+    cluster: &dyn Cluster,
+    state: &State,
+    reading: Reading,
+    audience: Audience,
+) -> v1::Status {
+    let in_grace = view::in_grace(state, cluster.now());
+    let servers_there = async {
+        match in_grace.is_empty() {
+            true => BTreeSet::new(),
+            false => cluster.servers_there(in_grace).await,
+        }
+    };
+    // Each waits for those that are silent.
+    let (contacts, servers_there) = futures::join!(cluster.contacts(), servers_there);
+    let Audience { projects, names, recency } = audience;
+    let is_visible = |project: Option<ProjectId>| {
+        projects.as_ref().is_none_or(|own| project.is_some_and(|it| own.contains(&it)))
+    };
+    let mut services = plan::all(state, cluster.now());
+    services.retain(|service| is_visible(service.project));
+    let schedules = state.each::<BackupSchedule>().filter(|(resource, _)| is_visible(resource.project));
+    let folders = schedules.flat_map(|(_, schedule)| plan::folder(state, schedule)).collect();
+    let prober = |recency| Prober::new(cluster, state, recency).knowing(&contacts, &servers_there);
+    let (of_services, of_folders) = (prober(recency), prober(Recency::Minute));
+    let (services, folders) = futures::join!(of_services.check(services), of_folders.gather(folders));
+    let agreement = cluster.agreement();
+    let drained = state.nodes_up().filter(|node| node.draining);
+    let stuck_drains = drained.map(|node| (node.id, cluster.staying(state, node.id)));
+    let seen = Seen {
+        by: cluster.node(),
+        at: cluster.now(),
+        nodes_shown: projects.is_none(),
+        services,
+        without_outside_backup: view::without_outside_backup(state, &folders, cluster.now(), is_visible),
+        names,
+        servers_there,
+        copies: cluster.copies(),
+        live: cluster.live_nodes(),
+        contacts,
+        stuck_drains: stuck_drains.filter(|(_, staying)| !staying.is_empty()).collect(),
+        // A smaller city does not claim to survive anything.
+        without_spare_room: (state.nodes.len() >= VOTERS_MIN)
+            .then(|| cluster.without_spare_room(state))
+            .flatten(),
+    };
+    let quorum = quorum(&agreement, &seen, reading);
+    view::status(state, &agreement, quorum, seen)
+}
+
+/// Whether this node knows that the city can agree. It does not when it has only heard so some time ago, or when those who
+/// would have to agree do not answer.
+fn quorum(agreement: &Agreement, seen: &Seen, reading: Reading) -> Quorum {
+    let answers = |node: &NodeId| !matches!(seen.contacts.get(node), Some(Contact::Silent(_)));
+    let leads = agreement.leader.as_ref().is_some_and(answers);
+    let has_majority =
+        agreement.voters.iter().filter(|node| answers(node)).count() > agreement.voters.len() / 2;
+    let is_reached = match reading {
+        Reading::Confirmed => agreement.leader.is_some(),
+        Reading::Old { age_ms } => age_ms <= CURRENT_MS_MAX && leads && has_majority,
+        Reading::Unconfirmed => false,
+    };
+    if is_reached { Quorum::Reached } else { Quorum::Missed }
+}

@@ -1,0 +1,122 @@
+//! Collects all validation errors of a request, to report them together.
+
+use std::{fmt::Display, ops::RangeInclusive, str::FromStr};
+
+use scp_model::{Name, NodeId};
+use uuid::Uuid;
+
+use crate::v1::{InvalidField, Problem};
+
+#[derive(Default)]
+pub struct Invalid(Vec<InvalidField>);
+
+/// Why a field is not valid: any text, or [`Unusable`].
+pub trait Cause {
+    fn of_field(self, field: String) -> InvalidField;
+}
+
+impl<T: Display> Cause for T {
+    fn of_field(self, field: String) -> InvalidField {
+        InvalidField { field, why: self.to_string(), ..InvalidField::default() }
+    }
+}
+
+/// A field names something that does not exist or cannot be used; with the remedy of that problem.
+pub struct Unusable {
+    pub why: String,
+    remedy: Option<String>,
+}
+
+impl Unusable {
+    pub(crate) fn missing(kind: &str, asked: &str) -> Self {
+        Problem::not_found(kind, asked).into()
+    }
+}
+
+impl From<Problem> for Unusable {
+    fn from(problem: Problem) -> Self {
+        Self { why: problem.detail, remedy: problem.remedy }
+    }
+}
+
+impl From<String> for Unusable {
+    fn from(why: String) -> Self {
+        Self { why, remedy: None }
+    }
+}
+
+impl From<&str> for Unusable {
+    fn from(why: &str) -> Self {
+        why.to_owned().into()
+    }
+}
+
+impl Cause for Unusable {
+    fn of_field(self, field: String) -> InvalidField {
+        InvalidField { field, why: self.why, remedy: self.remedy, ..InvalidField::default() }
+    }
+}
+
+impl Invalid {
+    pub fn add(&mut self, field: &str, why: impl Cause) {
+        self.0.push(why.of_field(field.to_owned()));
+    }
+
+    /// Adds the reason when `holds` is false.
+    pub fn check(&mut self, holds: bool, field: &str, why: impl Cause) {
+        if !holds {
+            self.add(field, why);
+        }
+    }
+
+    /// The value, or its reason among the others.
+    pub fn take<T, E: Cause>(&mut self, field: &str, value: Result<T, E>) -> Option<T> {
+        value.map_err(|why| self.add(field, why)).ok()
+    }
+
+    /// A name for something new. One that looks like an id would be taken for one.
+    pub fn name(&mut self, field: &str, text: &str) -> Option<Name> {
+        let name = self.take(field, Name::new(text))?;
+        let like_id = Uuid::try_parse(text).is_ok() || NodeId::from_str(text).is_ok();
+        self.check(!like_id, field, "looks like an id; choose a name that does not");
+        Some(name)
+    }
+
+    /// The id that the client made, or the one made here.
+    pub fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
+        match text {
+            None => Some(made),
+            Some(text) => self.take("id", text.parse()),
+        }
+    }
+
+    /// A number within its range; for none, its default.
+    pub fn number(
+        &mut self,
+        field: &str,
+        value: Option<u64>,
+        default: u64,
+        range: RangeInclusive<u64>,
+    ) -> u64 {
+        let value = value.unwrap_or(default);
+        self.within(field, value, range);
+        value
+    }
+
+    pub(crate) fn within(&mut self, field: &str, value: u64, range: RangeInclusive<u64>) {
+        if !range.contains(&value) {
+            let (min, max) = range.into_inner();
+            let invalid = format!("must be between {min} and {max}").of_field(field.to_owned());
+            self.0.push(InvalidField { min: Some(min), max: Some(max), ..invalid });
+        }
+    }
+
+    pub fn finish(self) -> Result<(), Problem> {
+        if self.0.is_empty() { Ok(()) } else { Err(Problem::invalid(self.0)) }
+    }
+}
+
+/// After `finish`, what was collected is there.
+pub fn valid<T>(value: Option<T>) -> T {
+    value.expect("a value that is missing has its reason among the invalid fields, which were told")
+}

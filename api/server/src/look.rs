@@ -1,0 +1,102 @@
+//! Audited access: records access to private data in the audit log before allowing it.
+//!
+//! No entry can be written when there is no quorum, when this node is read-only, or when the city's format level is too low for
+//! the command; and one that is not committed within 5 s may be missing. Access is then still allowed, because people need to
+//! diagnose the failure, and `scpd` logs it instead. Queries between cities have no such exception: a query that is not
+//! recorded is neither sent nor answered. Nor has the two-person rule: this node's own state then decides.
+
+use std::time::Duration;
+
+use scp_cluster::ClusterError;
+use scp_model::{
+    Command, Proposal, Rejection, RequestId, Subject,
+    command::{Abroad, Access, RecordAccess},
+};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::{attempts, authorize::Identity, call::Call};
+use crate::v1::Problem;
+
+/// Longer than an election, and shorter than clients wait.
+const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
+
+impl Call {
+    /// Writes down that the asker is about to see this.
+    pub async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
+        // Variables are in the city's log, and nothing is read when blocks are zeroed.
+        if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
+            self.may_pass_here(subject)?;
+        }
+        let abroad = match &self.identity {
+            Identity::Visitor(visitor) => {
+                let (city, user) = (visitor.city.clone(), Some(visitor.user.clone()));
+                Some(Abroad { city, user, question: String::new() })
+            }
+            Identity::Local(_) | Identity::User { .. } => None,
+        };
+        self.record(RecordAccess { access, subject, abroad }).await
+    }
+
+    /// The same for a download, which `scpctl where` lists.
+    pub async fn export(&self, subject: Subject) -> Result<(), Problem> {
+        let is_listed = self.state.level >= scp_model::Level::THIRD;
+        self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
+    }
+
+    /// That its project's policy lets an object's data pass through this node.
+    pub(crate) fn may_pass_here(&self, subject: Subject) -> Result<(), Problem> {
+        let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
+        let now = self.cluster().now();
+        let Some(forbidden) = self.state.forbids_transit(subject, here, now) else { return Ok(()) };
+        let (node, country) = (here.profile.name.clone(), here.profile.country);
+        let what = format!("the data of {}", self.state.title(subject));
+        let refused = Problem::from(Rejection::DataForbidden { what, node, country, forbidden });
+        let other = self.state.nodes_up().find(|it| self.state.forbids_transit(subject, it, now).is_none());
+        Err(refused.remedy(match other.filter(|_| !matches!(self.identity, Identity::Visitor(_))) {
+            Some(other) => {
+                format!("Repeat it through {}: add --node {}", other.profile.name, other.profile.api_address)
+            }
+            None => "Repeat it later, through a server where the data may be.".to_owned(),
+        }))
+    }
+
+    /// Writes down a question between cities.
+    pub(crate) async fn question(&self, access: Access, abroad: Abroad) -> Result<(), Problem> {
+        self.record(RecordAccess { access, subject: Subject::City, abroad: Some(abroad) }).await
+    }
+
+    async fn record(&self, access: RecordAccess) -> Result<(), Problem> {
+        let proposal = Proposal {
+            request: RequestId(Uuid::new_v4()),
+            actor: self.actor(),
+            time: self.cluster().now(),
+            command: Command::RecordAccess(Box::new(access.clone())),
+        };
+        self.permit.record_access(proposal.actor, proposal.command.clone());
+        let why = match timeout(WRITTEN_WITHIN, self.cluster().propose(proposal)).await {
+            Ok(Ok(answer)) => {
+                match answer.result.inspect_err(|_| attempts::note_rejection()) {
+                    Err(Rejection::ApprovalNeeded { need }) => return Err(self.unapproved(*need).await),
+                    other => other?,
+                }
+                attempts::note_access(answer.index, access.subject);
+                return Ok(());
+            }
+            Ok(Err(
+                error @ (ClusterError::NoQuorum { .. }
+                | ClusterError::ReadOnly { .. }
+                | ClusterError::LevelTooLow { .. }),
+            )) => error.to_string(),
+            Ok(Err(error)) => return Err(error.into()),
+            Err(_) => "the city did not answer in time".to_owned(),
+        };
+        if access.abroad.is_some() {
+            let why = format!("a query between cities must be recorded in the audit log first: {why}");
+            return Err(ClusterError::NoQuorum { why }.into());
+        }
+        self.may_read(access.access, access.subject).await?;
+        tracing::warn!(who = self.who(), ?access, why, "access was allowed without an audit log entry");
+        Ok(())
+    }
+}

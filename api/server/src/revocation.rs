@@ -1,0 +1,123 @@
+//! Ends long-lived connections when their token is revoked, their user loses a role, or their approval ends.
+//!
+//! [`Call::may`] records each permission that a request uses in its [`Permit`]. Whatever outlasts the request (a console, a
+//! tunnel, a watch, a transfer) runs beside [`Permit::withdrawn`], which checks the credential and those permissions again.
+//!
+//! # Caveats
+//! The check reads this node's own state: a node that is cut off from the leader learns of a revocation when it is back.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::Duration,
+};
+
+use futures::{StreamExt, stream};
+use scp_cluster::{ByteStream, Consistency, Snapshot};
+use scp_model::{Actor, Command, Rejection, Timestamp};
+
+use super::{
+    Server,
+    authorize::{Action, Scope, authorize},
+    call::{Check, Proof, forbidden, identify},
+};
+use crate::v1::Problem;
+
+/// Connections have to end within five seconds, and a follower applies a revocation a little after the leader.
+pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// What a token's expiry does to a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    /// For sessions, which have no end of their own.
+    Ends,
+    /// For transfers: a large one may take longer than a login lasts.
+    Ignored,
+}
+
+/// A request's credential, and the permissions that it has used so far.
+#[derive(Clone)]
+pub struct Permit {
+    server: Server,
+    proof: Proof,
+    started_at: Timestamp,
+    used: Arc<Mutex<Vec<(Action, Scope)>>>,
+    /// Its audited accesses, which a two-person rule may guard.
+    accesses: Arc<Mutex<Vec<(Actor, Command)>>>,
+}
+
+/// Where a request leaves its [`Permit`] for the frame around it, which ends an upload.
+#[derive(Clone, Default)]
+pub(crate) struct PermitSlot(pub(crate) Arc<OnceLock<Permit>>);
+
+impl Permit {
+    pub(crate) fn new(server: Server, proof: Proof) -> Self {
+        let started_at = server.shared.cluster.now();
+        Self { server, proof, started_at, used: Arc::default(), accesses: Arc::default() }
+    }
+
+    pub(crate) fn record(&self, action: Action, scope: Scope) {
+        self.used.lock().unwrap_or_else(PoisonError::into_inner).push((action, scope));
+    }
+
+    pub(crate) fn record_access(&self, actor: Actor, access: Command) {
+        self.accesses.lock().unwrap_or_else(PoisonError::into_inner).push((actor, access));
+    }
+
+    /// Resolves with the reason when the request would no longer be permitted.
+    pub(crate) async fn withdrawn(self, expiry: Expiry) -> Problem {
+        loop {
+            tokio::time::sleep(RECHECK_EVERY).await;
+            if let Err(problem) = self.check(expiry).await {
+                return problem;
+            }
+        }
+    }
+
+    async fn check(&self, expiry: Expiry) -> Result<(), Problem> {
+        let Snapshot { state, .. } = self.server.shared.cluster.read(Consistency::Stale).await?;
+        let identity = match (expiry, self.proof.token()) {
+            (Expiry::Ignored, Some(token)) => {
+                self.server.shared.logouts.check(token)?;
+                token.check(&state, self.started_at)?
+            }
+            (Expiry::Ends, _) | (_, None) => identify(&self.proof, &state, &self.server, Check::Again)?,
+        };
+        let now = self.server.shared.cluster.now().max(state.time);
+        for (actor, access) in self.accesses.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            state.approvals_of(*actor, access, now).map_err(|need| Rejection::ApprovalNeeded { need })?;
+        }
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.iter()
+            .try_for_each(|(action, scope)| authorize(&identity, *action, *scope))
+            .map_err(|it| forbidden(&it))
+    }
+
+    /// The same bytes, cut off with an error when the permission is withdrawn.
+    ///
+    /// A task watches, not the stream: a client that pauses its download does not poll it, and gets nothing more afterwards.
+    pub fn guard(self, bytes: ByteStream) -> ByteStream {
+        let mut watcher = tokio::task::JoinSet::new();
+        watcher.spawn(self.withdrawn(Expiry::Ignored));
+        Box::pin(stream::unfold(Some((bytes, watcher)), async |open| {
+            let (mut bytes, mut watcher) = open?;
+            tokio::select! {
+                biased;
+                _ = watcher.join_next() => Some((Err(io::ErrorKind::PermissionDenied.into()), None)),
+                chunk = bytes.next() => Some((chunk?, Some((bytes, watcher)))),
+            }
+        }))
+    }
+}
+
+impl PermitSlot {
+    /// As [`Permit::withdrawn`], once the request is authenticated.
+    pub(crate) async fn withdrawn(self) -> Problem {
+        loop {
+            match self.0.get() {
+                Some(permit) => return permit.clone().withdrawn(Expiry::Ignored).await,
+                None => tokio::time::sleep(RECHECK_EVERY).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Assembles the routes and their middleware into one router for each listener.
+
+use std::{marker::PhantomData, sync::Arc};
+
+use axum::{Router, extract::DefaultBodyLimit, middleware, routing::get};
+use scp_cluster::Cluster;
+
+use crate::{
+    Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
+    problem, routes,
+    v1::{BODY_BYTES_MAX, Problem},
+};
+
+/// One node's API: a router for the network and one for the local socket, over the same bounds.
+#[derive(Clone)]
+pub struct Api<T> {
+    shared: Arc<Shared>,
+    console: Option<Bundle>,
+    translation: PhantomData<T>,
+}
+
+impl<T: Translation + Default> Api<T> {
+    pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Self {
+        let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default())));
+        Self { shared, console: None, translation: PhantomData }
+    }
+
+    /// The HTTPS listener also serves the web console.
+    pub fn with_console(self, bundle: Bundle) -> Self {
+        Self { console: Some(bundle), ..self }
+    }
+
+    /// For the HTTPS listener. The peer's address is expected as `ConnectInfo<SocketAddr>` in the
+    /// request's extensions, as [`listen::serve_tls`] puts it there.
+    pub fn router(&self) -> Router {
+        self.routes(Door::Network)
+    }
+
+    /// For the local socket: whoever can open it is the city's administrator.
+    pub fn router_local(&self) -> Router {
+        self.routes(Door::Local)
+    }
+
+    /// For links with other cities. The treaty of a link is expected as [`FromCity`] in the request's extensions.
+    pub fn router_for_cities(&self) -> Router {
+        let server = Server { shared: self.shared.clone(), door: Door::City };
+        self.routes(Door::City).merge(countersign::route(server))
+    }
+
+    fn routes(&self, door: Door) -> Router {
+        assemble(Server { shared: self.shared.clone(), door }, self.console)
+    }
+}
+
+fn assemble(server: Server, console: Option<Bundle>) -> Router {
+    let door = server.door;
+    let (router, mut document) = routes::all().split_for_parts();
+    let (of_many, document_of_many) = routes::of_many().split_for_parts();
+    document.merge(document_of_many);
+    let document: Arc<str> = openapi::finish(document).into();
+    let console = console.filter(|_| door == Door::Network).map(assets::routes);
+    let router = router
+        .merge(console.unwrap_or_default())
+        .route("/v1/openapi.json", get(move || openapi::serve(document.clone())))
+        .route("/healthz", get(async || "ok\n"))
+        .route("/metrics", get(routes::metrics::show))
+        .route("/errors/{code}", get(routes::access::explain_code))
+        .fallback(async |uri: axum::http::Uri| {
+            Problem::new(Code::RouteUnknown, format!("there is no route {}", problem::shown(uri.path())))
+                .remedy("The routes: GET /v1/openapi.json")
+        })
+        .method_not_allowed_fallback(async |method: axum::http::Method, uri: axum::http::Uri| {
+            let path = problem::shown(uri.path());
+            Problem::new(Code::MethodNotAllowed, format!("{path} does not know {method}"))
+                .remedy("The routes: GET /v1/openapi.json")
+        })
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .with_state(server.clone());
+    let of_many = of_many
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .with_state(routes::Many { server: server.clone(), routes: router.clone() });
+    let translated =
+        (door == Door::Network).then(|| server.shared.translation.routes(server.clone(), router.clone()));
+    router
+        .merge(of_many)
+        .layer(middleware::from_fn_with_state(server.clone(), cities::doorkeeper))
+        .merge(translated.unwrap_or_default())
+        .layer(middleware::from_fn_with_state(server, frame::frame))
+}

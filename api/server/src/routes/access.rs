@@ -1,0 +1,192 @@
+//! Routes for login and the caller's identity.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use axum::{
+    extract::{ConnectInfo, FromRequest, Path, Request, State},
+    http::{HeaderValue, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use scp_cluster::{ClusterError, Consistency, Snapshot};
+use scp_model::tenancy::User;
+
+use crate::{
+    Code, Server, attempts,
+    authorize::Identity,
+    body::{self, Body},
+    call::{Answer, Call},
+    invalid::Invalid,
+    json_text,
+    throttle::too_many,
+    token::{self, CheckedLogin, Claims, Purpose},
+    totp::Standing,
+    v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
+    view,
+};
+
+/// Log in: a user's name and password for an access token.
+#[utoipa::path(post, path = "/v1/tokens", tag = "access", security(()),
+    request_body = v1::TokenRequestWithCode,
+    responses(
+        (status = 201, body = v1::Token),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn login(State(server): State<Server>, request: Request) -> Answer {
+    let address = client_address(&request);
+    let Body(body) = Body::from_request(body::of_stranger(request), &server).await?;
+    let (token, claims) = authenticate(&server, body, address, Purpose::Bearer).await?;
+    let body = v1::Token { token, expires_at: claims.expires_at.into(), user: claims.user.to_string() };
+    let mut response = json_text(serde_json::to_string(&body).expect("a token is plain data"));
+    *response.status_mut() = StatusCode::CREATED;
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+pub fn client_address(request: &Request) -> IpAddr {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    peer.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |peer| peer.0.ip())
+}
+
+/// Checks the password and the second factor, and issues a token.
+pub(super) async fn authenticate(
+    server: &Server,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+    purpose: Purpose,
+) -> Result<(String, Claims), Problem> {
+    let mut invalid = Invalid::default();
+    let lifetime_s =
+        invalid.number("lifetime_s", login.lifetime_s, TOKEN_LIFETIME_S_DEFAULT, 1..=TOKEN_LIFETIME_S_MAX);
+    invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
+    invalid.finish()?;
+    let Snapshot { state, .. } = freshest(server).await?;
+    let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
+    let login = check_login(server, &state, user, login, address).await?;
+    Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose))
+}
+
+/// Checks the password and the second factor of the user that `login` names, if there is one, and records the attempt.
+pub async fn check_login<'a>(
+    server: &Server,
+    state: &Arc<scp_state::State>,
+    user: Option<&'a User>,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+) -> Result<CheckedLogin<'a>, Problem> {
+    let typed = login.user.clone();
+    let checked = check_factors(server, state, user, login, address).await;
+    attempts::login(server, user, &typed, address, checked.as_ref().err()).await;
+    let (user, standing) = checked?;
+    // The time of a city stands still between its changes, and a token's age counts from it.
+    let later = server.shared.cluster.read(Consistency::Stale).await?.state;
+    let is_same = |it: &User| {
+        (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
+    };
+    let state = if later.tenancy.users.get(&user.id).is_some_and(is_same) { later } else { state.clone() };
+    Ok(CheckedLogin { user, state, standing })
+}
+
+async fn check_factors<'a>(
+    server: &Server,
+    state: &scp_state::State,
+    user: Option<&'a User>,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+) -> Result<(&'a User, Standing), Problem> {
+    let name = user.map_or(login.user.as_str(), |user| user.name.as_str());
+    check_password(server, name, address, user.map(|it| it.password_hash.clone()), login.password).await?;
+    let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
+    let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
+    Ok((user, codes.check(cluster, state, user, login.code.as_deref(), address).await?))
+}
+
+/// One can log in without a quorum, to see what is wrong.
+pub async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
+    let cluster = &server.shared.cluster;
+    match cluster.read(Consistency::Linearizable).await {
+        Err(ClusterError::NoQuorum { .. }) => Ok(cluster.read(Consistency::Stale).await?),
+        other => Ok(other?),
+    }
+}
+
+/// Throttled, and as slow for a user that does not exist.
+pub(crate) async fn check_password(
+    server: &Server,
+    name: &str,
+    address: IpAddr,
+    hash: Option<String>,
+    password: String,
+) -> Result<(), Problem> {
+    let (throttle, passwords) = (&server.shared.throttle, &server.shared.passwords);
+    let throttled = |wait| too_many("failed logins as this user from this address", wait);
+    throttle.check(name, address).map_err(throttled)?;
+    // An attempt counts as failed until it succeeds. It is counted in its turn, so that logins that only wait throttle nobody.
+    let turn = passwords.turn(address).await?;
+    throttle.attempt(name, address).map_err(throttled)?;
+    if !passwords.verify(&turn, hash, password).await? {
+        return Err(login_failed());
+    }
+    throttle.succeeded(name, address);
+    Ok(())
+}
+
+fn login_failed() -> Problem {
+    Problem::new(Code::LoginFailed, "the user name or the password is wrong")
+        .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
+}
+
+/// Whom the server takes the asker for.
+#[utoipa::path(get, path = "/v1/whoami", tag = "access",
+    responses(
+        (status = 200, body = v1::Whoami),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn whoami(call: Call) -> Answer {
+    let user = match &call.identity {
+        Identity::Local(_) | Identity::Visitor(_) => None,
+        Identity::User { id, .. } => call.state.tenancy.users.get(id),
+    };
+    let Some(user) = user else {
+        let city_roles = vec![v1::CityRole::Admin];
+        let name = "root on this server".to_owned();
+        let (grants, expires_at, api_token) = (Vec::new(), None, None);
+        return call.ok(&v1::Whoami {
+            user: None,
+            name,
+            city_roles,
+            grants,
+            has_totp: false,
+            recovery_codes_left: 0,
+            needs_second_factor: false,
+            expires_at,
+            api_token,
+        });
+    };
+    let (city_roles, grants) = view::grants(user);
+    let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
+    let needs_second_factor = call.state.settings.requires_second_factor
+        && user.totp.is_none()
+        && call.identity.api_token().is_none();
+    let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
+    let api_token = api_token.map(|token| view::api_token(&call.state, token));
+    let (id, name) = (Some(user.id.to_string()), user.name.to_string());
+    call.ok(&v1::Whoami {
+        user: id,
+        name,
+        city_roles,
+        grants,
+        has_totp: user.totp.is_some(),
+        recovery_codes_left: user.second_factor.recovery_codes.len() as u64,
+        needs_second_factor,
+        expires_at,
+        api_token,
+    })
+}
+
+/// What a problem's `type` points to.
+pub(crate) async fn explain_code(Path(code): Path<String>) -> Result<Response, Problem> {
+    let known = Code::ALL.iter().find(|known| known.text() == code);
+    let known = known.ok_or_else(|| Problem::not_found("error", &code))?;
+    Ok(format!("{}\nstatus {}\n{}\n", known.text(), known.status(), known.title()).into_response())
+}

@@ -1,0 +1,92 @@
+//! The route that changes the annotations of an object of any kind.
+
+use axum::extract::Path;
+use scp_model::{
+    Kind, Subject,
+    annotation::AnnotationChange,
+    image::{Image, Visibility},
+    tenancy::Keypair,
+    vm::Vm,
+};
+
+use super::{resource, user};
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    problem::shown,
+    v1::{self, Problem},
+    view,
+};
+
+/// Change the description or the metadata of an object. It requires the permission to change the object; a project's
+/// managers describe their project.
+#[utoipa::path(patch, path = "/v1/annotations/{kind}/{name}", tag = "annotations", request_body = v1::AnnotationsChange,
+    params(
+        ("kind", description = "vm, image, keypair, flavor, project, user, or a kind of resource such as network or volume"),
+        ("name", description = "id or name"),
+        v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Annotations),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn annotate(
+    mut call: Call,
+    Path((kind, name)): Path<(String, String)>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::AnnotationsChange>,
+) -> Answer {
+    let subject = find(&call, &kind, &name, query.project.as_deref())?;
+    match subject {
+        // Its purpose and legal basis, for the record of processing activities.
+        Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
+        _ => call.may_annotate(subject)?,
+    }
+    let v1::AnnotationsChange { description, metadata } = body;
+    call.annotations = Some(Box::new(AnnotationChange { description, metadata, ..Default::default() }));
+    call.commit_labels(subject).await?;
+    call.one(subject, &view::annotations_of(&call.state, subject).unwrap_or_default())
+}
+
+fn find(call: &Call, kind: &str, name: &str, project: Option<&str>) -> Result<Subject, Problem> {
+    Ok(match kind {
+        "vm" => Subject::Vm(call.find::<Vm>(Action::VmRead, name, project)?.id),
+        "image" => Subject::Image(call.find::<Image>(Action::ImageRead, name, project)?.id),
+        "keypair" => Subject::Keypair(call.find::<Keypair>(Action::KeypairRead, name, project)?.id),
+        "flavor" => {
+            Subject::Flavor(call.state.find_flavor(name).ok_or_else(|| Problem::not_found(kind, name))?.id)
+        }
+        "project" => Subject::Project(call.find_project(name)?.id),
+        "user" => Subject::User(user::find(call, name)?.id),
+        _ => {
+            let unknown = || {
+                let examples = "vm, image, keypair, flavor, project, user, network, volume or database";
+                Problem::invalid_field("kind", format!("{} is not a kind such as {examples}", shown(kind)))
+            };
+            let kind = Kind::from_word(&kind.replace('-', "_")).ok_or_else(unknown)?;
+            Subject::Resource(call.find_resource(kind, name, project)?.key())
+        }
+    })
+}
+
+impl Call {
+    /// Annotating an object requires the permission to change it.
+    pub fn may_annotate(&self, subject: Subject) -> Result<(), Problem> {
+        let owner = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
+        match subject {
+            Subject::Vm(_) => self.may(Action::VmManage, owner),
+            Subject::Keypair(_) => self.may(Action::KeypairManage, owner),
+            Subject::Resource(key) => self.may(resource::actions(key.kind).1, owner),
+            Subject::Image(id) => match self.state.compute.images.get(&id).map(|image| image.visibility) {
+                Some(Visibility::Public) => self.may(Action::ImagePublish, owner),
+                Some(Visibility::Private) | None => self.may(Action::ImageManage, owner),
+            },
+            Subject::Flavor(_) => self.may(Action::FlavorManage, Scope::City),
+            Subject::Project(_) => self.may(Action::ProjectManage, Scope::City),
+            Subject::Department(_) => self.may(Action::DepartmentManage, Scope::City),
+            Subject::User(_) | Subject::ApiToken(_) => self.may(Action::UserManage, Scope::City),
+            Subject::City | Subject::Node(_) | Subject::JoinToken(_) => {
+                self.may(Action::NodeManage, Scope::City)
+            }
+        }
+    }
+}

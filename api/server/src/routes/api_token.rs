@@ -1,0 +1,179 @@
+//! Routes for API tokens, with which clients act on behalf of a user.
+
+use axum::extract::Path;
+use scp_model::{
+    ApiTokenId, Command, Subject, UserId,
+    command::{CreateApiToken, RevokeApiToken},
+    tenancy::{ApiToken, TokenLimits},
+};
+
+use super::{label, user::project_role};
+use crate::{
+    Code,
+    authorize::{Action, Identity, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    credential::{api_token_text, new_secret},
+    invalid::{Invalid, Unusable, valid},
+    page::{ByProject, Filter, NoPhase},
+    problem::shown,
+    v1::{self, API_TOKEN_LIFETIME_S_MAX, Problem},
+    view,
+};
+
+/// Users see their own, admins and auditors all.
+fn is_visible(call: &Call, token: &ApiToken) -> bool {
+    call.allowed(Action::UserRead, Scope::User(token.user))
+}
+
+/// By id or name. The asker's own goes before that of others.
+fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
+    let not_found = || Problem::not_found("api_token", text).remedy("List them: scpctl token list");
+    let by_id = text.parse().ok().and_then(|id: ApiTokenId| call.state.tenancy.api_tokens.get(&id));
+    if let Some(token) = by_id {
+        return if is_visible(call, token) { Ok(token.id) } else { Err(not_found()) };
+    }
+    let named =
+        call.state.tenancy.api_tokens.values().filter(|it| it.name.as_str() == text && is_visible(call, it));
+    let named: Vec<&ApiToken> = named.collect();
+    let own = named.iter().find(|token| Some(token.user) == call.identity.user());
+    match (own, &named[..]) {
+        (Some(token), _) | (None, [token]) => Ok(token.id),
+        (None, []) => Err(not_found()),
+        (None, _) => {
+            let problem = format!("{} users have an API token {}", named.len(), shown(text));
+            Err(Problem::new(Code::Ambiguous, problem).remedy("Give its id: scpctl token list"))
+        }
+    }
+}
+
+/// API tokens: the asker's own, and for admins and auditors those of all users.
+#[utoipa::path(get, path = "/v1/api-tokens", tag = "access", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::ApiToken>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let filter: Filter<ApiTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
+    let keep =
+        |it: &ApiToken| is_visible(&call, it) && filter.keeps(Subject::ApiToken(it.id), &it.name, None);
+    call.ok(&filter.page(&call.state.tenancy.api_tokens, keep, |token| view::api_token(&call.state, token)))
+}
+
+/// An API token for a program. It is told in this answer only.
+#[utoipa::path(post, path = "/v1/api-tokens", tag = "access", request_body = v1::ApiTokenCreate,
+    responses(
+        (status = 201, body = v1::ApiTokenCreated),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTokenCreate>) -> Answer {
+    let user = owner(&call, body.user.as_deref())?;
+    call.may(Action::ApiTokenManage, Scope::User(user))?;
+    call.has_fresh_proof()?;
+    let mut invalid = Invalid::default();
+    let id = invalid.id(body.id.as_deref(), ApiTokenId(call.made_id()));
+    let name = invalid.name("name", &body.name);
+    let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
+    let project = invalid.take("project", project.transpose().map_err(Unusable::from));
+    let lifetime_s = invalid.number(
+        "lifetime_s",
+        body.lifetime_s,
+        API_TOKEN_LIFETIME_S_MAX,
+        60..=API_TOKEN_LIFETIME_S_MAX,
+    );
+    invalid.finish()?;
+    let (id, (secret, secret_digest)) = (valid(id), new_secret());
+    let now = call.cluster().now().max(call.state.time);
+    let command = CreateApiToken {
+        id,
+        user,
+        name: valid(name),
+        secret_digest,
+        limits: TokenLimits {
+            project: valid(project),
+            role: body.role.map(project_role),
+            is_read_only: body.read_only,
+        },
+        expires_at: body.lifetime_s.map(|_| now.plus_ms(lifetime_s * 1000)),
+    };
+    call.commit(Command::CreateApiToken(Box::new(command))).await?;
+    let token = call.made(call.state.tenancy.api_tokens.get(&id))?;
+    if token.secret_digest != secret_digest {
+        let told = format!("API token {} exists, and its secret was already shown", token.name);
+        return Err(Problem::new(Code::SecretTold, told)
+            .reason("the secret is not stored, so it cannot be shown again")
+            .remedy(format!("Revoke it (scpctl token revoke {id}) and make another.")));
+    }
+    call.created(&v1::ApiTokenCreated {
+        id: id.to_string(),
+        name: token.name.to_string(),
+        token: api_token_text(id, &secret),
+        expires_at: token.expires_at.map(Into::into),
+    })
+}
+
+/// Whose token it is to be.
+fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
+    match (user, &call.identity) {
+        (Some(text), _) => {
+            let user = call.state.find_user(text);
+            let visible = user.filter(|user| call.allowed(Action::UserRead, Scope::User(user.id)));
+            visible.map(|user| user.id).ok_or_else(|| Problem::not_found("user", text))
+        }
+        (None, Identity::User { id, .. }) => Ok(*id),
+        (None, Identity::Local(_) | Identity::Visitor(_)) => Err(Problem::invalid_field(
+            "user",
+            "is needed: root on a server is no user who could own a token",
+        )),
+    }
+}
+
+fn one(call: &Call, id: ApiTokenId) -> Answer {
+    call.one(
+        Subject::ApiToken(id),
+        &view::api_token(&call.state, call.made(call.state.tenancy.api_tokens.get(&id))?),
+    )
+}
+
+fn managed(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
+    let id = find(call, text)?;
+    call.may(Action::ApiTokenManage, Scope::User(call.made(call.state.tenancy.api_tokens.get(&id))?.user))?;
+    Ok(id)
+}
+
+/// An API token, without its secret.
+#[utoipa::path(get, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
+    responses(
+        (status = 200, body = v1::ApiToken),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn get_api_token(call: Call, Path(token): Path<String>) -> Answer {
+    one(&call, find(&call, &token)?)
+}
+
+/// Set labels of an API token, or take them away.
+#[utoipa::path(patch, path = "/v1/api-tokens/{token}", tag = "access", request_body = v1::LabelsChange,
+    params(("token", description = "id or name")),
+    responses(
+        (status = 200, body = v1::ApiToken),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn label_api_token(
+    mut call: Call,
+    Path(token): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let id = managed(&call, &token)?;
+    label::set(&mut call, Subject::ApiToken(id), &body).await?;
+    one(&call, id)
+}
+
+/// Revoke an API token: it is refused from then on, everywhere.
+#[utoipa::path(delete, path = "/v1/api-tokens/{token}", tag = "access", params(("token", description = "id or name")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn revoke_api_token(mut call: Call, Path(token): Path<String>) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let id = managed(&call, &token)?;
+    call.commit(Command::RevokeApiToken(RevokeApiToken { id })).await?;
+    call.no_content()
+}

@@ -1,0 +1,244 @@
+//! Routes for the audit log, as stored on the responding node.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use futures::future::join_all;
+use scp_client::signed::{self, Said};
+use scp_cluster::{
+    audit::{AuditCheck, AuditEntry, AuditSearch},
+    requests::{CheckAudit, GetOldestAuditTime, QUICK, SLOW},
+};
+use scp_model::{Actor, Command, NodeId, ProjectId, Rejection, Subject, Timestamp};
+use scp_state::State;
+
+use crate::{
+    Code,
+    audit_visibility::is_visible,
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, AUDIT_EXPORT_MAX, LIMIT_DEFAULT, LIMIT_MAX, Problem},
+    view,
+};
+
+/// Deleted projects of one name.
+const NAMESAKES_MAX: usize = 1000;
+
+/// Which entries somebody wants.
+struct AuditFilter {
+    /// Empty: all.
+    projects: Vec<ProjectId>,
+    user: Option<String>,
+    nodes: bool,
+}
+
+impl AuditFilter {
+    fn has(&self, entry: &AuditEntry) -> bool {
+        let is_by_node = matches!(entry.proposal.actor, Actor::Node(_) | Actor::Leader(_));
+        (self.nodes || !is_by_node)
+            && (self.projects.is_empty() || entry.note.project.is_some_and(|it| self.projects.contains(&it)))
+            && self.user.as_deref().is_none_or(|user| is_by(entry, user))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    List,
+    Export,
+}
+
+fn is_by(entry: &AuditEntry, user: &str) -> bool {
+    if matches!(&entry.proposal.command, Command::RecordAttempt(it) if it.who.as_deref() == Some(user)) {
+        return true;
+    }
+    match entry.proposal.actor {
+        Actor::User(id, _) | Actor::Program { user: id, .. } => {
+            entry.note.who.as_ref().is_some_and(|name| name.as_str() == user) || id.to_string() == user
+        }
+        Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => false,
+    }
+}
+
+/// Who did what, the newest entries. Members see what concerns their projects, operators what concerns machines.
+#[utoipa::path(get, path = "/v1/audit", tag = "audit", params(v1::AuditQuery),
+    responses(
+        (status = 200, body = v1::AuditList),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
+    call.ok(&found(&call, &query, Purpose::List).await?)
+}
+
+/// The same as a text that this node signs after it has verified its files, with up to 50,000 entries. It can be checked without the city: `scpctl verify`.
+#[utoipa::path(get, path = "/v1/audit/signed", tag = "audit", params(v1::AuditQuery),
+    responses(
+        (status = 200, body = v1::SignedText),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_signed(call: Call, Params(query): Params<v1::AuditQuery>) -> Answer {
+    let said = found(&call, &query, Purpose::Export).await?;
+    let certificate = call.cluster().certificate()?;
+    let text = signed::sign(&Said::Audit(said), &certificate, |message| call.cluster().sign(message));
+    call.ok(&v1::SignedText { text })
+}
+
+async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<v1::AuditList, Problem> {
+    let projects = projects(call, query).await?;
+    let (limit, limit_max) = match purpose {
+        Purpose::List => (LIMIT_DEFAULT, LIMIT_MAX),
+        Purpose::Export => (AUDIT_EXPORT_MAX, AUDIT_EXPORT_MAX),
+    };
+    let mut invalid = Invalid::default();
+    let most = invalid.number("limit", query.limit, limit, 1..=limit_max) as usize;
+    let since = invalid.take("since", query.since.as_deref().map(str::parse::<v1::Time>).transpose());
+    invalid.check(query.project.is_some() || !query.deleted, "deleted", "needs the name of a project");
+    invalid.finish()?;
+    let ids = projects.iter().map(|(id, _)| *id).collect();
+    let wanted = AuditFilter { projects: ids, user: query.user.clone(), nodes: query.nodes };
+    let identity = call.identity.clone();
+    let search = AuditSearch {
+        before: query.before,
+        since: since.flatten().map_or(Timestamp(0), |since| since.0),
+        most,
+        is_wanted: Arc::new(move |entry| wanted.has(entry) && is_visible(&identity, entry)),
+        verified_by: (purpose == Purpose::Export).then(|| call.state.clone()),
+    };
+    let found = call.cluster().search_audit(search).await?;
+    let export =
+        found.check.as_ref().map(|check| export(call, filter(call, query, &projects), check)).transpose()?;
+    let city = call.state.city.as_ref().ok_or_else(|| Problem::from(Rejection::NotInitialised))?;
+    let mut items = view::audit::entries(&call.state, &found.entries, |rejection| call.concealed(rejection));
+    name_deleted_projects(&mut items, &projects);
+    Ok(v1::AuditList {
+        controller: call.state.residency.controller.clone(),
+        city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
+        answered_at: call.cluster().now().into(),
+        items,
+        before: found.entries.last().map(|entry| entry.index).filter(|_| found.more),
+        is_incomplete: found.is_incomplete,
+        export,
+    })
+}
+
+/// The project that the query names, with its name; failing that, the deleted projects that had the name.
+async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId, String)>, Problem> {
+    let Some(text) = query.project.as_deref() else { return Ok(Vec::new()) };
+    let unknown = match call.find_project(text) {
+        Ok(project) if !query.deleted => {
+            call.may(Action::AuditRead, Scope::Project(project.id))?;
+            return Ok(vec![(project.id, project.name.to_string())]);
+        }
+        Err(problem) if !query.deleted && problem.code != Code::NotFound.text() => return Err(problem),
+        Err(problem) if !query.deleted => problem,
+        Ok(_) | Err(_) => Problem::not_found("deleted project", text),
+    };
+    // Its members' roles went with it.
+    if !call.allowed(Action::AuditRead, Scope::City) {
+        return Err(unknown);
+    }
+    let name = text.rsplit('/').next().unwrap_or(text).to_owned();
+    let (state, seen) = (call.state.clone(), Mutex::new(BTreeSet::new()));
+    let is_wanted = Arc::new(move |entry: &AuditEntry| {
+        let (Subject::Project(id), Some(named)) = (entry.note.subject, &entry.note.name) else {
+            return false;
+        };
+        (named.as_str() == name || name.parse() == Ok(id))
+            && entry.note.result.is_ok()
+            && !state.tenancy.projects.contains_key(&id)
+            && seen.lock().unwrap_or_else(PoisonError::into_inner).insert(id)
+    });
+    let search =
+        AuditSearch { before: None, since: Timestamp(0), most: NAMESAKES_MAX, is_wanted, verified_by: None };
+    let found = call.cluster().search_audit(search).await?.entries;
+    let found: Vec<_> =
+        found.iter().filter_map(|it| Some((it.note.project?, it.note.name.as_ref()?.to_string()))).collect();
+    if found.is_empty() { Err(unknown) } else { Ok(found) }
+}
+
+/// Replaces the id of a deleted project with its name, where the query or another entry has it.
+fn name_deleted_projects(items: &mut [v1::AuditEntry], queried: &[(ProjectId, String)]) {
+    let named = items.iter().filter_map(|item| item.project.as_ref()).filter(|it| it.name != it.id);
+    let mut names: BTreeMap<_, _> = named.map(|it| (it.id.clone(), it.name.clone())).collect();
+    names.extend(queried.iter().map(|(id, name)| (id.to_string(), name.clone())));
+    for project in items.iter_mut().filter_map(|item| item.project.as_mut()) {
+        if let Some(name) = names.get(&project.id) {
+            project.name.clone_from(name);
+        }
+    }
+}
+
+/// Every condition that leaves entries out of an export.
+fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)]) -> Vec<String> {
+    let projects: Vec<_> = projects.iter().map(|(id, name)| format!("{name} ({id})")).collect();
+    let conditions = [
+        (!projects.is_empty()).then(|| format!("project {}", projects.join(" or "))),
+        query.user.as_ref().map(|user| format!("user {user}")),
+        query.since.as_ref().map(|since| format!("since {since}")),
+        query.before.map(|before| format!("before entry {before}")),
+        (!query.nodes).then(|| "without what servers do automatically".to_owned()),
+        (!call.allowed(Action::AuditRead, Scope::City)).then(|| format!("only what {} may read", call.who())),
+        Some(format!("at most the newest {}", query.limit.unwrap_or(AUDIT_EXPORT_MAX))),
+    ];
+    conditions.into_iter().flatten().collect()
+}
+
+/// What an export says about itself. A server signs nothing from files that were changed.
+fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1::AuditExport>, Problem> {
+    let node = view::node_reference(&call.state, call.cluster().node());
+    if let Some(fault) = check.changed.first() {
+        let detail = format!("the audit log on {} was changed, so it is not signed", node.name);
+        return Err(Problem::new(Code::WrongState, detail).reason(fault.to_string()).remedy(
+            "Export from another server. An auditor sees which are intact: scpctl audit verify --all-nodes",
+        ));
+    }
+    let is_auditor = call.allowed(Action::AuditRead, Scope::City);
+    Ok(Box::new(v1::AuditExport {
+        requested_by: call.who(),
+        filter,
+        node,
+        verified_from: check.missing.last().map_or(check.from, |(_, before)| *before),
+        verified_to: check.to,
+        hash: call.state.audit_head.to_string(),
+        missing: view::audit::gaps(&check.missing),
+        countersignatures: if is_auditor { view::audit::countersignatures(&call.state) } else { Vec::new() },
+    }))
+}
+
+/// The gaps that all nodes have, as far as the city has written those entries.
+fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
+    let Some(after) = state.audit.complete_after.filter(|_| checks.len() == state.nodes.len()) else {
+        return Vec::new();
+    };
+    let mut lost = vec![(after, u64::MAX)];
+    for check in checks {
+        let pairs = lost.iter().flat_map(|lost| check.missing.iter().map(move |gap| (lost, gap)));
+        let common = pairs.map(|(lost, gap)| (lost.0.max(gap.0), lost.1.min(gap.1)));
+        lost = common.filter(|(after, before)| after + 1 < *before).collect();
+    }
+    lost
+}
+
+/// Whether the audit log is what was applied, to the last byte.
+#[utoipa::path(get, path = "/v1/audit/check", tag = "audit", params(v1::AuditCheckQuery),
+    responses(
+        (status = 200, body = v1::AuditChecks),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn check(call: Call, Params(query): Params<v1::AuditCheckQuery>) -> Answer {
+    call.may(Action::AuditRead, Scope::City)?;
+    let nodes: Vec<NodeId> = match query.all_nodes {
+        true => call.state.nodes.keys().copied().collect(),
+        false => vec![call.cluster().node()],
+    };
+    let checks = join_all(nodes.iter().map(|node| call.cluster().call(*node, CheckAudit {}, SLOW)));
+    let oldest = join_all(nodes.iter().map(|node| call.cluster().call(*node, GetOldestAuditTime {}, QUICK)));
+    let (checks, oldest) = tokio::join!(checks, oldest);
+    let lost = view::audit::gaps(&lost(&call.state, &checks.iter().flatten().collect::<Vec<_>>()));
+    let items = nodes.into_iter().zip(checks).zip(oldest);
+    let items = items.map(|((node, check), oldest)| {
+        view::audit::audit_check(view::node_reference(&call.state, node), check, oldest.ok().flatten())
+    });
+    let countersignatures = view::audit::countersignatures(&call.state);
+    call.ok(&v1::AuditChecks { items: items.collect(), lost, countersignatures })
+}

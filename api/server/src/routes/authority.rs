@@ -1,0 +1,103 @@
+//! Routes for the city's CA, and for its replacement after a theft.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use scp_cluster::{
+    ClusterError,
+    requests::{GetAuthorityInUse, NodeRequest, PrepareAuthority, QUICK, Request},
+};
+use scp_model::{Command, Level, NodeId, Rejection, Subject};
+
+use super::node;
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view,
+};
+
+/// A node answers from two small files.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+
+/// The certificates that clients need: the city's CA, and the former ones for documents that they signed.
+#[utoipa::path(get, path = "/v1/encryption/authority", tag = "city",
+    responses(
+        (status = 200, body = v1::Authority),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_authority(call: Call) -> Answer {
+    call.may(Action::StatusRead, Scope::City)?;
+    call.ok(&view::theft::authority(&call.state))
+}
+
+/// What a stolen system disk discloses, what people must change after a theft, and which servers still use a former CA.
+#[utoipa::path(get, path = "/v1/encryption/exposure", tag = "city",
+    responses(
+        (status = 200, body = v1::Exposure),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_exposure(call: Call) -> Answer {
+    call.may(Action::EncryptionManage, Scope::City)?;
+    let mut asked = Vec::new();
+    for node in call.state.nodes.values() {
+        let call = &call;
+        asked.push(async move {
+            let in_use = call.cluster().call(node.id, GetAuthorityInUse {}, ANSWERS_WITHIN).await.ok()??;
+            let city = call.state.city.as_ref()?;
+            (in_use.trim() == city.ca_certificate.trim()).then_some(node.id)
+        });
+    }
+    let current: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+    call.ok(&view::theft::exposure(&call.state, &current))
+}
+
+/// Replace the city's CA and the key that protects it, and remove a stolen server. The servers renew their certificates within
+/// seconds, and deal a new secret.
+#[utoipa::path(post, path = "/v1/encryption/authority", tag = "city", request_body = v1::AuthorityReplace,
+    responses(
+        (status = 200, body = v1::Authority),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn replace_authority(mut call: Call, Body(body): Body<v1::AuthorityReplace>) -> Answer {
+    call.may(Action::EncryptionManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.ok(&view::theft::authority(&call.state)));
+    }
+    call.needs_level(Level::FOURTH)?;
+    let stolen = body.stolen.as_deref().map(|name| node::find(&call, name)).transpose()?;
+    if let Some(node) = stolen.filter(|node| call.state.nodes.get(node).is_some_and(|it| it.is_up())) {
+        let name = view::node_reference(&call.state, node).name;
+        return Err(Problem::from(Rejection::WrongState {
+            subject: Subject::Node(node),
+            state: "up".into(),
+        })
+        .remedy(format!("Disconnect {name} or switch it off, wait ten seconds, and repeat the command.")));
+    }
+    let command = ask_a_voter(&call, PrepareAuthority { stolen }).await?;
+    call.commit(Command::ReplaceAuthority(Box::new(command))).await?;
+    call.ok(&view::theft::authority(&call.state))
+}
+
+/// Sends a request that needs the CA's key to one voter after the other.
+pub(crate) async fn ask_a_voter<T, R>(call: &Call, request: R) -> Result<T, Problem>
+where
+    R: Request<List = NodeRequest, Reply = Result<T, String>> + Clone,
+    NodeRequest: From<R>,
+{
+    let mut voters = call.cluster().agreement().voters;
+    voters.retain(|voter| call.state.nodes.get(voter).is_some_and(|it| it.is_up()));
+    let mut last = "no voter is up".to_owned();
+    for voter in voters {
+        match call
+            .cluster()
+            .call(voter, request.clone(), QUICK)
+            .await
+            .map_err(|it: ClusterError| it.to_string())
+        {
+            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Err(why)) | Err(why) => last = why,
+        }
+    }
+    Err(Problem::new(Code::WrongState, format!("no server could use the key of the city's CA: {last}"))
+        .remedy("Nothing was changed. Check the servers, and repeat the command: scpctl status"))
+}

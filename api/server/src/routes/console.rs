@@ -1,0 +1,275 @@
+//! WebSocket routes for a VM's serial console, screen and ports, with binary messages in both directions.
+//! Also the route for the console log.
+
+use std::time::Duration;
+
+use axum::{
+    body::Bytes,
+    extract::{
+        Path,
+        ws::{
+            CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code,
+            rejection::WebSocketUpgradeRejection,
+        },
+    },
+    http::{HeaderValue, header},
+    response::{IntoResponse, Response},
+};
+use scp_cluster::{
+    Duplex, node_of,
+    requests::{GetConsoleLog, QUICK},
+};
+use scp_model::{
+    Level, Subject, VmId,
+    command::Access,
+    vm::{Vm, VmPhase},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
+    sync::OwnedSemaphorePermit,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    Code,
+    authorize::Action,
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    revocation::{Expiry, Permit},
+    v1::{self, CONSOLE_LOG_BYTES_DEFAULT, CONSOLE_LOG_BYTES_MAX, Problem},
+};
+
+/// A pasted script in one message; more is cut up by the client.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+const READ_BYTES: usize = 16 << 10;
+/// Proxies and firewalls forget connections that are silent for a minute.
+const PING_EVERY: Duration = Duration::from_secs(30);
+/// For sessions whose credential does not expire.
+const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
+/// A client that does not read is not waited for.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+
+/// The serial console: WebSocket, binary both ways, as if at the machine.
+#[utoipa::path(get, path = "/v1/vms/{vm}/console", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn open(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    call.look(Access::Console, Subject::Vm(vm)).await?;
+    let console = call.cluster().console(vm).await.map_err(|error| of_guest(&call, vm, error))?;
+    Ok(relayed(&call, console, admitted))
+}
+
+/// The screen, keyboard and pointer: a WebSocket that carries VNC (RFB 3.8, no further authentication), as noVNC expects it.
+#[utoipa::path(get, path = "/v1/vms/{vm}/screen", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn screen(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    // Below that level, the audit log cannot record the access.
+    call.needs_level(Level::THIRD)?;
+    let state = &call.state;
+    call.look(Access::Screen, Subject::Vm(vm)).await?;
+    let screen = call.cluster().screen(vm).await.map_err(|error| {
+        let mut problem = Problem::from(error);
+        if let Some(it) = state.compute.vms.get(&vm).filter(|_| problem.code == Code::WrongState.text()) {
+            let name = &it.spec.name;
+            problem = problem.remedy(format!(
+                "Stop and start it; a reboot is not enough: scpctl vm stop {name} --wait && scpctl vm start {name}"
+            ));
+        }
+        of_guest(&call, vm, problem)
+    })?;
+    Ok(relayed(&call, screen, admitted))
+}
+
+/// A TCP connection to a port of a VM: WebSocket, binary both ways. It needs no security group to let it in.
+#[utoipa::path(get, path = "/v1/vms/{vm}/connect", tag = "vms",
+    params(("vm", description = "id or name"), v1::ConnectQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn connect(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::ConnectQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let mut invalid = Invalid::default();
+    invalid.check(query.port != 0, "port", "a TCP port, from 1 to 65535, is needed");
+    invalid.finish()?;
+    let (vm, admitted) = admitted(&call, &vm, query.project.as_deref(), upgrade)?;
+    call.look(Access::Connection { port: query.port }, Subject::Vm(vm)).await?;
+    let connection =
+        call.cluster().connect(vm, query.port).await.map_err(|error| of_guest(&call, vm, error))?;
+    Ok(relayed(&call, connection, admitted))
+}
+
+/// A WebSocket that is asked for, and its place among the open ones.
+pub(crate) struct Admitted {
+    upgrade: WebSocketUpgrade,
+    place: OwnedSemaphorePermit,
+}
+
+/// Who may not use the VM from inside gets no further.
+fn admitted(
+    call: &Call,
+    vm: &str,
+    project: Option<&str>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Result<(VmId, Admitted), Problem> {
+    // Readers see the VM; that it has a console which they may not use is no secret.
+    let vm: &Vm = call.find(Action::VmRead, vm, project)?;
+    call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
+    if vm.status.phase == VmPhase::Stopped {
+        return Err(stopped(vm));
+    }
+    Ok((vm.id, place(call, upgrade)?))
+}
+
+pub(super) fn stopped(vm: &Vm) -> Problem {
+    let name = &vm.spec.name;
+    Problem::new(Code::WrongState, format!("VM {name} is stopped"))
+        .remedy(format!("Start it: scpctl vm start {name}"))
+}
+
+/// What its server says of a VM, which it knows by its id alone.
+fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
+    let mut problem = error.into();
+    let Some(vm) = call.state.compute.vms.get(&id) else { return problem };
+    let name = &vm.spec.name;
+    problem.detail = match problem.code == Code::NotFound.text() {
+        true => format!("VM {name} has not started on its server yet"),
+        false => problem.detail.replace(&id.to_string(), name.as_str()),
+    };
+    problem.remedy.get_or_insert_with(|| format!("See its status: scpctl vm show {name}"));
+    problem
+}
+
+pub(crate) fn place(
+    call: &Call,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Result<Admitted, Problem> {
+    let upgrade = upgrade.map_err(|rejection| {
+        Problem::new(Code::MalformedRequest, format!("this is a WebSocket: {}", rejection.body_text()))
+            .remedy("Open it with a WebSocket client, or scpctl vm console VM.")
+    })?;
+    let place = call.server.shared.consoles.clone().try_acquire_owned();
+    let place =
+        place.map_err(|_| Problem::new(Code::Overloaded, "too many consoles are open on this node"))?;
+    Ok(Admitted { upgrade, place })
+}
+
+pub(crate) fn relayed(
+    call: &Call,
+    guest: Box<dyn Duplex>,
+    Admitted { upgrade, place }: Admitted,
+) -> Response {
+    let now = call.cluster().now();
+    let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state));
+    let good_for = expires_at.map_or(SESSION_MAX, |end| Duration::from_millis(end.since_ms(now)));
+    let ended = ended(call.permit.clone(), good_for);
+    let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).max_frame_size(MESSAGE_BYTES_MAX);
+    upgrade.on_upgrade(async move |mut socket| {
+        let _place = place;
+        // Around the whole relay: it may be blocked in a write to either side.
+        let why = tokio::select! {
+            why = relay(&mut socket, guest) => why,
+            why = ended => why,
+        };
+        let code = if why.is_empty() { close_code::NORMAL } else { close_code::POLICY };
+        let close = Message::Close(Some(CloseFrame { code, reason: why.into() }));
+        let _ = timeout(CLOSE_WITHIN, socket.send(close)).await;
+    })
+}
+
+/// Resolves with the reason when a session may not go on.
+async fn ended(permit: Permit, good_for: Duration) -> &'static str {
+    tokio::select! {
+        biased;
+        () = sleep(good_for) => "the access token has expired",
+        _ = permit.withdrawn(Expiry::Ends) => "access was revoked: the token, its user or the user's role is gone",
+    }
+}
+
+/// Carries bytes until either side ends. Returns the reason, which is empty for a graceful end.
+async fn relay(socket: &mut WebSocket, guest: Box<dyn Duplex>) -> &'static str {
+    let (mut from_guest, mut to_guest): (ReadHalf<_>, WriteHalf<_>) = split(guest);
+    let mut buffer = vec![0; READ_BYTES];
+    let mut ping = tokio::time::interval(PING_EVERY);
+    loop {
+        tokio::select! {
+            message = socket.recv() => match message {
+                Some(Ok(Message::Binary(bytes))) => {
+                    if to_guest.write_all(&bytes).await.is_err() || to_guest.flush().await.is_err() {
+                        break "the guest is gone";
+                    }
+                }
+                Some(Ok(Message::Text(_))) => break "binary messages only",
+                Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                Some(Ok(Message::Close(_)) | Err(_)) | None => break "",
+            },
+            read = from_guest.read(&mut buffer) => match read {
+                Ok(0) => break "",
+                Ok(count) => {
+                    let bytes = Bytes::copy_from_slice(&buffer[..count]);
+                    if socket.send(Message::Binary(bytes)).await.is_err() {
+                        break "";
+                    }
+                }
+                Err(_) => break "the guest is gone",
+            },
+            _ = ping.tick() => {
+                if socket.send(Message::Ping(Bytes::new())).await.is_err() {
+                    break "";
+                }
+            }
+        }
+    }
+}
+
+/// The end of what the guest wrote to its console. It survives the guest's crash.
+#[utoipa::path(get, path = "/v1/vms/{vm}/console-log", tag = "vms",
+    params(("vm", description = "id or name"), v1::ConsoleLogQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn log(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::ConsoleLogQuery>,
+) -> Answer {
+    let mut invalid = Invalid::default();
+    let bytes_max =
+        invalid.number("bytes", query.bytes, CONSOLE_LOG_BYTES_DEFAULT, 1..=CONSOLE_LOG_BYTES_MAX);
+    invalid.finish()?;
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
+    call.look(Access::ConsoleLog, Subject::Vm(vm.id)).await?;
+    let request = GetConsoleLog { vm: vm.id, bytes_max };
+    let log = async { call.cluster().call(node_of(vm)?, request, QUICK).await };
+    Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))
+}
+
+/// What a program wrote, as it is.
+pub(crate) fn text(call: &Call, bytes: Bytes) -> Response {
+    let media = [
+        (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
+        // It is not ours: no browser may take it for a page of ours.
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    ];
+    call.stamp((media, bytes).into_response())
+}

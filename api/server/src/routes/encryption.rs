@@ -1,0 +1,57 @@
+//! Routes for encryption at rest.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use scp_cluster::requests::GetKeyStanding;
+use scp_model::{Command, command::SetRecoveryKey};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    input::recovery_code::parse_key,
+    invalid::{Invalid, valid},
+    v1::{self, Problem},
+    view,
+};
+
+/// A node answers from memory.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+
+async fn shown(call: &Call) -> Answer {
+    let mut asked = Vec::new();
+    for node in call.state.nodes_up().map(|node| node.id) {
+        asked.push(async move {
+            Some((node, call.cluster().call(node, GetKeyStanding {}, ANSWERS_WITHIN).await.ok()?))
+        });
+    }
+    let answers = join_all(asked).await.into_iter().flatten().collect();
+    call.ok(&view::encryption::of_city(&call.state, &answers))
+}
+
+/// What is encrypted at rest, and where the shares of the city's secret are.
+#[utoipa::path(get, path = "/v1/encryption", tag = "city",
+    responses(
+        (status = 200, body = v1::Encryption),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_encryption(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    shown(&call).await
+}
+
+/// Enable encryption with a recovery code, or replace the code. It is in force when the secret has been dealt again.
+#[utoipa::path(put, path = "/v1/encryption/recovery-key", tag = "city", request_body = v1::RecoveryKeySet,
+    responses(
+        (status = 200, body = v1::Encryption),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_recovery_key(mut call: Call, Body(body): Body<v1::RecoveryKeySet>) -> Answer {
+    call.may(Action::EncryptionManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let key = invalid.take("recovery_key", parse_key(&body.recovery_key));
+    let replaces = invalid.take("replaces", body.replaces.as_deref().map(parse_key).transpose());
+    invalid.finish()?;
+    call.commit(Command::SetRecoveryKey(SetRecoveryKey { key: valid(key), replaces: valid(replaces) }))
+        .await?;
+    shown(&call).await
+}

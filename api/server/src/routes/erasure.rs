@@ -1,0 +1,79 @@
+//! Routes that erase a project, and report on the erasure.
+
+use axum::extract::Path;
+use scp_client::signed::{self, Said};
+use scp_model::{Command, Kind, ProjectId, Rejection, command::EraseProject, erasure::ProjectErasure};
+
+use crate::{
+    authorize::{Action, Scope},
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view,
+};
+
+/// Of several erased projects with one name, the last.
+fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
+    let is_named = |id: &ProjectId, it: &ProjectErasure| match text.split_once('/') {
+        Some((department, name)) => (it.department.as_str(), it.name.as_str()) == (department, name),
+        None => it.name.as_str() == text || text.parse() == Ok(*id),
+    };
+    let manager = call.identity.user().filter(|_| call.identity.api_token().is_none());
+    let is_visible = |id: &ProjectId, it: &ProjectErasure| {
+        call.allowed(Action::WhereRead, Scope::Project(*id))
+            || manager.is_some_and(|user| it.managers.contains(&user))
+    };
+    let found =
+        call.state.residency.erasures.iter().filter(|(id, it)| is_named(id, it) && is_visible(id, it));
+    let (id, record) = found.max_by_key(|(_, it)| it.started_at).ok_or_else(|| {
+        Problem::not_found("erased project", text).remedy("See the projects that exist: scpctl project list")
+    })?;
+    let city = call.state.city.as_ref().ok_or(Rejection::NotInitialised)?;
+    Ok(view::erasure::erasure(&call.state, city, *id, record, call.cluster().now().max(call.state.time)))
+}
+
+/// Erase a project with all its data, its trash, its backups and its key. It continues in the background, and cannot be undone.
+#[utoipa::path(post, path = "/v1/projects/{project}/erase", tag = "residency",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::ProjectErasure),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.ok(&statement(&call, &project)?));
+    }
+    let id = call.find_project(&project)?.id;
+    call.may(Action::GrantManage, Scope::Project(id))?;
+    if call.identity.api_token().is_some() {
+        // A token that was made for deployments must not be able to end the project.
+        call.may(Action::ProjectManage, Scope::City)?;
+    }
+    if call.state.count_of(id, Kind::BackupSchedule) > 0 && call.state.two_person_rule(Some(id)).is_none() {
+        let why = "backups also protect a project from its managers: without a two-person rule, an administrator erases them";
+        call.may(Action::ProjectManage, Scope::City).map_err(|problem| problem.reason(why))?;
+    }
+    call.commit(Command::EraseProject(EraseProject { id })).await?;
+    call.ok(&statement(&call, &id.to_string())?)
+}
+
+/// What is confirmed as erased of a project, and what is left.
+#[utoipa::path(get, path = "/v1/erasures/{project}", tag = "residency",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::ProjectErasure),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_erasure(call: Call, Path(project): Path<String>) -> Answer {
+    call.ok(&statement(&call, &project)?)
+}
+
+/// The same as a certificate that this node signs. It can be checked without the city: `scpctl verify`.
+#[utoipa::path(get, path = "/v1/erasures/{project}/signed", tag = "residency",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::SignedText),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_erasure_signed(call: Call, Path(project): Path<String>) -> Answer {
+    let said = Said::Erasure(Box::new(statement(&call, &project)?));
+    let certificate = call.cluster().certificate()?;
+    let text = signed::sign(&said, &certificate, |message| call.cluster().sign(message));
+    call.ok(&v1::SignedText { text })
+}

@@ -1,0 +1,90 @@
+//! The load of the last hour, day or week. Each node keeps its own records, so the asked node collects and merges them.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use axum::{
+    extract::{FromRequestParts, State},
+    http::{HeaderValue, request::Parts},
+};
+use futures::{StreamExt, stream};
+use scp_cluster::{
+    history::{self, Object, Row},
+    requests::GetHistory,
+};
+use scp_model::{Kind, NodeId, vm::Vm};
+use tokio::time::sleep;
+
+use crate::{
+    Server,
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    v1::{self, CONSISTENCY, HistoryKind, HistoryRange, Problem},
+    view::node_reference,
+};
+
+/// A node that hangs keeps nobody from seeing the records of the others.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const ASKED_AT_ONCE: usize = 64;
+/// Nodes sample when a step ends. A step that only some of them have recorded yet would look like a drop in load.
+const RECORDED_AFTER_S: u64 = 4;
+
+/// The load of the city, a node, a VM, a volume, a database or an application over time.
+#[utoipa::path(get, path = "/v1/history", tag = "history", params(v1::HistoryQuery),
+    responses(
+        (status = 200, body = v1::History),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_history(State(server): State<Server>, mut parts: Parts) -> Answer {
+    parts.headers.entry(CONSISTENCY).or_insert(HeaderValue::from_static("stale"));
+    let call = Call::from_request_parts(&mut parts, &server).await?;
+    let Params(query) = Params::<v1::HistoryQuery>::from_request_parts(&mut parts, &server).await?;
+    let (object, range) = (find(&call, &query)?, query.range.unwrap_or_default());
+    let recorded_s =
+        (call.cluster().now().0 / 1000).saturating_sub(RECORDED_AFTER_S + HistoryRange::Hour.step_s());
+    let first = (recorded_s / range.step_s() + 1).saturating_sub(range.steps());
+    let mut missing: BTreeSet<NodeId> = match object {
+        Some(Object::Node(node)) => [node].into(),
+        _ => call.state.nodes.keys().copied().collect(),
+    };
+    let is_asked = |node: &NodeId| {
+        *node == call.cluster().node() || call.state.nodes.get(node).is_some_and(|node| node.is_up())
+    };
+    let asked: Vec<NodeId> = missing.iter().copied().filter(is_asked).collect();
+    let ask =
+        |node| ask(&call, node, GetHistory { object: object.unwrap_or(Object::Node(node)), range, first });
+    let replies = stream::iter(asked).map(ask).buffer_unordered(ASKED_AT_ONCE);
+    let replies: Vec<_> = replies.take_until(sleep(ANSWERS_WITHIN)).collect().await;
+    let mut records = Vec::new();
+    for (node, rows) in replies.into_iter().flatten() {
+        missing.remove(&node);
+        records.push(rows);
+    }
+    call.ok(&v1::History {
+        step_s: range.step_s(),
+        start: first * range.step_s(),
+        series: history::merge(query.kind, &records, range.steps() as usize),
+        unreachable: missing.into_iter().map(|node| node_reference(&call.state, node).name).collect(),
+    })
+}
+
+async fn ask(call: &Call, node: NodeId, request: GetHistory) -> Option<(NodeId, Vec<Row>)> {
+    Some((node, call.cluster().call(node, request, ANSWERS_WITHIN).await.ok()?))
+}
+
+/// What the query names, if the caller may see it. None: the city.
+fn find(call: &Call, query: &v1::HistoryQuery) -> Result<Option<Object>, Problem> {
+    let project = query.project.as_deref();
+    let id = || query.id.as_deref().ok_or_else(|| Problem::invalid_field("id", "is needed for this kind"));
+    let resource = |kind| call.find_resource(kind, id()?, project).map(|it| it.id);
+    Ok(Some(match query.kind {
+        HistoryKind::City if query.id.is_some() => {
+            return Err(Problem::invalid_field("id", "does not apply to the city"));
+        }
+        HistoryKind::City => return call.may(Action::NodeRead, Scope::City).map(|()| None),
+        HistoryKind::Node => Object::Node(super::node::find(call, id()?)?),
+        HistoryKind::Vm => Object::Vm(call.find::<Vm>(Action::VmRead, id()?, project)?.id),
+        HistoryKind::Volume => Object::Volume(resource(Kind::Volume)?),
+        HistoryKind::Database => Object::Database(resource(Kind::Database)?),
+        HistoryKind::App => Object::App(resource(Kind::App)?),
+    }))
+}

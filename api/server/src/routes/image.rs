@@ -1,0 +1,450 @@
+//! Routes for images. The node that receives an upload validates and stores the data, then commits the image. The image is
+//! replicated from that node.
+
+use std::{
+    io,
+    ops::RangeInclusive,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{
+    body::{Body, BodyDataStream, Bytes},
+    extract::{Path, Request},
+    http::header,
+};
+use futures::{Stream, StreamExt, stream};
+use scp_model::{
+    Command, ImageId, Kind, Level, ProjectId, Subject,
+    command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
+    explain::Obstacle,
+    holding::Holding,
+    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ImageSource, Membership, Visibility},
+    node::Node,
+    resource::Resource,
+    volume::Volume,
+};
+use scp_package::ovf::manifest::Digest;
+use scp_state::{NameScope, feasibility};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+
+use super::pull;
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::{Body as JsonBody, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    page::{ByProject, Filter},
+    v1::{self, Problem},
+    view,
+};
+
+/// The images that the asker may see: those of their projects, and public ones.
+#[utoipa::path(get, path = "/v1/images", tag = "images", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::Image>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let filter: Filter<ImageId, v1::ImagePhase> = Filter::new(&call, &query, ByProject::Yes)?;
+    let keep = |it: &Image| {
+        let visible = it.visibility == Visibility::Public
+            || call.allowed(Action::ImageRead, Scope::Project(it.project))
+            || it
+                .settings
+                .members
+                .keys()
+                .any(|member| call.allowed(Action::ImageRead, Scope::Project(*member)));
+        visible
+            && !it.is_deleted
+            && call.may_know(it.id).is_ok()
+            && filter.keeps(Subject::Image(it.id), &it.name, Some(it.project))
+            && filter.phase.is_none_or(|wanted| wanted == view::image_phase(&call.state, it))
+    };
+    call.ok(&filter.page_of(&call.state, &call.state.compute.images, keep, |it| view::image(&call.state, it)))
+}
+
+/// One image, with how far its replication is.
+#[utoipa::path(get, path = "/v1/images/{image}", tag = "images",
+    params(("image", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Image),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show(
+    call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    call.may_know(image.id)?;
+    call.one(Subject::Image(image.id), &view::image(&call.state, image))
+}
+
+/// Upload an image: the id is made by the client, the body is the file, with its Content-Length. The
+/// format is found in the bytes; VMDK, VHD, VHDX and VDI are converted. A repeat with the same id is answered with the image that is there.
+/// With `volume` there is no body: the image is a snapshot of that volume. Nor with `backup`: it is what was saved then. Nor
+/// with `from`: it is a copy of another city's.
+#[utoipa::path(put, path = "/v1/images/{image}", tag = "images",
+    params(("image", description = "id"), v1::ImageUpload),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 201, body = v1::Image),
+        (status = 200, body = v1::Image, description = "was there already"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn upload(
+    mut call: Call,
+    Path(image): Path<String>,
+    Params(about): Params<v1::ImageUpload>,
+    request: Request,
+) -> Answer {
+    let command = about_image(&call, &image, &about)?;
+    let (id, project) = (command.id, command.project);
+    call.may(action_for(command.visibility), Scope::Project(project))?;
+    if let Some(there) = call.state.compute.images.get(&id) {
+        let same = !there.is_deleted
+            && there.pending.is_none()
+            && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
+        let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
+        return if same { call.ok(&view::image(&call.state, there)) } else { Err(taken()) };
+    }
+    worth_sending(&call, &command, 1)?;
+    let _place = upload_place(&call)?;
+    let project_name = about.project.as_deref();
+    let mut origin = about.from.as_deref().map(pull::origin).transpose()?;
+    let content = match (about.volume.as_deref(), about.backup.as_deref(), origin.as_mut()) {
+        (Some(volume), _, _) => {
+            volume_may_be_here(&call, call.find_resource(Kind::Volume, volume, project_name)?)?;
+            let (_, contents) = super::resource::contents(&call, volume, project_name).await?;
+            call.cluster().take_disk(id, contents).await?
+        }
+        (None, Some(backup), _) => {
+            let (_, contents) = super::resource::backup::contents(&call, backup, project_name).await?;
+            call.cluster().take_disk(id, contents).await?
+        }
+        (None, None, Some(from)) => pull::take(&call, from, id, project).await?,
+        (None, None, None) => take_body(&call, id, request, about.checksum.as_deref()).await?,
+    };
+    let image = command.create(content, call.cluster().node());
+    let found = call.cluster().firmware(id).await;
+    let (firmware, boot_obstacle) = firmware(about.firmware, found, call.state.level);
+    call.commit(Command::CreateImage(Box::new(CreateImage { firmware, origin, ..image }))).await?;
+    mark_as_snapshot(&mut call, id, &about).await?;
+    // What is in a volume may be data, and whoever keeps it knows.
+    let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
+    let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
+    call.created(&v1::Image { boot_obstacle, ..made })
+}
+
+/// With a checksum, the last piece of a body that has another digest is replaced by an error, so nothing is stored.
+async fn take_body(
+    call: &Call,
+    id: ImageId,
+    request: Request,
+    checksum: Option<&str>,
+) -> Result<ImageContent, Problem> {
+    let digest = checksum.map(str::parse::<Digest>).transpose();
+    let mut check = digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|it| it.check());
+    let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
+    let found = differs.clone();
+    let body =
+        measured(request.into_body(), left, call.server.shared.options.idle_timeout).map(move |piece| {
+            let piece = piece?;
+            left -= piece.len() as u64;
+            check.iter_mut().for_each(|check| check.update(&piece));
+            if left == 0 && check.as_ref().is_some_and(|check| !check.matches()) {
+                found.store(true, Ordering::Relaxed);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
+            }
+            Ok(piece)
+        });
+    call.cluster().take_image(id, Box::pin(body)).await.map_err(|error| {
+        match differs.load(Ordering::Relaxed) {
+            true => Problem::new(Code::BadContent, "the file does not match its checksum")
+                .remedy("Copy or export it again."),
+            false => error.into(),
+        }
+    })
+}
+
+/// How far the conversion of an upload is. Only the node that receives the upload knows.
+#[utoipa::path(get, path = "/v1/images/{image}/conversion", tag = "images",
+    params(("image", description = "id of the upload"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ImageConversion),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn conversion(
+    call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    // The image does not exist yet, and only its uploader knows the id.
+    let project = call.project_for(Action::ImageManage, query.project.as_deref())?.id;
+    if !call.allowed(Action::ImagePublish, Scope::Project(project)) {
+        call.may(Action::ImageManage, Scope::Project(project))?;
+    }
+    let id = image.parse().map_err(|_| Problem::not_found("upload", &image))?;
+    call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
+}
+
+/// Records which volume of its project a private image was taken from.
+async fn mark_as_snapshot(call: &mut Call, id: ImageId, about: &v1::ImageUpload) -> Result<(), Problem> {
+    let is_wanted = about.visibility == v1::Visibility::Private && call.state.level >= Level::THIRD;
+    let volume = about.volume.as_deref().filter(|_| is_wanted);
+    let volume = volume.and_then(|it| call.find_resource(Kind::Volume, it, about.project.as_deref()).ok());
+    let volume = volume.filter(|it| it.project == call.state.project_of(Subject::Image(id)));
+    let Some(volume) = volume.map(|it| it.id) else { return Ok(()) };
+    let size_mib = call.state.spec_of::<Volume>(volume).map_or(0, |it| it.size_mib);
+    let source = ImageSource { volume, size_mib, clone: None };
+    let changes = vec![ImageChange::Source(source), ImageChange::ClassOf(volume)];
+    call.step().commit(Command::ChangeImage(ChangeImage { id, changes })).await
+}
+
+/// What changing or deleting an image needs.
+pub fn action_for(visibility: Visibility) -> Action {
+    match visibility {
+        Visibility::Public => Action::ImagePublish,
+        Visibility::Private => Action::ImageManage,
+    }
+}
+
+/// Change who may use an image, what it requires, and whether it can be deleted.
+#[utoipa::path(patch, path = "/v1/images/{image}/settings", tag = "images", request_body = v1::ImageChange,
+    params(("image", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Image),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_image(
+    mut call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    JsonBody(body): JsonBody<v1::ImageChange>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    let visibility = body.visibility.map(|it| match it {
+        v1::Visibility::Private => Visibility::Private,
+        v1::Visibility::Public => Visibility::Public,
+    });
+    for visibility in visibility.into_iter().chain([image.visibility]) {
+        call.may(action_for(visibility), Scope::Project(image.project))?;
+    }
+    let settings = [
+        visibility.map(ImageChange::Visibility),
+        body.protected.map(ImageChange::Protected),
+        body.deactivated.map(ImageChange::Deactivated),
+        body.min_disk_mib.map(ImageChange::MinDiskMib),
+        body.min_memory_mib.map(ImageChange::MinMemoryMib),
+    ];
+    let (id, mut changes): (_, Vec<_>) = (image.id, settings.into_iter().flatten().collect());
+    let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
+    for text in &body.share_with {
+        let project = project(text)?;
+        // Only a project's own members decide that its names may resolve to another project's image.
+        let membership = match call.allowed(Action::ImageManage, Scope::Project(project)) {
+            true => Membership::Accepted,
+            false => image.settings.members.get(&project).copied().unwrap_or(Membership::Pending),
+        };
+        changes.push(ImageChange::Member(project, Some(membership)));
+    }
+    for text in &body.unshare_with {
+        changes.push(ImageChange::Member(project(text)?, None));
+    }
+    call.commit(Command::ChangeImage(ChangeImage { id, changes })).await?;
+    call.ok(&view::image(&call.state, call.made(call.state.compute.images.get(&id))?))
+}
+
+pub fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
+    call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
+        Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
+            .remedy("Try again in a minute, or ask another node.")
+    })
+}
+
+/// What VMs start by from an image, and why they would not.
+fn firmware(
+    asked: Option<v1::Firmware>,
+    found: Option<Result<Firmware, String>>,
+    level: Level,
+) -> (Firmware, Option<String>) {
+    let asked = asked.map(|asked| match asked {
+        v1::Firmware::Bios => Firmware::Bios,
+        v1::Firmware::Uefi => Firmware::Uefi,
+    });
+    match (asked, found) {
+        (None, Some(Ok(Firmware::Uefi))) if level < Level::RESOURCES => {
+            let why = "it starts by UEFI only, which VMs do once all servers are upgraded: add it again then";
+            (Firmware::Bios, Some(why.into()))
+        }
+        (Some(Firmware::Bios), Some(Ok(Firmware::Uefi))) => {
+            (Firmware::Bios, Some("it starts by UEFI only, and not by BIOS".into()))
+        }
+        (asked, Some(Ok(found))) => (asked.unwrap_or(found), None),
+        (asked, Some(Err(why))) => (asked.unwrap_or_default(), Some(why)),
+        (asked, None) => (asked.unwrap_or_default(), None),
+    }
+}
+
+/// What is known of an image before its bytes.
+pub struct About {
+    pub id: ImageId,
+    pub project: ProjectId,
+    pub name: scp_model::Name,
+    pub visibility: Visibility,
+}
+
+impl About {
+    pub fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
+        let Self { id, project, name, visibility } = self;
+        CreateImage {
+            id,
+            project,
+            name,
+            visibility,
+            content,
+            held_by,
+            firmware: Default::default(),
+            origin: None,
+        }
+    }
+}
+
+fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, Problem> {
+    let mut invalid = Invalid::default();
+    let visibility = match about.visibility {
+        v1::Visibility::Private => Visibility::Private,
+        v1::Visibility::Public => Visibility::Public,
+    };
+    let project = call.project_for(Action::ImageManage, about.project.as_deref());
+    let project = invalid.take("project", project.map_err(Unusable::from));
+    let id = invalid.take("id", id.parse::<ImageId>());
+    let name = invalid.name("name", &about.name);
+    let has_body = [&about.volume, &about.backup, &about.from].iter().all(|source| source.is_none());
+    invalid.check(has_body || about.checksum.is_none(), "checksum", "applies only to an uploaded file");
+    invalid.finish()?;
+    Ok(About { id: valid(id), project: valid(project).id, name: valid(name), visibility })
+}
+
+/// What would be refused anyway is refused before gigabytes are sent. `apply` has the last word.
+pub(super) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
+    let Some(project) = call.state.tenancy.projects.get(&about.project) else {
+        return Err(Problem::not_found("project", &about.project.to_string()));
+    };
+    may_be_here(call, about)?;
+    if call.state.derived.names.contains_key(&(NameScope::Images(project.id), about.name.clone())) {
+        let (kind, name) = ("image".to_owned(), about.name.to_string());
+        return Err(scp_model::Rejection::NameTaken { kind, name }.into());
+    }
+    let (used, limit) = (call.state.usage_of(project.id).images, project.quota.images);
+    if used + images > limit {
+        let resource = scp_model::rejection::QuotaResource::Images;
+        return Err(scp_model::Rejection::QuotaExceeded { resource, limit, used, asked: images }.into());
+    }
+    Ok(())
+}
+
+/// The bytes come to this node first.
+pub fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
+    let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
+    refuse_here(ban, format!("image {}", about.name), node)
+}
+
+/// The same for a copy of a volume, which also contains the data of the volume's image.
+pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
+    let ban = feasibility::ban(&call.state, Holding::VolumeBackup(volume.id), node);
+    refuse_here(ban, format!("a copy of volume {}", volume.name), node)
+}
+
+fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), Problem> {
+    let Some(Obstacle::Residency { country, forbidden }) = ban else { return Ok(()) };
+    let node = node.profile.name.clone();
+    let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
+    Err(refused
+        .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))
+}
+
+pub(super) fn content_length(request: &Request) -> Result<u64, Problem> {
+    let header = request.headers().get(header::CONTENT_LENGTH);
+    let length = header.and_then(|value| value.to_str().ok()).and_then(|text| text.parse::<u64>().ok());
+    match length {
+        None => Err(Problem::new(Code::LengthRequired, "an upload says its Content-Length")
+            .remedy("Send the file, not a stream of unknown length.")),
+        Some(0) => Err(Problem::new(Code::BadContent, "the file is empty")),
+        Some(length) if length > IMAGE_BYTES_MAX => {
+            Err(Problem::new(Code::TooLarge, format!("an image has at most {IMAGE_BYTES_MAX} bytes")))
+        }
+        Some(length) => Ok(length),
+    }
+}
+
+/// The body as it arrives; an error when it stalls, breaks off, or is not as long as it said.
+pub(super) fn measured(
+    body: Body,
+    length: u64,
+    idle: Duration,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    bounded(body, length..=length, idle)
+}
+
+/// The same for a length within a range: OpenStack's clients need not announce one.
+pub fn bounded(
+    body: Body,
+    length: RangeInclusive<u64>,
+    idle: Duration,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    let optional = length.end() - length.start();
+    let start = Some((body.into_data_stream(), *length.end()));
+    stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {
+        let (mut body, left) = rest?;
+        let error = match timeout(idle, body.next()).await {
+            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the upload stalled"),
+            Ok(None) if left <= optional => return None,
+            Ok(None) => {
+                io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} bytes are missing", left - optional))
+            }
+            Ok(Some(Err(error))) => io::Error::other(error),
+            Ok(Some(Ok(bytes))) => match left.checked_sub(bytes.len() as u64) {
+                Some(left) => return Some((Ok(bytes), Some((body, left)))),
+                None => io::Error::new(io::ErrorKind::InvalidData, "more bytes than announced"),
+            },
+        };
+        Some((Err(error), None))
+    })
+}
+
+/// Delete an image that no VM uses.
+#[utoipa::path(delete, path = "/v1/images/{image}", tag = "images",
+    params(("image", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete(
+    mut call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    let id = image.id;
+    call.may(action_for(image.visibility), Scope::Project(image.project))?;
+    call.commit(Command::DeleteImage(DeleteImage { id })).await?;
+    call.no_content()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_for_uefi_is_taken_by_a_city_that_is_being_upgraded_with_a_remark() {
+        let found = || Some(Ok(Firmware::Uefi));
+        assert_eq!(firmware(None, found(), Level::RESOURCES), (Firmware::Uefi, None));
+        let (firmware, obstacle) = firmware(None, found(), Level::FIRST);
+        assert!(firmware == Firmware::Bios && obstacle.is_some_and(|why| why.contains("upgraded")));
+    }
+}

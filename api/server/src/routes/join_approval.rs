@@ -1,0 +1,81 @@
+//! An administrator's approval of servers that operators invite.
+
+use scp_model::{
+    Command,
+    command::{ApproveJoin, SetJoinApproval},
+    tenancy::JoinToken,
+};
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    problem::shown,
+    v1::{self, Problem},
+    view,
+};
+
+fn setting(call: &Call) -> Answer {
+    let required = call.state.city.as_ref().and_then(|city| city.requires_join_approval);
+    call.ok(&v1::JoinApproval { required: required.unwrap_or(false) })
+}
+
+/// Whether servers that operators invite need an administrator's approval.
+#[utoipa::path(get, path = "/v1/join-approval", tag = "nodes",
+    responses(
+        (status = 200, body = v1::JoinApproval),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_join_approval(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    setting(&call)
+}
+
+/// Switch approval on or off. It applies to join tokens that exist already, too.
+#[utoipa::path(put, path = "/v1/join-approval", tag = "nodes", request_body = v1::JoinApproval,
+    responses(
+        (status = 200, body = v1::JoinApproval),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_join_approval(mut call: Call, Body(body): Body<v1::JoinApproval>) -> Answer {
+    call.may(Action::JoinApprove, Scope::City)?;
+    call.commit(Command::SetJoinApproval(SetJoinApproval { is_required: body.required })).await?;
+    setting(&call)
+}
+
+/// Approve a server that waits. It becomes a member when it repeats its join; its root is then an administrator.
+#[utoipa::path(post, path = "/v1/join-approval/approve", tag = "nodes", request_body = v1::JoinApprove,
+    responses(
+        (status = 200, body = v1::JoinApplicant),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn approve_join(mut call: Call, Body(body): Body<v1::JoinApprove>) -> Answer {
+    call.may(Action::JoinApprove, Scope::City)?;
+    let approval = find(&call, &body.node)?;
+    let token = approval.token;
+    call.commit(Command::ApproveJoin(approval)).await?;
+    let applicant = call.state.join_tokens.get(&token).and_then(|token| token.applicant.as_ref());
+    call.ok(&view::applicant(call.made(applicant)?))
+}
+
+/// A server chooses its own name, so a name counts only if one server has it, and an id is never taken for a name.
+fn find(call: &Call, text: &str) -> Result<ApproveJoin, Problem> {
+    let (id, now) = (text.parse().ok(), call.cluster().now());
+    let is_usable = |token: &&JoinToken| token.used.is_none() && token.expires_at > now;
+    let approval = |token: &JoinToken| {
+        let applicant = token.applicant.as_ref()?;
+        let is_meant = id.map_or(applicant.name.as_str() == text, |id| applicant.node == id);
+        is_meant.then_some(ApproveJoin { token: token.id, node: applicant.node })
+    };
+    let mut tokens: Vec<&JoinToken> = call.state.join_tokens.values().filter(is_usable).collect();
+    // A server that tried several tokens repeats its join with the newest.
+    tokens.sort_by_key(|token| token.created_at);
+    let mut found: Vec<ApproveJoin> = tokens.into_iter().filter_map(approval).collect();
+    let Some(newest) = found.pop() else {
+        return Err(Problem::new(Code::NotFound, format!("no server {} waits for approval", shown(text)))
+            .remedy("See those that do: scpctl node approval"));
+    };
+    if found.iter().any(|other| other.node != newest.node) {
+        return Err(Problem::new(Code::Ambiguous, format!("several servers named {} wait", shown(text)))
+            .remedy("Give the id that the right one printed. See all of them: scpctl node approval"));
+    }
+    Ok(newest)
+}

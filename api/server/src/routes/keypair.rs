@@ -1,0 +1,93 @@
+//! SSH public keys.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, KeypairId, Subject,
+    command::{CreateKeypair, DeleteKeypair},
+    tenancy::Keypair,
+};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    page::{ByProject, Filter, NoPhase},
+    ssh_keys::public_key,
+    v1::{self, Problem},
+    view,
+};
+
+/// The keypairs that the asker may see.
+#[utoipa::path(get, path = "/v1/keypairs", tag = "keypairs", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::Keypair>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let filter: Filter<KeypairId, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
+    let keep = |it: &Keypair| {
+        filter.keeps(Subject::Keypair(it.id), &it.name, Some(it.project))
+            && call.allowed(Action::KeypairRead, Scope::Project(it.project))
+    };
+    call.ok(
+        &filter.page_of(&call.state, &call.state.tenancy.keypairs, keep, |it| view::keypair(&call.state, it))
+    )
+}
+
+/// One keypair.
+#[utoipa::path(get, path = "/v1/keypairs/{keypair}", tag = "keypairs",
+    params(("keypair", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Keypair),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show(
+    call: Call,
+    Path(keypair): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let keypair: &Keypair = call.find(Action::KeypairRead, &keypair, query.project.as_deref())?;
+    call.one(Subject::Keypair(keypair.id), &view::keypair(&call.state, keypair))
+}
+
+/// A new keypair: the public half of one.
+#[utoipa::path(post, path = "/v1/keypairs", tag = "keypairs", request_body = v1::KeypairCreate,
+    responses(
+        (status = 201, body = v1::Keypair),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn create(mut call: Call, Body(body): Body<v1::KeypairCreate>) -> Answer {
+    let mut invalid = Invalid::default();
+    let project = call.project_for(Action::KeypairManage, body.project.as_deref());
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
+    if let Some(project) = project {
+        call.may(Action::KeypairManage, Scope::Project(project))?;
+    }
+    let id = invalid.id(body.id.as_deref(), KeypairId(call.made_id()));
+    let name = invalid.name("name", &body.name);
+    let key = invalid.take("public_key", public_key(&body.public_key));
+    invalid.finish()?;
+    let (id, public_key) = (valid(id), valid(key).into());
+    let command = CreateKeypair { id, project: valid(project), name: valid(name), public_key };
+    call.commit(Command::CreateKeypair(command)).await?;
+    call.created(&view::keypair(&call.state, call.made(call.state.tenancy.keypairs.get(&id))?))
+}
+
+/// Delete a keypair. VMs keep the keys that they were made with.
+#[utoipa::path(delete, path = "/v1/keypairs/{keypair}", tag = "keypairs",
+    params(("keypair", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete(
+    mut call: Call,
+    Path(keypair): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let keypair: &Keypair = call.find(Action::KeypairRead, &keypair, query.project.as_deref())?;
+    let id = keypair.id;
+    call.may(Action::KeypairManage, Scope::Project(keypair.project))?;
+    call.commit(Command::DeleteKeypair(DeleteKeypair { id })).await?;
+    call.no_content()
+}

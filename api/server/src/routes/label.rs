@@ -1,0 +1,142 @@
+//! Routes that set labels on the kinds that predate [resources](super::resource) and have no generic change route.
+
+use axum::extract::Path;
+use scp_model::{
+    Subject,
+    image::{Image, Visibility},
+    tenancy::Keypair,
+};
+
+use super::node;
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::Invalid,
+    labels,
+    v1::{self, Problem},
+    view,
+};
+
+pub(super) async fn set(call: &mut Call, subject: Subject, body: &v1::LabelsChange) -> Result<(), Problem> {
+    let mut invalid = Invalid::default();
+    let changes = labels::changes(&body.labels, &mut invalid);
+    invalid.finish()?;
+    call.labels = changes;
+    call.commit_labels(subject).await
+}
+
+/// Set labels of an image, or take them away.
+#[utoipa::path(patch, path = "/v1/images/{image}", tag = "images", request_body = v1::LabelsChange,
+    params(("image", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Image),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn image(
+    mut call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    let id = image.id;
+    let action = match image.visibility {
+        Visibility::Public => Action::ImagePublish,
+        Visibility::Private => Action::ImageManage,
+    };
+    call.may(action, Scope::Project(image.project))?;
+    set(&mut call, Subject::Image(id), &body).await?;
+    let image = call.made(call.state.compute.images.get(&id))?;
+    call.one(Subject::Image(id), &view::image(&call.state, image))
+}
+
+/// Set labels of a keypair, or take them away.
+#[utoipa::path(patch, path = "/v1/keypairs/{keypair}", tag = "keypairs", request_body = v1::LabelsChange,
+    params(("keypair", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Keypair),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn keypair(
+    mut call: Call,
+    Path(keypair): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let keypair: &Keypair = call.find(Action::KeypairRead, &keypair, query.project.as_deref())?;
+    let id = keypair.id;
+    call.may(Action::KeypairManage, Scope::Project(keypair.project))?;
+    set(&mut call, Subject::Keypair(id), &body).await?;
+    let keypair = call.made(call.state.tenancy.keypairs.get(&id))?;
+    call.one(Subject::Keypair(id), &view::keypair(&call.state, keypair))
+}
+
+/// Set labels of a project, or take them away.
+#[utoipa::path(patch, path = "/v1/projects/{project}", tag = "tenancy", request_body = v1::LabelsChange,
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::Project),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn project(
+    mut call: Call,
+    Path(project): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let id = call.find_project(&project)?.id;
+    call.may(Action::ProjectManage, Scope::City)?;
+    set(&mut call, Subject::Project(id), &body).await?;
+    let project = call.made(call.state.tenancy.projects.get(&id))?;
+    call.one(Subject::Project(id), &view::project(&call.state, project))
+}
+
+/// Set labels of a node, or take them away.
+#[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes", request_body = v1::LabelsChange,
+    params(("node", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn server(
+    mut call: Call,
+    Path(node): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    let id = node::find(&call, &node)?;
+    call.may(Action::NodeManage, Scope::City)?;
+    set(&mut call, Subject::Node(id), &body).await?;
+    node::shown(&call, id)
+}
+
+/// Set labels of a flavor, or take them away.
+#[utoipa::path(patch, path = "/v1/flavors/{flavor}", tag = "flavors", request_body = v1::LabelsChange,
+    operation_id = "label_flavor", params(("flavor", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Flavor),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn flavor(
+    mut call: Call,
+    Path(flavor): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    call.may(Action::FlavorManage, Scope::City)?;
+    let id = call.state.find_flavor(&flavor).ok_or_else(|| Problem::not_found("flavor", &flavor))?.id;
+    set(&mut call, Subject::Flavor(id), &body).await?;
+    let flavor = call.made(call.state.compute.flavors.get(&id))?;
+    call.one(Subject::Flavor(id), &view::flavor(&call.state, flavor))
+}
+
+/// Set labels of a department, or take them away.
+#[utoipa::path(patch, path = "/v1/departments/{department}", tag = "tenancy", request_body = v1::LabelsChange,
+    operation_id = "label_department", params(("department", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Department),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn department(
+    mut call: Call,
+    Path(department): Path<String>,
+    Body(body): Body<v1::LabelsChange>,
+) -> Answer {
+    call.may(Action::DepartmentManage, Scope::City)?;
+    let id = call.find_department(&department)?.id;
+    set(&mut call, Subject::Department(id), &body).await?;
+    let department = call.made(call.state.tenancy.departments.get(&id))?;
+    call.one(Subject::Department(id), &view::department(&call.state, department))
+}

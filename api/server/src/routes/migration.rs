@@ -1,0 +1,75 @@
+//! Live migration of VMs.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, Epoch, NodeId, Subject, VmId,
+    migration::{MigrateVm, MigrationStep},
+    vm::Vm,
+};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    v1::{self, Problem},
+    view,
+};
+
+/// Move it to another node while it runs. The VM's `migration` shows the progress.
+#[utoipa::path(post, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    request_body = v1::VmMigrate,
+    responses(
+        (status = 200, body = v1::Vm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn migrate_vm(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::VmMigrate>,
+) -> Answer {
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    call.may(Action::NodeManage, Scope::City)?;
+    let (id, to) = (vm.id, destination(&call, vm, body.to.as_deref())?);
+    commit(call, id, MigrationStep::Begin { to }).await
+}
+
+/// Cancel its live migration. Refused once the destination has taken over.
+#[utoipa::path(delete, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Vm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn cancel_migration(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    call.may(Action::NodeManage, Scope::City)?;
+    let (id, epoch) = (vm.id, vm.migration().map_or(Epoch(0), |migration| migration.epoch));
+    commit(call, id, MigrationStep::Cancel { epoch, why: "it was cancelled".into() }).await
+}
+
+fn destination(call: &Call, vm: &Vm, wanted: Option<&str>) -> Result<NodeId, Problem> {
+    let mut invalid = Invalid::default();
+    let in_progress = vm.control.migration.as_ref().filter(|migration| migration.is_in_progress());
+    let node = match (wanted, in_progress) {
+        (Some(text), _) => invalid.take(
+            "to",
+            call.state.find_node(text).map(|node| node.id).ok_or_else(|| Unusable::missing("node", text)),
+        ),
+        // The state refuses it, or recognises a repeated request.
+        (None, Some(migration)) => Some(migration.to),
+        (None, None) => {
+            let refusal = |why: String| Unusable::from(format!("{} cannot move live: {why}", vm.spec.name));
+            invalid.take("vm", call.state.migration_target(vm).map_err(refusal))
+        }
+    };
+    invalid.finish()?;
+    Ok(valid(node))
+}
+
+async fn commit(mut call: Call, vm: VmId, step: MigrationStep) -> Answer {
+    call.commit(Command::MigrateVm(MigrateVm { vm, step })).await?;
+    call.one(Subject::Vm(vm), &view::vm(&call.state, call.made(call.state.compute.vms.get(&vm))?))
+}

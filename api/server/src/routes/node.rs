@@ -1,0 +1,239 @@
+//! Nodes and join tokens.
+
+use axum::extract::Path;
+use scp_cluster::{
+    ClusterError, LeftVms,
+    requests::{QUICK, Reboot},
+};
+use scp_model::{
+    Command, Digest, JoinTokenId, NodeId, Subject,
+    command::{CreateJoinToken, DrainNode, RemoveNode, RevokeJoinToken, SetNodeSchedulable},
+};
+use sha2::Digest as _;
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    errors::release_node,
+    invalid::{Invalid, valid},
+    page::{ByProject, Filter, NoPhase},
+    v1::{self, JOIN_TOKEN_LIFETIME_S_DEFAULT, JOIN_TOKEN_LIFETIME_S_MAX, Problem},
+    view,
+};
+
+pub(super) fn find(call: &Call, text: &str) -> Result<NodeId, Problem> {
+    call.may(Action::NodeRead, Scope::City)?;
+    call.state.find_node(text).map(|node| node.id).ok_or_else(|| Problem::not_found("node", text))
+}
+
+pub(super) fn shown(call: &Call, node: NodeId) -> Answer {
+    let known = call.made(call.state.nodes.get(&node))?;
+    let live = call.cluster().live_nodes();
+    let view = view::node(&call.state, &call.cluster().agreement(), known, live.get(&node));
+    call.one(Subject::Node(node), &view)
+}
+
+/// The servers of the city.
+#[utoipa::path(get, path = "/v1/nodes", tag = "nodes", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::Node>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let filter: Filter<NodeId, v1::NodePhase> = Filter::new(&call, &query, ByProject::No)?;
+    let (agreement, live) = (call.cluster().agreement(), call.cluster().live_nodes());
+    let keep = |node: &scp_model::node::Node| {
+        filter.keeps(Subject::Node(node.id), &node.profile.name, None)
+            && filter.phase.is_none_or(|wanted| wanted == view::node_phase(node))
+    };
+    call.ok(&filter
+        .page(&call.state.nodes, keep, |node| view::node(&call.state, &agreement, node, live.get(&node.id))))
+}
+
+/// One server.
+#[utoipa::path(get, path = "/v1/nodes/{node}", tag = "nodes", params(("node", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show(call: Call, Path(node): Path<String>) -> Answer {
+    let node = find(&call, &node)?;
+    shown(&call, node)
+}
+
+/// No new placements go there.
+#[utoipa::path(post, path = "/v1/nodes/{node}/cordon", tag = "nodes", params(("node", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn cordon(call: Call, Path(node): Path<String>) -> Answer {
+    set_schedulable(call, &node, Schedulable::No).await
+}
+
+/// New placements may go there again; ends a drain.
+#[utoipa::path(post, path = "/v1/nodes/{node}/uncordon", tag = "nodes", params(("node", description = "id or name")),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn uncordon(call: Call, Path(node): Path<String>) -> Answer {
+    set_schedulable(call, &node, Schedulable::Yes).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Schedulable {
+    Yes,
+    No,
+}
+
+async fn set_schedulable(mut call: Call, node: &str, schedulable: Schedulable) -> Answer {
+    let node = find(&call, node)?;
+    call.may(Action::NodeManage, Scope::City)?;
+    let schedulable = schedulable == Schedulable::Yes;
+    call.commit(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable })).await?;
+    shown(&call, node)
+}
+
+/// What would become of what is there if it were drained now. Changes nothing.
+#[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node", description = "id or name")),
+    responses(
+        (status = 200, body = v1::DrainPreview),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn preview_drain(call: Call, Path(node): Path<String>) -> Answer {
+    let node = find(&call, &node)?;
+    let staying = call.cluster().staying(&call.state, node);
+    call.ok(&view::drain_preview(&call.state, node, staying, call.names()))
+}
+
+/// Move its VMs away, and place no new ones there.
+#[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes",
+    params(("node", description = "id or name"), v1::NodeDrainQuery),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn drain(
+    mut call: Call,
+    Path(node): Path<String>,
+    Params(query): Params<v1::NodeDrainQuery>,
+) -> Answer {
+    let node = find(&call, &node)?;
+    call.may(Action::NodeManage, Scope::City)?;
+    let keeps_data = query.keep_data && call.state.level >= scp_model::Level::FOURTH;
+    call.commit(Command::DrainNode(DrainNode { node, keeps_data })).await?;
+    shown(&call, node)
+}
+
+/// Restart the server itself. Drain it before: VMs that are there are ended with it.
+#[utoipa::path(post, path = "/v1/nodes/{node}/restart", tag = "nodes",
+    params(("node", description = "id or name"), v1::NodeRestartQuery),
+    responses(
+        (status = 200, body = v1::Node),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn restart(
+    call: Call,
+    Path(node): Path<String>,
+    Params(query): Params<v1::NodeRestartQuery>,
+) -> Answer {
+    let node = find(&call, &node)?;
+    call.may(Action::NodeManage, Scope::City)?;
+    let vms = if query.leave_vms { LeftVms::Wait } else { LeftVms::StartElsewhere };
+    call.cluster().call(node, Reboot { vms }, QUICK).await?.map_err(ClusterError::refused)?;
+    shown(&call, node)
+}
+
+/// End its membership; with force, of one that is down and will not come back.
+#[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
+    params(("node", description = "id or name"), v1::NodeRemoveQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn remove(
+    mut call: Call,
+    Path(node): Path<String>,
+    Params(query): Params<v1::NodeRemoveQuery>,
+) -> Answer {
+    call.may(Action::NodeManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let node = find(&call, &node)?;
+    let name = view::node_reference(&call.state, node).name;
+    let removed = call.commit(Command::RemoveNode(RemoveNode { node, force: query.force })).await;
+    removed.map_err(|problem| match (problem.code == Code::InUse.text(), call.state.hold(node)) {
+        (true, Some(hold)) => problem.remedy(release_node(&name, hold)),
+        (true, None) | (false, _) => problem,
+    })?;
+    call.no_content()
+}
+
+/// Join tokens that were made and not revoked.
+#[utoipa::path(get, path = "/v1/join-tokens", tag = "nodes", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::JoinToken>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    call.may(Action::JoinTokenManage, Scope::City)?;
+    for (field, filter) in [("name", &query.name), ("search", &query.search)] {
+        if filter.is_some() {
+            return Err(Problem::invalid_field(field, "does not apply here"));
+        }
+    }
+    let filter: Filter<JoinTokenId, NoPhase> = Filter::new(&call, &query, ByProject::No)?;
+    call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))
+}
+
+/// A token with which one server may join, once. Its secret is told in this answer only.
+#[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", request_body = v1::JoinTokenCreate,
+    responses(
+        (status = 201, body = v1::JoinTokenCreated),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinTokenCreate>) -> Answer {
+    call.may(Action::JoinTokenManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let id = invalid.id(body.id.as_deref(), JoinTokenId(call.made_id()));
+    let lifetime_s = invalid.number(
+        "lifetime_s",
+        body.lifetime_s,
+        JOIN_TOKEN_LIFETIME_S_DEFAULT,
+        60..=JOIN_TOKEN_LIFETIME_S_MAX,
+    );
+    invalid.finish()?;
+    let id = valid(id);
+    let secret: [u8; 16] = rand::random();
+    let secret_digest = Digest(sha2::Sha256::digest(secret).into());
+    let expires_at = call.cluster().now().max(call.state.time).plus_ms(lifetime_s * 1000);
+    let command = CreateJoinToken { id, secret_digest, expires_at };
+    call.commit(Command::CreateJoinToken(command)).await?;
+    let token = call.made(call.state.join_tokens.get(&id))?;
+    if token.secret_digest != secret_digest {
+        return Err(Problem::new(
+            Code::SecretTold,
+            format!("join token {id} exists, and its secret was already shown"),
+        )
+        .reason("the secret is not stored, so it cannot be shown again")
+        .remedy(format!("Revoke it (scpctl token delete {id}) and make another.")));
+    }
+    let hint = call.cluster().join_hint();
+    call.created(&v1::JoinTokenCreated {
+        id: id.to_string(),
+        token: call.cluster().join_token_text(id, &secret),
+        join_address: hint.mesh_address.to_string(),
+        expires_at: token.expires_at.into(),
+        needs_approval: call.state.needs_approval(token),
+    })
+}
+
+/// Take a join token back.
+#[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", params(("token", description = "id")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn revoke_join_token(mut call: Call, Path(token): Path<String>) -> Answer {
+    call.may(Action::JoinTokenManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let id: JoinTokenId = token.parse().map_err(|_| Problem::not_found("join_token", &token))?;
+    call.commit(Command::RevokeJoinToken(RevokeJoinToken { id })).await?;
+    call.no_content()
+}

@@ -1,0 +1,110 @@
+//! Routes that send a real request to one service.
+
+use axum::extract::Path;
+use scp_cluster::{full_disks::nearly_full, probe::Recency};
+use scp_model::{Kind, vm::Vm};
+
+use crate::{
+    authorize::Action,
+    body::Params,
+    call::{Answer, Call},
+    probes::{Prober, Service, plan, result},
+    v1::{self, Problem, ServiceState},
+};
+
+/// Request the application's health check through the router, and probe its databases and shares.
+#[utoipa::path(get, path = "/v1/apps/{name}/probe", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ProbeResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn probe_app(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    probe_resource(&call, Kind::App, &name, &query).await
+}
+
+/// Commit a test write through the database's proxy.
+#[utoipa::path(get, path = "/v1/databases/{name}/probe", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ProbeResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn probe_database(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    probe_resource(&call, Kind::Database, &name, &query).await
+}
+
+/// Probe the server of a share or of an iSCSI export. Any other volume is `stopped`.
+#[utoipa::path(get, path = "/v1/volumes/{name}/probe", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ProbeResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn probe_volume(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    probe_resource(&call, Kind::Volume, &name, &query).await
+}
+
+/// Check that the guest runs, and send a request to each of its volumes.
+#[utoipa::path(get, path = "/v1/vms/{vm}/probe", tag = "vms",
+    params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ProbeResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn probe_vm(
+    call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    probe(&call, plan::vm(&call.state, vm, call.cluster().now())).await
+}
+
+async fn probe_resource(call: &Call, kind: Kind, name: &str, query: &v1::OneQuery) -> Answer {
+    let key = call.find_resource(kind, name, query.project.as_deref())?.key();
+    probe(call, plan::resource(&call.state, key, call.cluster().now())).await
+}
+
+async fn probe(call: &Call, service: Option<Service>) -> Answer {
+    let checked =
+        Prober::new(call.cluster(), &call.state, Recency::Now).check(Vec::from_iter(service)).await.pop();
+    call.ok(&checked
+        .map_or_else(|| result(ServiceState::Stopped, "it is not meant to be running"), |it| it.result))
+}
+
+/// Marks the running VMs that wait for a disk. Lists are frequent, so only a full disk or a damaged block causes probes.
+pub(super) async fn mark_blocked(call: &Call, vms: &mut [v1::Vm]) {
+    let (state, cluster) = (&call.state, call.cluster());
+    let is_running = |vm: &&v1::Vm| vm.phase == v1::VmPhase::Running && !vm.node_down;
+    if !vms.iter().any(|vm| is_running(&vm)) {
+        return;
+    }
+    let has_full_disk = !nearly_full(state, &cluster.live_nodes()).is_empty();
+    let has_damage = |vm: &Vm| {
+        let volumes = state.volumes_of(vm.id).filter_map(|(volume, _)| state.storage.volumes.get(&volume.id));
+        volumes.flat_map(|status| status.replicas.values()).any(|replica| replica.storage.damaged_blocks > 0)
+    };
+    let suspects: Vec<Service> = vms
+        .iter()
+        .filter(is_running)
+        .filter_map(|vm| state.compute.vms.get(&vm.id.parse::<scp_model::VmId>().ok()?))
+        .filter(|vm| has_full_disk || has_damage(vm))
+        .filter_map(|vm| plan::vm(state, vm, cluster.now()))
+        .collect();
+    for checked in Prober::new(cluster, state, Recency::Seconds).check(suspects).await {
+        if checked.result.state == ServiceState::Down
+            && let Some(vm) = vms.iter_mut().find(|vm| vm.id == checked.service.id)
+        {
+            vm.blocked = Some(checked.result.reason);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The record of processing activities (GDPR, article 30), derived from the state.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Kind, Subject, Timestamp,
+    backup::{BackupSchedule, Every},
+    database::BACKUP_RETENTION_MS,
+    residency::Day,
+    resource::{Of, Resource},
+    tenancy::Project,
+    treaty::{Question, Treaty},
+};
+use scp_state::State;
+
+use super::residency::said;
+use crate::{
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    health::count,
+    v1::{self, Problem},
+    view,
+};
+
+const DAY_S: u64 = 24 * 3600;
+
+/// The record of processing activities: for each project its purposes, systems, classes of data, locations and retention.
+#[utoipa::path(get, path = "/v1/processing", tag = "residency", params(v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ProcessingRecord),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_processing(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
+    let places = said(&call, &v1::WhereQuery { project: query.project, ..Default::default() })?;
+    let is_shown = |project: &&Project| {
+        places.project.as_ref().is_none_or(|wanted| wanted.id == project.id.to_string())
+            && call.allowed(Action::WhereRead, Scope::Project(project.id))
+    };
+    let projects = call.state.tenancy.projects.values().filter(is_shown);
+    let mut activities: Vec<_> = projects.map(|project| activity(&call.state, project, &places)).collect();
+    activities.sort_by(|a, b| (&a.department, &a.project.name).cmp(&(&b.department, &b.project.name)));
+    let v1::Where { city, country, controller, answered_at, .. } = places;
+    call.ok(&v1::ProcessingRecord { city, country, controller, answered_at, activities })
+}
+
+fn activity(state: &State, project: &Project, places: &v1::Where) -> v1::ProcessingActivity {
+    let reference = view::project_reference(state, project.id);
+    let own =
+        || places.holdings.iter().filter(|it| it.project.as_ref().is_some_and(|it| it.id == reference.id));
+    let known = own().filter(|it| it.country != v1::COUNTRY_UNKNOWN);
+    let locations: BTreeSet<String> =
+        known.map(|it| format!("{} ({})", it.country, it.legal_basis)).collect();
+    let outside = own().filter_map(|it| {
+        Some(format!("{} {}, {}", it.kind.replace('_', " "), it.name, it.outside.as_ref()?.place))
+    });
+    let rules = state.residency.projects.get(&project.id).map(|it| it.rules.clone()).unwrap_or_default();
+    let notes = state.tenancy.annotations.get(&Subject::Project(project.id));
+    v1::ProcessingActivity {
+        department: state
+            .name_of(Subject::Department(project.department))
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+        purposes: notes.map(|it| it.description.clone()).filter(|text| !text.is_empty()),
+        legal_basis: notes.and_then(|it| it.metadata.get("legal-basis").cloned()),
+        systems: systems(state, project),
+        data_classes: rules.classes.iter().map(ToString::to_string).collect(),
+        policy: rules.policy.clauses.iter().map(|clause| clause.sentence()).collect(),
+        locations: locations.into_iter().collect(),
+        outside_copies: outside.collect(),
+        partner_cities: partners(state, project, places.answered_at.0),
+        mail_relay: state
+            .app_settings()
+            .mail
+            .as_ref()
+            .filter(|_| resources(state, project, Kind::App).next().is_some())
+            .map(|relay| scp_model::app::settings::without_login(&relay.url)),
+        retention: retention(state, project, places.answered_at.0),
+        last_test_restores: test_restores(state, project),
+        project: reference,
+    }
+}
+
+fn resources<'a>(state: &'a State, project: &'a Project, kind: Kind) -> impl Iterator<Item = &'a Resource> {
+    state.resources_of(kind).filter(|it| it.project == Some(project.id) && !it.is_trashed())
+}
+
+fn systems(state: &State, project: &Project) -> Vec<String> {
+    let vms = state.compute.vms.values().filter(|vm| vm.spec.project == project.id);
+    let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
+    let others = kinds.flat_map(|kind| resources(state, project, kind)).map(|it| Subject::Resource(it.key()));
+    let all: BTreeSet<String> =
+        vms.map(|vm| Subject::Vm(vm.id)).chain(others).map(|it| state.title(it)).collect();
+    all.into_iter().collect()
+}
+
+/// A suspended treaty counts: it can be resumed at any time.
+fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
+    let partners = state.each::<Treaty>().filter(|(city, treaty)| {
+        let may_see = now < treaty.until
+            && treaty.questions.contains(&Question::Projects)
+            && state.class_of_project(project.id) <= treaty.data
+            && state.forbids_project(project.id, treaty.country, now).is_none();
+        may_see || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
+    });
+    let phrase = |(city, treaty): (&Resource, &Treaty)| {
+        let (basis, until) = (state.law_in(treaty.country).basis.at(now), Day::of(treaty.until));
+        format!(
+            "{} in {} ({basis}), controller {}, until {until}",
+            city.name, treaty.country, treaty.controller
+        )
+    };
+    partners.map(phrase).collect()
+}
+
+fn schedules<'a>(
+    state: &'a State,
+    project: &'a Project,
+) -> impl Iterator<Item = (&'a Resource, &'a BackupSchedule)> {
+    resources(state, project, Kind::BackupSchedule).filter_map(|it| Some((it, BackupSchedule::of(&it.spec)?)))
+}
+
+fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
+    let days = |seconds: u64| count(seconds.div_ceil(DAY_S) as usize, "day");
+    let trash = format!("trash: {}", days(state.trash_retention_s(project.id)));
+    let databases = resources(state, project, Kind::Database).next();
+    let databases = databases.map(|_| format!("backups of databases: {}", days(BACKUP_RETENTION_MS / 1000)));
+    let schedules = schedules(state, project).map(|(it, schedule)| {
+        let unit = match schedule.every {
+            Every::Hour => "hour",
+            Every::Day => "day",
+            Every::Week => "week",
+        };
+        format!("backup schedule {}: {}", it.name, count(schedule.keep.into(), unit))
+    });
+    let vaults = state.residency.vaults.iter();
+    let vaults =
+        vaults.filter(|(city, _)| state.bars_from_vault(city, Subject::Project(project.id), now).is_none());
+    let vaults = vaults.map(|(city, vault)| {
+        let keep_s = vault.settings.keep_s;
+        format!("backups in {city}: {}, at most {}", days(keep_s), days(keep_s + keep_s / 2))
+    });
+    std::iter::once(trash).chain(databases).chain(schedules).chain(vaults).collect()
+}
+
+fn test_restores(state: &State, project: &Project) -> Vec<String> {
+    let day = |at: Option<Timestamp>| {
+        at.filter(|at| at.0 > 0).map_or_else(|| "never".into(), |at| Day::of(at).to_string())
+    };
+    let databases = resources(state, project, Kind::Database).map(|it| {
+        let checked_at = state.storage.databases.get(&it.id).map(|status| status.backup.checked_at);
+        format!("database {}: {}", it.name, day(checked_at))
+    });
+    let volumes =
+        schedules(state, project).flat_map(|(_, schedule)| &schedule.volumes).map(|(id, backups)| {
+            let volume = Subject::Resource(scp_model::ResourceKey { kind: Kind::Volume, id: *id });
+            format!("{}: {} (read back and compared)", state.title(volume), day(backups.checked_at))
+        });
+    databases.chain(volumes).collect()
+}

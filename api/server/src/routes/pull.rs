@@ -1,0 +1,210 @@
+//! Image transfer between cities: serves public images to other cities piece by piece, and pulls theirs the same way.
+//!
+//! A piece is a chunk of the file or the list of all chunks, and is named by its digest. The receiver therefore verifies each
+//! piece, and requests a lost piece again from whichever server responds.
+
+use std::{io, time::Duration};
+
+use axum::{
+    body::{Bytes, to_bytes},
+    extract::Path,
+    http::HeaderMap,
+    response::IntoResponse,
+};
+use futures::{Stream, StreamExt, stream};
+use scp_cluster::{CityQuestion, ClusterError, chunks};
+use scp_model::{
+    Digest, Level, Name, ProjectId, Rejection, Subject,
+    image::{CHUNK_BYTES, Image, ImageContent, Origin, Visibility},
+    residency::DataClass,
+};
+use sha2::{Digest as _, Sha256};
+use tokio::time::sleep;
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    cities::{asked_by, refusal, treaty_in_force},
+    problem::Code,
+    v1::{self, Problem},
+};
+
+/// Chunks on their way at once: they fill a link of 1 Gbit/s to another country.
+const AHEAD: usize = 4;
+/// How often a piece is asked for before the copy is given up.
+const ATTEMPTS: u32 = 5;
+const PAUSE: Duration = Duration::from_secs(2);
+/// A treaty counts questions by the minute, and a large image has more pieces than that: the attempts outlast one.
+const PAUSE_AT_LIMIT: Duration = Duration::from_secs(20);
+
+/// A piece of an image: its list of chunks, or one of them, by digest.
+#[utoipa::path(get, path = "/v1/images/{image}/pieces/{digest}", tag = "images",
+    params(("image", description = "id or name"), ("digest", description = "SHA-256 in hex"), v1::OneQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn piece(
+    call: Call,
+    Path((image, digest)): Path<(String, String)>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
+    // It may be a snapshot: its bytes are for those who may read a volume's.
+    if image.visibility == Visibility::Private {
+        call.may(Action::ImageManage, Scope::Project(image.project))?;
+    }
+    call.may_copy(image.id)?;
+    call.may_pass_here(Subject::Image(image.id))?;
+    let not_of_it = || Problem::not_found("piece", &digest);
+    let wanted: Digest = digest.parse().map_err(|_| not_of_it())?;
+    let list = call.cluster().image_piece(image, image.content.manifest).await?;
+    if wanted == image.content.manifest {
+        // Once for the image: whoever copies it begins with the list.
+        call.export(Subject::Image(image.id)).await?;
+        return Ok(call.stamp(list.into_response()));
+    }
+    call.may_read(scp_model::command::Access::Export, Subject::Image(image.id)).await?;
+    // Nothing else that the store keeps is given away.
+    if !chunks(&list).any(|chunk| chunk == wanted) {
+        return Err(not_of_it());
+    }
+    let bytes = call.cluster().image_piece(image, wanted).await?;
+    Ok(call.stamp(bytes.into_response()))
+}
+
+/// An image of another city, and how it is asked for there.
+struct Source {
+    call: Call,
+    city: Name,
+    image: String,
+    headers: HeaderMap,
+}
+
+/// `CITY:IMAGE`
+pub(super) fn origin(text: &str) -> Result<Origin, Problem> {
+    let unread = || Problem::invalid_field("from", "is CITY:IMAGE, for example valladolid:debian-12");
+    let (city, image) = text.split_once(':').ok_or_else(unread)?;
+    let name = |text: &str| Name::new(text.trim()).map_err(|_| unread());
+    Ok(Origin { city: name(city)?, image: name(image)?, class: None })
+}
+
+/// Takes in an image of another city, and notes its class in `origin`.
+pub(super) async fn take(
+    call: &Call,
+    origin: &mut Origin,
+    image: scp_model::ImageId,
+    project: ProjectId,
+) -> Result<ImageContent, Problem> {
+    treaty_in_force(call, &origin.city).await?;
+    call.asks_abroad(origin.city.clone(), format!("/v1/images/{}", origin.image)).await?;
+    let source = Source {
+        city: origin.city.clone(),
+        image: origin.image.to_string(),
+        headers: asked_by(call, &HeaderMap::new())?,
+        call: call.clone(),
+    };
+    let about = source.ask(&[]).await?;
+    let about: v1::Image = serde_json::from_slice(&about).map_err(|_| broken("its answer makes no sense"))?;
+    if about.visibility != v1::Visibility::Public {
+        return Err(Problem::invalid_field("from", "is not a public image there"));
+    }
+    origin.class = kept_class(call, &about, project)?;
+    let list =
+        source.piece(about.manifest.parse().map_err(|_| broken("its release gives no images away"))?).await?;
+    let wanted: Vec<Digest> = chunks(&list).collect();
+    if wanted.len() as u64 != about.size_bytes.div_ceil(CHUNK_BYTES) {
+        return Err(broken("the list of chunks is not as long as the image"));
+    }
+    let bytes = Box::pin(source.contents(wanted));
+    let content = match about.format {
+        // It may be a copy of a disk, whose guest can write any header.
+        v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,
+        v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => call.cluster().take_image(image, bytes).await?,
+    };
+    if content.digest.to_string() != about.digest {
+        return Err(broken("the bytes are not those of the image"));
+    }
+    Ok(content)
+}
+
+/// The class that the copy keeps, unless it is public. Checked before the other city gives anything away.
+fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Option<DataClass>, Problem> {
+    let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
+    let class = class.map_err(|_| broken("its data class is unknown here"))?;
+    let Some(class) = class.filter(|class| *class > DataClass::Public) else { return Ok(None) };
+    if call.state.level < Level::THIRD {
+        let (needed, level) = (Level::THIRD, call.state.level);
+        return Err(ClusterError::LevelTooLow { needed, level, behind: Vec::new() }.into());
+    }
+    let here = call.state.nodes.get(&call.cluster().node());
+    match here.map_or(Ok(()), |here| call.state.accepts_class(project, class, here)) {
+        Ok(()) => Ok(Some(class)),
+        Err(rejection @ Rejection::Invalid { .. }) => {
+            let name = call.state.name_of(Subject::Project(project)).map(Name::to_string).unwrap_or_default();
+            let remedy = format!(
+                "Pull it into another project, or declare the class: scpctl project policy {name} --class public,{class}"
+            );
+            Err(Problem::from(rejection).remedy(remedy))
+        }
+        Err(rejection) => Err(rejection.into()),
+    }
+}
+
+/// Asked again, the other city would say the same.
+fn is_final(problem: &Problem) -> bool {
+    [Code::NoTreaty, Code::NotFound, Code::DataForbidden].iter().any(|code| problem.code == code.text())
+}
+
+fn broken(why: &str) -> Problem {
+    Problem::new(Code::BadContent, format!("the other city's image cannot be copied: {why}"))
+}
+
+impl Source {
+    async fn ask(&self, below: &[&str]) -> Result<Bytes, Problem> {
+        let path = [&["/v1/images", &encoded(&self.image)], below].concat().join("/");
+        // For each piece: a copy takes minutes, and ends with its treaty.
+        let treaty = treaty_in_force(&self.call, &self.city).await?;
+        let question = CityQuestion { treaty, path, headers: self.headers.clone() };
+        let answer = self.call.cluster().ask_city(question).await?;
+        if !answer.status().is_success() {
+            return Err(refusal(answer).await);
+        }
+        let bytes = to_bytes(answer.into_body(), 2 * CHUNK_BYTES as usize).await;
+        bytes.map_err(|_| broken("the answer broke off"))
+    }
+
+    /// One piece, whole and checked. Links break; only what is refused for good is not asked for again.
+    async fn piece(&self, digest: Digest) -> Result<Bytes, Problem> {
+        let mut attempt = 1;
+        loop {
+            let problem = match self.ask(&["pieces", &digest.to_string()]).await {
+                Ok(bytes) if Sha256::digest(&bytes)[..] == digest.0 => return Ok(bytes),
+                Ok(_) => broken("a chunk is damaged"),
+                Err(problem) if is_final(&problem) => return Err(problem),
+                Err(problem) => problem,
+            };
+            if attempt == ATTEMPTS {
+                return Err(problem);
+            }
+            attempt += 1;
+            sleep(if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE }).await;
+        }
+    }
+
+    fn contents(self, chunks: Vec<Digest>) -> impl Stream<Item = io::Result<Bytes>> + Send {
+        let source = std::sync::Arc::new(self);
+        let fetched = stream::iter(chunks).map(move |digest| {
+            let source = source.clone();
+            async move { source.piece(digest).await.map_err(|problem| io::Error::other(problem.detail)) }
+        });
+        fetched.buffered(AHEAD)
+    }
+}
+
+/// A segment of a path.
+fn encoded(text: &str) -> String {
+    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
+    let write = |byte: u8| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
+    text.bytes().map(write).collect()
+}

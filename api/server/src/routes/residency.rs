@@ -1,0 +1,251 @@
+//! Routes for data residency: permitted and actual data locations.
+
+use std::str::FromStr;
+
+use axum::extract::Path;
+use scp_client::signed::{self, Said};
+use scp_model::{
+    Command, Country, Kind, ResourceKey, Subject, Timestamp,
+    command::{ConfirmErasure, SetController, SetDataClass, SetDataRules, SetLegalBasis},
+    residency::{DataRules, LegalBasis, Policy},
+    tenancy::Project,
+};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    problem::Code,
+    v1::{self, Problem, WHERE_ENTRIES_MAX},
+    view,
+};
+
+fn told(call: &Call, project: &Project) -> Answer {
+    let shows_data = call.allowed(Action::WhereRead, Scope::Project(project.id));
+    call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
+}
+
+/// What a project says of its data, and what is where it may not be.
+#[utoipa::path(get, path = "/v1/projects/{project}/data-rules", tag = "residency",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::ProjectData),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_data_rules(call: Call, Path(project): Path<String>) -> Answer {
+    told(&call, call.find_project(&project)?)
+}
+
+/// Set a project's classes of data and its policy. Refused while data is where the policy forbids it, unless it is to be
+/// moved first: then the rules come into force when that is done.
+#[utoipa::path(put, path = "/v1/projects/{project}/data-rules", tag = "residency", request_body = v1::DataRulesSet,
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::ProjectData),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_data_rules(
+    mut call: Call,
+    Path(project): Path<String>,
+    Body(body): Body<v1::DataRulesSet>,
+) -> Answer {
+    let project = call.find_project(&project)?.id;
+    call.may(Action::ProjectManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let classes = invalid.take("classes", all_of(&body.classes));
+    let clauses = invalid.take("policy", all_of(&body.policy));
+    invalid.finish()?;
+    let rules = DataRules { classes: valid(classes), policy: Policy { clauses: valid(clauses) } };
+    if let Some(meant) = view::countries_in(&rules).find_map(|country| call.state.misnomer(country)) {
+        return Err(Problem::invalid_field("policy", meant));
+    }
+    let set = SetDataRules { project, rules, moves_data: body.move_data };
+    call.commit(Command::SetDataRules(Box::new(set))).await?;
+    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
+}
+
+fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::Err> {
+    texts.iter().map(|text| text.parse()).collect()
+}
+
+/// Say how sensitive a VM, an image, a volume or a database is. Refused while it is where that forbids it.
+#[utoipa::path(put, path = "/v1/projects/{project}/data-class", tag = "residency", request_body = v1::DataClassSet,
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::ProjectData),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_data_class(
+    mut call: Call,
+    Path(project): Path<String>,
+    Body(body): Body<v1::DataClassSet>,
+) -> Answer {
+    let project = call.find_project(&project)?.id;
+    call.may(Action::DataClassManage, Scope::Project(project))?;
+    let class = body.class.as_deref().map(str::parse).transpose();
+    let mut invalid = Invalid::default();
+    let class = invalid.take("class", class);
+    invalid.finish()?;
+    let state = &call.state;
+    let resource = |kind: Kind| {
+        let found = state.find_resource(kind, Some(project), &body.name)?;
+        Some(Subject::Resource(ResourceKey { kind, id: found.id }))
+    };
+    let subject = match body.kind.as_str() {
+        "vm" => state.find_vm(project, &body.name).map(|vm| Subject::Vm(vm.id)),
+        "image" => {
+            let image = state.find_image(project, &body.name).filter(|image| image.project == project);
+            image.map(|image| Subject::Image(image.id))
+        }
+        "volume" => resource(Kind::Volume),
+        "database" => resource(Kind::Database),
+        "app" => resource(Kind::App),
+        _ => return Err(Problem::invalid_field("kind", "is vm, image, volume or database")),
+    };
+    let subject = subject.ok_or_else(|| Problem::not_found(&body.kind, &body.name))?;
+    call.commit(Command::SetDataClass(SetDataClass { subject, class: valid(class) })).await?;
+    told(&call, call.made(call.state.tenancy.projects.get(&project))?)
+}
+
+/// The law in each country in which the city has nodes, or for which an administrator has set it.
+#[utoipa::path(get, path = "/v1/legal-bases", tag = "residency",
+    responses(
+        (status = 200, body = v1::List<v1::LegalBasis>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_legal_bases(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let state = &call.state;
+    let countries = state
+        .nodes
+        .values()
+        .map(|node| node.profile.country)
+        .chain(state.residency.legal_bases.keys().copied());
+    let countries: std::collections::BTreeSet<Country> = countries.collect();
+    let items = countries.into_iter().map(|country| view::legal_basis(state, country)).collect();
+    call.ok(&v1::List { items, next_page_token: None })
+}
+
+/// Set the legal basis for data in a country. It is a fact and never refused: data that may not be there any more is moved.
+#[utoipa::path(put, path = "/v1/legal-bases/{country}", tag = "residency", request_body = v1::LegalBasisSet,
+    params(("country", description = "ISO 3166-1, for example GB")),
+    responses(
+        (status = 200, body = v1::LegalBasis),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_legal_basis(
+    mut call: Call,
+    Path(country): Path<String>,
+    Body(body): Body<v1::LegalBasisSet>,
+) -> Answer {
+    call.may(Action::ProjectManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let country = invalid.take("country", country.parse::<Country>());
+    let basis = invalid.take("basis", body.basis.as_deref().map(str::parse::<LegalBasis>).transpose());
+    invalid.finish()?;
+    let country = valid(country);
+    if let Some(meant) = call.state.misnomer(country).filter(|_| body.basis.is_some()) {
+        return Err(Problem::invalid_field("country", meant));
+    }
+    call.commit(Command::SetLegalBasis(SetLegalBasis { country, basis: valid(basis) })).await?;
+    call.ok(&view::legal_basis(&call.state, country))
+}
+
+/// Everything that holds bytes, with its place: copies of volumes and images, snapshots, databases, backups, VMs, the city's
+/// own log. Of other projects only for administrators and auditors.
+#[utoipa::path(get, path = "/v1/where", tag = "residency", params(v1::WhereQuery),
+    responses(
+        (status = 200, body = v1::Where),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
+    call.ok(&said(&call, &query)?)
+}
+
+/// The same as a text that this node signs. It can be checked without the city: `scpctl verify`.
+#[utoipa::path(get, path = "/v1/where/signed", tag = "residency", params(v1::WhereQuery),
+    responses(
+        (status = 200, body = v1::SignedText),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_where_signed(call: Call, Params(query): Params<v1::WhereQuery>) -> Answer {
+    let said = said(&call, &query)?;
+    let certificate = call.cluster().certificate()?;
+    let text = signed::sign(&Said::Where(said), &certificate, |message| call.cluster().sign(message));
+    call.ok(&v1::SignedText { text })
+}
+
+/// Confirm that copies outside the city's control were erased. They are listed as past from then on, with the caller's name.
+#[utoipa::path(post, path = "/v1/where/erasures", tag = "residency", request_body = v1::ErasureConfirm,
+    responses(
+        (status = 200, body = v1::ErasureConfirm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn confirm_erasure(mut call: Call, Body(body): Body<v1::ErasureConfirm>) -> Answer {
+    call.may(Action::ProjectManage, Scope::City)?;
+    call.commit(Command::ConfirmErasure(ConfirmErasure { copies: body.copies.clone(), node: None })).await?;
+    call.ok(&body)
+}
+
+/// Who answers for the personal data in the city.
+#[utoipa::path(get, path = "/v1/controller", tag = "residency",
+    responses(
+        (status = 200, body = v1::Controller),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_controller(call: Call) -> Answer {
+    call.may(Action::StatusRead, Scope::City)?;
+    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+}
+
+/// Name the controller. It appears in the record of processing and in signed documents.
+#[utoipa::path(put, path = "/v1/controller", tag = "residency", request_body = v1::Controller,
+    responses(
+        (status = 200, body = v1::Controller),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_controller(mut call: Call, Body(body): Body<v1::Controller>) -> Answer {
+    call.may(Action::ProjectManage, Scope::City)?;
+    let controller = super::resource::treaty::controller(body.controller.as_deref().unwrap_or_default());
+    let controller = controller.map_err(|why| Problem::invalid_field("controller", why))?;
+    call.commit(Command::SetController(SetController { controller })).await?;
+    call.ok(&v1::Controller { controller: call.state.residency.controller.clone() })
+}
+
+pub(super) fn said(call: &Call, query: &v1::WhereQuery) -> Result<v1::Where, Problem> {
+    let project = query.project.as_deref().map(|text| call.find_project(text)).transpose()?;
+    if let Some(project) = project {
+        call.may(Action::WhereRead, Scope::Project(project.id))?;
+    }
+    let now = call.cluster().now().max(call.state.time);
+    let mut invalid = Invalid::default();
+    let time = |text: &Option<String>| text.as_deref().map(str::parse::<v1::Time>).transpose();
+    let at = invalid.take("at", time(&query.at));
+    let since = invalid.take("since", time(&query.since));
+    invalid.finish()?;
+    let at = valid(at).map_or(now, |at| at.0);
+    if at > now {
+        return Err(Problem::invalid_field("at", "is in the future"));
+    }
+    let period = view::Period { now, at, since: valid(since).map(|since| since.0) };
+    let wanted = project.map(|project| project.id);
+    let shows = |owner: Option<scp_model::ProjectId>| match owner {
+        // The city's log has every project's names and settings.
+        None => true,
+        Some(owner) => {
+            wanted.is_none_or(|wanted| wanted == owner)
+                && call.allowed(Action::WhereRead, Scope::Project(owner))
+        }
+    };
+    let holdings = view::holdings(&call.state, &period, shows);
+    if holdings.len() > WHERE_ENTRIES_MAX {
+        return Err(Problem::new(Code::TooLarge, format!("these are {} entries", holdings.len()))
+            .remedy("Ask for one project at a time: scpctl where --project PROJECT"));
+    }
+    let city = call.state.city.as_ref().ok_or_else(|| Problem::from(scp_model::Rejection::NotInitialised))?;
+    let may_know = call.allowed(Action::NodeRead, Scope::City);
+    let mut warnings = if may_know { view::warnings(&call.state, now) } else { Vec::new() };
+    warnings.extend(view::ending_transfers(&call.state, now, shows));
+    Ok(v1::Where {
+        controller: call.state.residency.controller.clone(),
+        city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
+        country: city.country.to_string(),
+        at: at.into(),
+        answered_at: now.into(),
+        known_from: call.state.residency.holdings_known_from.max(Timestamp(0)).into(),
+        project: project.map(|project| view::project_reference(&call.state, project.id)),
+        holdings,
+        warnings,
+    })
+}

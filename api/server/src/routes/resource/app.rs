@@ -1,0 +1,305 @@
+//! Applications: what is made of a request.
+
+pub(super) mod access;
+pub(super) mod capacity;
+pub(super) mod catalog;
+pub(super) mod deploy;
+pub(super) mod package;
+mod rollback;
+pub(super) mod settings;
+pub(super) mod stage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    ImageId, Kind, Level, Name,
+    app::{
+        App, Binding, CronJob, MEMORY_MIB, Mount, Program, Runtime, Scale, Template,
+        persistence::{Conflicts, FileAccess, Persistence},
+        serving::Serving,
+    },
+    database::Database,
+    resource::{Resource, Spec},
+    root::{Recipe, Software},
+    sandbox::Power,
+    site::{Route, Site},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served};
+use crate::{
+    call::Call,
+    exposure,
+    invalid::Invalid,
+    v1::{self, NewResource},
+    view,
+};
+
+impl Served for App {
+    type View = v1::App;
+    type Create = v1::AppCreate;
+    type Change = v1::AppChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        view::app(state, state.app(resource.id).expect("an application has its status"))
+    }
+
+    async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
+        if let Some(app) = call.state.app(resource.id) {
+            view.warnings.extend(exposure::of_app(call, app).await);
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let mut app = self.clone();
+        if let Some(number) = body.rollback {
+            app.template = invalid.take("rollback", rollback::template(look.state, self, number))?;
+        }
+        change_template(look, &mut app.template, body, invalid);
+        change_persistence(look, &mut app.template, body, invalid);
+        let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
+        let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };
+        // One bound alone takes the other along.
+        let min = body.min_instances.unwrap_or(scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
+        app.scale = Scale { min, max: body.max_instances.unwrap_or(scale.max.max(min)) };
+        app.power = body
+            .running
+            .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
+        change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
+        if let Some(groups) = &body.security_groups {
+            let found = groups
+                .iter()
+                .map(|text| invalid.take("security_groups", look.find(Kind::SecurityGroup, text)));
+            app.groups = Some(found.flatten().collect());
+        }
+        for name in &body.remove_cron {
+            let job = Name::new(name).ok().and_then(|name| app.cron.remove(&name));
+            invalid.check(job.is_some(), "remove_cron", format!("there is no job {name}"));
+        }
+        for (name, job) in &body.cron {
+            let job = CronJob { schedule: job.schedule.clone(), command: job.command.clone() };
+            app.cron.extend(invalid.take("cron", Name::new(name)).map(|name| (name, job)));
+        }
+        Some(Spec::App(app))
+    }
+}
+
+impl Made for App {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let network = match body.network.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
+        };
+        invalid.check(
+            body.settings.package.is_some(),
+            "package",
+            "is needed: upload one to /v1/packages/{id}",
+        );
+        invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
+        let template = Template {
+            package: ImageId::default(),
+            program: Program::default(),
+            env: BTreeMap::new(),
+            memory_mib: MEMORY_MIB,
+            vcpus: 1,
+            databases: BTreeMap::new(),
+            mounts: Vec::new(),
+            restarts: 0,
+            origin: None,
+            persistence: None,
+        };
+        let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
+        Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
+            .changed(look, &body.settings, invalid)
+    }
+}
+
+fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
+    let (old_package, honoured_image) = (template.package, template.program.honours_image);
+    if let Some(package) =
+        body.package.as_deref().and_then(|id| invalid.take("package", id.parse::<ImageId>()))
+    {
+        template.origin.take_if(|_| template.package != package);
+        template.package = package;
+    }
+    if let Some(origin) = &body.origin {
+        let verified = catalog::verified_origin(look.state, origin, template.package);
+        template.origin = invalid.take("origin", verified).map(Box::new);
+    }
+    if let Some(program) = body.program.as_ref().and_then(|it| invalid.take("program", Program::try_from(it)))
+    {
+        let before = std::mem::take(&mut template.program);
+        let keeps_default =
+            old_package != ImageId::default() && before.runtime == program.runtime && before.root.is_none();
+        let default_root = match program.root {
+            Some(_) => None,
+            None if keeps_default => before.default_root,
+            None => default_root(look.state, program.runtime),
+        };
+        let Program { serving, stated, packages, .. } = before;
+        template.program = Program { serving, stated, default_root, packages, ..program };
+    }
+    change_root(&mut template.program, body, invalid);
+    // An image that release 0.3 has deployed keeps its user until the next package.
+    let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
+    // Older servers cannot pull. The field has such a release refused until all are upgraded.
+    let is_new = is_new || template.program.is_pulled();
+    template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
+    change_serving(look.state, &mut template.program, body, invalid);
+    for (name, value) in &body.env {
+        invalid.check(name != "PORT" || value.is_none(), "env", "the platform sets PORT");
+        match value {
+            Some(value) => template.env.insert(name.clone(), value.clone()),
+            None => template.env.remove(name),
+        };
+    }
+    template.memory_mib = body.memory_mib.unwrap_or(template.memory_mib);
+    template.vcpus = body.vcpus.unwrap_or(template.vcpus);
+    template.restarts += u64::from(body.restart);
+    for text in &body.unbind {
+        let Some(id) = invalid.take("unbind", look.find(Kind::Database, text)) else { continue };
+        invalid.check(
+            template.databases.values().any(|it| it.database == id),
+            "unbind",
+            format!("{text} is not bound"),
+        );
+        template.databases.retain(|_, binding| binding.database != id);
+    }
+    for asked in &body.bind {
+        bind(look, template, asked, invalid);
+    }
+    if let Some(mounts) = &body.mounts {
+        let mount = |it: &v1::AppMount| {
+            let share = invalid.take("mounts", look.find(Kind::Volume, &it.share))?;
+            Some(Mount { path: it.path.trim_end_matches('/').into(), share, directory: it.directory.clone() })
+        };
+        template.mounts = mounts.iter().filter_map(mount).collect();
+    }
+}
+
+/// A city with servers of release 0.3 cannot store one, and has only that release's versions.
+fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
+    let recipe = state.default_recipe(Software::Language(runtime));
+    recipe.filter(|_| state.level >= Level::FOURTH).map(Recipe::name)
+}
+
+fn change_root(program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
+    if let Some(name) =
+        body.runtime_version.as_ref().and_then(|it| invalid.take("runtime_version", Name::new(it)))
+        && program.root.is_none()
+        && program.root_spec().is_none_or(|it| it.name != name)
+    {
+        program.default_root = Some(name);
+    }
+    if let Some(packages) = &body.packages {
+        program.packages = packages.iter().cloned().collect();
+    }
+}
+
+fn change_persistence(look: &Look<'_>, template: &mut Template, body: &v1::AppChange, invalid: &mut Invalid) {
+    match body.persistent_share.as_deref() {
+        None => {}
+        Some("") => template.persistence = None,
+        Some(text) => {
+            let Some(share) = invalid.take("persistent_share", look.find(Kind::Volume, text)) else { return };
+            let inherited = body.inherited_directories.iter().cloned().collect();
+            // The state derives the access.
+            let new =
+                Persistence { share, access: FileAccess::Local, conflicts: Conflicts::Refuse, inherited };
+            template.persistence = template.persistence.take().filter(|it| it.share == share).or(Some(new));
+        }
+    }
+    let stated =
+        body.conflicts.as_deref().map(|it| Conflicts::from_word(it).ok_or("is refuse, package or keep"));
+    let stated = stated.and_then(|it| invalid.take("conflicts", it));
+    // A choice holds for one package.
+    let is_due = stated.is_some() || body.package.is_some() || body.rollback.is_some();
+    if let Some(persistence) = template.persistence.as_mut().filter(|_| is_due) {
+        persistence.conflicts = stated.unwrap_or_default();
+    }
+    // The build expands a WAR, whose files Tomcat would otherwise put outside the share.
+    let program = &mut template.program;
+    program.needs_build |=
+        template.persistence.is_some() && program.runtime == Runtime::Java && program.command.is_none();
+}
+
+/// A push still works during an upgrade, and `app show` then warns. The state refuses a login that cannot be enforced yet.
+fn change_serving(state: &State, program: &mut Program, body: &v1::AppChange, invalid: &mut Invalid) {
+    let serving = body.serving.clone().and_then(|it| invalid.take("serving", Serving::try_from(it)));
+    if state.level < Level::FOURTH && serving.as_ref().is_none_or(|it| it.login_file.is_none()) {
+        return;
+    }
+    program.serving = serving.or(program.serving.take());
+    if let Some(stated) = &body.stated {
+        program.stated.clone_from(stated);
+    }
+}
+
+fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: &mut Invalid) -> Option<()> {
+    let id = invalid.take("bind.database", look.find(Kind::Database, &asked.database))?;
+    let database = look.state.spec_of::<Database>(id)?;
+    let before = template.databases.get(&database.engine).filter(|before| before.database == id);
+    let mut existing = |field: &str, asked: Option<&str>, before: Option<&Name>, known: BTreeSet<&Name>| {
+        let name =
+            asked.or(before.map(Name::as_str)).ok_or_else(|| "is needed".to_owned()).and_then(|name| {
+                let found = known.into_iter().find(|it| it.as_str() == name).cloned();
+                found.ok_or_else(|| format!("the database has no {name}"))
+            });
+        invalid.take(field, name)
+    };
+    let user = existing(
+        "bind.user",
+        asked.user.as_deref(),
+        before.map(|it| &it.user),
+        database.users.keys().collect(),
+    );
+    let schema = existing(
+        "bind.schema",
+        asked.schema.as_deref(),
+        before.map(|it| &it.schema),
+        database.schemas.iter().collect(),
+    );
+    let password = asked.password.clone().or_else(|| before.map(|it| it.password.clone()));
+    let scheme =
+        asked.scheme.clone().or_else(|| before.and_then(|it| it.scheme.clone())).filter(|it| !it.is_empty());
+    let is_scheme = |text: &String| text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.:".contains(c));
+    invalid.check(
+        scheme.iter().all(is_scheme),
+        "bind.scheme",
+        "is a URL scheme such as postgres or mysql+pymysql",
+    );
+    let binding = Binding {
+        database: id,
+        password: invalid.take("bind.password", password.ok_or("is needed"))?,
+        user: user?,
+        schema: schema?,
+        accepts_any_login: asked.any_login.or(before.map(|it| it.accepts_any_login)).unwrap_or(false),
+        scheme,
+    };
+    template.databases.insert(database.engine, binding);
+    Some(())
+}
+
+pub(super) fn change_site(
+    site: &mut Site,
+    add: &[String],
+    remove: &[String],
+    allow_http: Option<bool>,
+    invalid: &mut Invalid,
+) {
+    for text in remove {
+        let Some(route) = invalid.take("remove_routes", text.parse::<Route>()) else { continue };
+        invalid.check(
+            site.routes.remove(&route),
+            "remove_routes",
+            format!("{route} is not one of its own routes"),
+        );
+    }
+    site.routes.extend(add.iter().filter_map(|text| invalid.take("add_routes", text.parse::<Route>())));
+    site.allows_http = allow_http.unwrap_or(site.allows_http);
+}

@@ -1,0 +1,187 @@
+//! What is inside an application: its variables, its log, and tasks. All of it is for the project's members, not its readers.
+
+use axum::extract::{
+    Path,
+    ws::{WebSocketUpgrade, rejection::WebSocketUpgradeRejection},
+};
+use futures::future::join_all;
+use scp_cluster::requests::GetAppLog;
+use scp_model::{
+    Command, Kind, Level, ResourceId, ResourceKey, Subject, Timestamp,
+    app::{App, InstanceKey, order::LogFilter},
+    command::{Access, CancelTask, RunTask},
+};
+
+use crate::{
+    authorize::Action,
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::Invalid,
+    problem::Code,
+    routes::{console, resource::scope},
+    v1::{self, Problem},
+    view,
+};
+
+const LINES: u64 = 200;
+const LINES_MAX: u64 = 5_000;
+/// A request for only the last so many milliseconds is not audited: `--follow` makes one every second.
+const FOLLOWING_MS: u64 = 60_000;
+/// A node that takes longer is listed as unreachable, so that `--follow` goes on while a server dies.
+const LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
+fn managed(call: &Call, kind: Kind, name: &str, project: Option<&str>) -> Result<ResourceKey, Problem> {
+    let found = call.find_resource(kind, name, project)?;
+    call.may(Action::ResourceManage, scope(found.project))?;
+    Ok(found.key())
+}
+
+/// The variables that users have set, with their values.
+#[utoipa::path(get, path = "/v1/apps/{name}/env", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::AppEnv),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn app_env(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
+    call.look(Access::Environment, Subject::Resource(key)).await?;
+    let owner = scp_model::secret::key_of(call.state.project_of(Subject::Resource(key)));
+    let template =
+        call.state.spec_of::<App>(key.id).map(|app| call.opened(owner, &app.template)).transpose()?;
+    call.ok(&v1::AppEnv { env: template.map(|it| it.env).unwrap_or_default() })
+}
+
+/// The newest lines of its instances and of the routers, from all nodes.
+#[utoipa::path(get, path = "/v1/apps/{name}/log", tag = "resources",
+    params(("name", description = "id or name"), v1::AppLogQuery),
+    responses(
+        (status = 200, body = v1::AppLog),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn app_log(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::AppLogQuery>,
+) -> Answer {
+    log(&call, managed(&call, Kind::App, &name, query.project.as_deref())?, query).await
+}
+
+/// The newest requests, from the routers of all nodes.
+#[utoipa::path(get, path = "/v1/load-balancers/{name}/log", tag = "resources",
+    params(("name", description = "id or name"), v1::AppLogQuery),
+    responses(
+        (status = 200, body = v1::AppLog),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn load_balancer_log(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::AppLogQuery>,
+) -> Answer {
+    log(&call, managed(&call, Kind::LoadBalancer, &name, query.project.as_deref())?, query).await
+}
+
+async fn log(call: &Call, key: ResourceKey, query: v1::AppLogQuery) -> Answer {
+    let mut invalid = Invalid::default();
+    let lines_max = invalid.number("lines", query.lines, LINES, 1..=LINES_MAX);
+    invalid.finish()?;
+    call.may_pass_here(Subject::Resource(key))?;
+    let is_following =
+        query.since_us.is_some_and(|us| call.cluster().now().since_ms(Timestamp(us / 1000)) < FOLLOWING_MS);
+    match is_following {
+        true => call.may_read(Access::AppLog, Subject::Resource(key)).await?,
+        false => call.look(Access::AppLog, Subject::Resource(key)).await?,
+    }
+    let v1::AppLogQuery { since_us, source, release, epoch, .. } = query;
+    let filter = LogFilter { since_us: since_us.unwrap_or(0), lines_max, source, release, epoch };
+    let nodes = call.state.nodes.values().filter(|node| scp_state::level::knows(node, Level::THIRD));
+    let asked = nodes.map(async |node| {
+        let request = GetAppLog { owner: key.id, filter: filter.clone() };
+        let lines =
+            if node.is_up() { call.cluster().call(node.id, request, LOG_TIMEOUT).await.ok() } else { None };
+        (node.profile.name.to_string(), lines)
+    });
+    let mut log = v1::AppLog { lines: Vec::new(), unreachable: Vec::new() };
+    for (node, lines) in join_all(asked.collect::<Vec<_>>()).await {
+        log.unreachable.extend(lines.is_none().then(|| node.clone()));
+        log.lines.extend(lines.into_iter().flatten().map(|it| v1::AppLogLine {
+            time_us: it.time_us,
+            node: node.clone(),
+            source: it.source,
+            release: it.release,
+            epoch: it.epoch,
+            text: it.text,
+        }));
+    }
+    log.lines.sort_by_key(|line| line.time_us);
+    log.lines.drain(..log.lines.len().saturating_sub(lines_max as usize));
+    call.ok(&log)
+}
+
+/// Run a command once, in an instance of the live release with its databases and shares.
+#[utoipa::path(post, path = "/v1/apps/{name}/tasks", tag = "resources", request_body = v1::AppTaskCreate,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 201, body = v1::AppTask),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn run_task(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::AppTaskCreate>,
+) -> Answer {
+    let (app, id) =
+        (managed(&call, Kind::App, &name, query.project.as_deref())?.id, ResourceId(call.made_id()));
+    let task = RunTask { app, id, command: body.command, is_terminal: body.terminal };
+    call.commit(Command::RunTask(Box::new(task))).await?;
+    let tasks = call.state.app(app).into_iter().flat_map(|app| &app.status.tasks);
+    let made =
+        tasks.filter(|(_, task)| task.id == Some(id)).map(|(number, task)| view::task(*number, task)).next();
+    call.created(call.made(made.as_ref())?)
+}
+
+/// End a task.
+#[utoipa::path(delete, path = "/v1/apps/{name}/tasks/{task}", tag = "resources",
+    params(("name", description = "id or name"), ("task" = u64, description = "its number"), v1::OneQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn cancel_task(
+    mut call: Call,
+    Path((name, task)): Path<(String, String)>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let app = managed(&call, Kind::App, &name, query.project.as_deref())?.id;
+    call.commit(Command::CancelTask(CancelTask { app, task: number(&task)? })).await?;
+    call.no_content()
+}
+
+fn number(task: &str) -> Result<u64, Problem> {
+    task.parse().map_err(|_| Problem::new(Code::NotFound, "a task is named by its number"))
+}
+
+/// The terminal of a task that waits for one: WebSocket, binary both ways.
+#[utoipa::path(get, path = "/v1/apps/{name}/tasks/{task}/terminal", tag = "resources",
+    params(("name", description = "id or name"), ("task" = u64, description = "its number"), v1::OneQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn task_terminal(
+    call: Call,
+    Path((name, task)): Path<(String, String)>,
+    Params(query): Params<v1::OneQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let key = managed(&call, Kind::App, &name, query.project.as_deref())?;
+    let (admitted, number) = (console::place(&call, upgrade)?, number(&task)?);
+    let task =
+        call.state.app(key.id).and_then(|app| app.status.tasks.get(&number)).filter(|task| task.is_terminal);
+    let instance = task.and_then(|task| task.epoch).map(|epoch| InstanceKey { app: key.id, epoch });
+    let Some((instance, node)) = instance.and_then(|it| Some((it, call.state.instance(it)?.node))) else {
+        return Err(Problem::new(Code::WrongState, format!("task {number} does not wait for a terminal")));
+    };
+    call.look(Access::Console, Subject::Resource(key)).await?;
+    Ok(console::relayed(&call, call.cluster().terminal(node, instance).await?, admitted))
+}

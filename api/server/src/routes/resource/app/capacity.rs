@@ -1,0 +1,172 @@
+//! Checks that an application fits before anything is created for it, so that a refused push leaves nothing behind.
+//!
+//! The check requires only what the application needs to start: two database members, its share and one instance.
+//! It reserves nothing, so concurrent pushes can still compete for the same capacity.
+
+use std::cmp::Reverse;
+
+use scp_model::{
+    Kind, ProjectId, Rejection, Resources, explain::Obstacle, image::Visibility, node::Node,
+    rejection::QuotaResource,
+};
+use scp_state::{
+    State,
+    apps::BUILD_MEMORY_MIB,
+    feasibility::{self, Room},
+    resources::quota_suffices,
+};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    problem::Code,
+    v1::{self, CapacityQuery, Problem},
+};
+
+/// The members of a database that a push creates.
+const MEMBERS: usize = 3;
+/// A commit needs the primary and one replica.
+const MEMBERS_MIN: usize = 2;
+const NODES_NAMED_MAX: usize = 5;
+
+/// Check that a new application or its new database fits. Changes nothing; fails with `no_room` or `quota_exceeded`.
+#[utoipa::path(get, path = "/v1/app-capacity", tag = "resources", params(CapacityQuery),
+    responses(
+        (status = 200, body = v1::AppCapacity),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn check_app_capacity(call: Call, Params(query): Params<CapacityQuery>) -> Answer {
+    let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    call.ok(&check(&call, project, &query)?)
+}
+
+pub(super) fn check(
+    call: &Call,
+    project: ProjectId,
+    query: &CapacityQuery,
+) -> Result<v1::AppCapacity, Problem> {
+    check_quota(&call.state, project, query)
+        .map_err(|rejection| call.refused(None, Some(project), rejection))?;
+    // The trash is purged when its space is needed.
+    let state = &call.state.without_trash(|takes| takes);
+    let single_server = state.tunnel_nodes().count() == 1;
+    let find = |name| call.find_resource(Kind::App, name, Some(&project.to_string())).map(|it| it.id);
+    let resized = query.resized_app.as_deref().map(find).transpose()?.and_then(|id| state.app(id));
+    let rooms = state.nodes.values().map(|node| {
+        let replaced = resized.iter().flat_map(|app| app.status.instances.values());
+        let replaced = replaced.filter(|it| it.node == node.id && it.is_web());
+        let free =
+            replaced.fold(state.free(node), |sum, it| sum.plus(it.takes).plus(state.sandbox_overhead()));
+        (node, Room { offered: state.offered(node), free })
+    });
+    let mut trial = Trial { state, project, rooms: rooms.collect() };
+
+    let size =
+        Resources { vcpus: 1, memory_mib: query.database_memory_mib, disk_mib: query.database_storage_mib };
+    let members = if single_server { 1 } else { MEMBERS_MIN }..=MEMBERS;
+    if query.database_memory_mib > 0 {
+        trial.place("its database", members, |node| state.member_needs(size, Some(node.id)))?;
+    }
+    trial.place("its share", 1..=1, |_| Resources { disk_mib: query.share_mib, ..Resources::default() })?;
+    if query.instances > 0 || resized.is_some() {
+        let memory_mib = query.instance_memory_mib.max(if query.needs_build { BUILD_MEMORY_MIB } else { 0 });
+        let needs = Resources { memory_mib, ..Resources::default() }.plus(state.sandbox_overhead());
+        trial.place("an instance", 1..=1, |_| needs)?;
+    }
+    Ok(v1::AppCapacity { single_server, persistent: has_persistence(state) })
+}
+
+pub(super) fn has_persistence(state: &State) -> bool {
+    state.level >= scp_model::Level::FOURTH && state.nodes.values().any(|node| node.app_support.serves_shares)
+}
+
+fn check_quota(state: &State, project: ProjectId, query: &CapacityQuery) -> Result<(), Rejection> {
+    let kinds = [
+        (Kind::Database, query.database_memory_mib > 0),
+        (Kind::App, query.instances > 0),
+        (Kind::Volume, query.share_mib > 0),
+    ];
+    for (kind, is_new) in kinds {
+        let (limit, used) = (state.quota_of(project, kind), state.count_of(project, kind));
+        if is_new && used >= limit {
+            return Err(Rejection::QuotaExceeded {
+                resource: QuotaResource::Of(kind),
+                limit,
+                used,
+                asked: 1,
+            });
+        }
+    }
+    let members_mib = query.database_memory_mib.saturating_mul(MEMBERS as u64);
+    let memory_mib = query.instance_memory_mib.saturating_mul(query.instances).saturating_add(members_mib);
+    let disk_mib = query.database_storage_mib.saturating_add(query.share_mib);
+    quota_suffices(state, Some(project), Resources { vcpus: 0, memory_mib, disk_mib })
+}
+
+/// The nodes' free capacity during a trial placement.
+struct Trial<'a> {
+    state: &'a State,
+    project: ProjectId,
+    rooms: Vec<(&'a Node, Room)>,
+}
+
+impl Trial<'_> {
+    /// Places as many units as `count` allows, each on its own node.
+    fn place(
+        &mut self,
+        what: &str,
+        count: std::ops::RangeInclusive<usize>,
+        needs: impl Fn(&Node) -> Resources,
+    ) -> Result<(), Problem> {
+        self.rooms.sort_by_key(|(_, room)| Reverse(room.free.memory_mib));
+        let (mut placed, mut obstacles) = (0, Vec::new());
+        for (node, room) in &mut self.rooms {
+            let obstacle = feasibility::ban_of_new_image(self.state, self.project, Visibility::Private, node)
+                .or_else(|| feasibility::refusal(node))
+                .or_else(|| feasibility::shortage(needs(node), *room));
+            match obstacle {
+                Some(obstacle) => obstacles.push((*node, obstacle)),
+                None if placed < *count.end() => {
+                    room.free = room.free.minus(needs(node));
+                    placed += 1;
+                }
+                None => break,
+            }
+        }
+        if count.contains(&placed) {
+            return Ok(());
+        }
+        let causes =
+            obstacles.iter().take(NODES_NAMED_MAX).map(|(node, it)| format!("{} {it}", node.profile.name));
+        let detail =
+            format!("the application was not deployed: too few servers have the capacity for {what}");
+        let first = obstacles.iter().find_map(|(node, it)| remedy(self.state, node, it));
+        Err(Problem::new(Code::NoRoom, detail).reason(causes.collect::<Vec<_>>().join("; ")).remedy(
+            first.unwrap_or_else(|| "Have an administrator add a server: scpctl token create".into()),
+        ))
+    }
+}
+
+fn remedy(state: &State, node: &Node, obstacle: &Obstacle) -> Option<String> {
+    let name = &node.profile.name;
+    Some(match obstacle {
+        Obstacle::Vcpus { .. } => format!(
+            "Have an administrator raise the overcommit ratio: scpctl overcommit set --vcpus {}",
+            state.overcommit.vcpus_percent + 400
+        ),
+        Obstacle::Memory { .. } => {
+            "Request less with --memory or --db-memory, delete what is not needed, or have an \
+            administrator add a server: scpctl token create"
+                .into()
+        }
+        Obstacle::Disk { .. } => format!(
+            "Request less with --db-storage or --share-size, or have an administrator add a disk: scpctl storage add {name}"
+        ),
+        Obstacle::Cordoned | Obstacle::Draining => {
+            format!("Have an administrator run: scpctl node uncordon {name}")
+        }
+        Obstacle::Down => format!("Have an administrator start {name}, then see: scpctl node show {name}"),
+        _ => return None,
+    })
+}

@@ -1,0 +1,251 @@
+//! Routes that move a release to another project or city: its package, its publication, and the catalog.
+//!
+//! The client carries the package, so the target's quotas and residency rules apply as they do to a push. An application
+//! records an origin only if the other city signed the digest of its package.
+
+use axum::{extract::Path, response::Response};
+use futures::{StreamExt, stream};
+use scp_client::signed::{self, Said};
+use scp_cluster::chunks;
+use scp_model::{
+    Command, ImageId, Kind, Name, Subject,
+    app::{
+        App, Binding,
+        publication::{NeededDatabase, Publication, SignedOrigin},
+    },
+    command::ChangeResource,
+    resource::{Resource, Spec},
+};
+use scp_state::{State, apps::AppRecord};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    routes::resource::scope,
+    v1::{self, Problem},
+};
+
+/// A signed entry has a program, some names and a certificate.
+const DOCUMENT_BYTES_MAX: usize = 32 << 10;
+
+fn permitted<'a>(
+    call: &'a Call,
+    action: Action,
+    name: &str,
+    project: Option<&str>,
+) -> Result<AppRecord<'a>, Problem> {
+    let found = call.find_resource(Kind::App, name, project)?;
+    call.may(action, scope(found.project))?;
+    Ok(call.state.app(found.id).expect("an application has its status"))
+}
+
+/// Streams an archive of an application, and audits the access.
+async fn download(call: &Call, app: &Resource, id: ImageId) -> Result<Response, Problem> {
+    let archive = call.state.compute.images.get(&id).cloned();
+    let archive = archive.ok_or_else(|| Problem::not_found("package", app.name.as_str()))?;
+    call.export(Subject::Resource(app.key())).await?;
+    let list = call.cluster().image_piece(&archive, archive.content.manifest).await?;
+    let (length, reader) = (archive.content.size_bytes, call.clone());
+    let pieces = stream::iter(chunks(&list).collect::<Vec<_>>()).then(move |digest| {
+        let (reader, archive) = (reader.clone(), archive.clone());
+        async move { reader.cluster().image_piece(&archive, digest).await.map_err(std::io::Error::other) }
+    });
+    Ok(call.bytes(length, Box::pin(pieces)))
+}
+
+/// The package of a release, as a tar archive compressed with zstd.
+#[utoipa::path(get, path = "/v1/apps/{name}/package", tag = "resources",
+    params(("name", description = "id or name"), v1::AppPackageQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn app_package(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::AppPackageQuery>,
+) -> Answer {
+    let app = permitted(&call, Action::ResourceManage, &name, query.project.as_deref())?;
+    let list = format!("scpctl app releases {}", app.resource.name);
+    let missing = |why: &str| Problem::invalid_field("release", format!("{why}: {list}"));
+    let number = query.release.or(app.status.live).ok_or_else(|| missing("none is live"))?;
+    let release = app.status.releases.get(&number).ok_or_else(|| missing("is not kept"))?;
+    let archive = if query.built { release.code } else { Some(release.template.package) };
+    download(&call, app.resource, archive.ok_or_else(|| missing("is not built"))?).await
+}
+
+/// Offer the live release in the catalog.
+#[utoipa::path(put, path = "/v1/apps/{name}/publication", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    request_body = v1::AppPublish,
+    responses(
+        (status = 200, body = v1::CatalogEntry),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn publish_app(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::AppPublish>,
+) -> Answer {
+    let app = permitted(&call, Action::AppPublish, &name, query.project.as_deref())?;
+    let package = body.package.parse().map_err(|_| Problem::invalid_field("package", "is not an id"))?;
+    let live = app.status.live.filter(|live| *live == body.release);
+    let template = &live
+        .and_then(|live| app.status.releases.get(&live))
+        .ok_or_else(|| {
+            Problem::invalid_field(
+                "release",
+                format!("is not live: scpctl app releases {}", app.resource.name),
+            )
+        })?
+        .template;
+    let needed = |it: &Binding| NeededDatabase {
+        schema: it.schema.clone(),
+        accepts_any_login: it.accepts_any_login,
+        scheme: it.scheme.clone(),
+    };
+    let publication = Publication {
+        package,
+        release: body.release,
+        description: body.description.trim().to_owned(),
+        program: template.program.clone(),
+        databases: template.databases.iter().map(|(engine, it)| (*engine, needed(it))).collect(),
+        shared: template.mounts.iter().map(|it| it.path.clone()).collect(),
+        variables: template.env.keys().cloned().collect(),
+        cron: app.spec.cron.clone(),
+        memory_mib: template.memory_mib,
+        vcpus: template.vcpus,
+        published_at: call.cluster().now(),
+    };
+    let (name, change) = (app.resource.name.clone(), with_publication(app, Some(publication)));
+    call.commit(change).await?;
+    let (resource, publication) = published(&call, name.as_str())?;
+    call.ok(&entry(&call, resource, publication))
+}
+
+/// Take an application out of the catalog. Installed copies stay.
+#[utoipa::path(delete, path = "/v1/apps/{name}/publication", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn unpublish_app(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let change =
+        with_publication(permitted(&call, Action::AppPublish, &name, query.project.as_deref())?, None);
+    call.commit(change).await?;
+    call.no_content()
+}
+
+fn with_publication(app: AppRecord<'_>, publication: Option<Publication>) -> Command {
+    let spec = Spec::App(App { publication: publication.map(Box::new), ..app.spec.clone() });
+    let (id, basis) = (app.resource.id, app.resource.generation);
+    Command::ChangeResource(Box::new(ChangeResource { id, basis, spec }))
+}
+
+fn published<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Publication), Problem> {
+    let found = call.state.catalog().find(|(app, _)| app.name.as_str() == name);
+    found.ok_or_else(|| Problem::not_found("published application", name).remedy("scpctl app catalog"))
+}
+
+fn entry(call: &Call, app: &Resource, it: &Publication) -> v1::CatalogEntry {
+    let content = call.state.compute.images.get(&it.package).map(|archive| &archive.content);
+    let databases = it.databases.iter().map(|(engine, it)| v1::CatalogDatabase {
+        engine: engine.word().into(),
+        schema: it.schema.to_string(),
+        any_login: it.accepts_any_login,
+        scheme: it.scheme.clone(),
+    });
+    let cron = it.cron.iter().map(|(name, job)| {
+        (name.to_string(), v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() })
+    });
+    v1::CatalogEntry {
+        controller: call.state.residency.controller.clone(),
+        city: call.state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default(),
+        name: app.name.to_string(),
+        description: it.description.clone(),
+        release: it.release,
+        digest: content.map(|content| content.digest.to_string()).unwrap_or_default(),
+        size_bytes: content.map_or(0, |content| content.size_bytes),
+        program: (&it.program).into(),
+        runtime_version: it.program.root_spec().map(|root| root.name.to_string()),
+        packages: it.program.packages.iter().cloned().collect(),
+        serving: it.program.serving.clone().map(Into::into),
+        databases: databases.collect(),
+        shared: it.shared.clone(),
+        variables: it.variables.iter().cloned().collect(),
+        cron: cron.collect(),
+        memory_mib: it.memory_mib,
+        vcpus: it.vcpus,
+        published_at: it.published_at.into(),
+        answered_at: call.cluster().now().into(),
+    }
+}
+
+/// The published applications. Another city sees those that its treaty and their projects' policies let it copy.
+#[utoipa::path(get, path = "/v1/catalog", tag = "resources",
+    responses(
+        (status = 200, body = v1::Catalog),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_catalog(call: Call) -> Answer {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    let offered = call.state.catalog().filter(|(_, it)| call.may_copy(it.package).is_ok());
+    let mut entries: Vec<_> = offered.map(|(app, it)| entry(&call, app, it)).collect();
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    call.ok(&v1::Catalog { entries })
+}
+
+fn offered<'a>(call: &'a Call, name: &str) -> Result<(&'a Resource, &'a Publication), Problem> {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    let (app, publication) = published(call, name)?;
+    call.may_copy(publication.package).map(|()| (app, publication))
+}
+
+/// A published application's entry, as a text that this node signs.
+#[utoipa::path(get, path = "/v1/catalog/{name}/signed", tag = "resources", params(("name", description = "its name")),
+    responses(
+        (status = 200, body = v1::SignedText),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn signed_catalog_entry(call: Call, Path(name): Path<String>) -> Answer {
+    let (app, publication) = offered(&call, &name)?;
+    let said = Said::Origin(Box::new(entry(&call, app, publication)));
+    let text = signed::sign(&said, &call.cluster().certificate()?, |message| call.cluster().sign(message));
+    call.ok(&v1::SignedText { text })
+}
+
+/// A published application's package, as a tar archive compressed with zstd.
+#[utoipa::path(get, path = "/v1/catalog/{name}/package", tag = "resources", params(("name", description = "its name")),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn catalog_package(call: Call, Path(name): Path<String>) -> Answer {
+    let (app, publication) = offered(&call, &name)?;
+    download(&call, app, publication.package).await
+}
+
+/// Checks that the CA of a treaty's city vouches for an entry, and that the entry is about this package.
+pub(super) fn verified_origin(
+    state: &State,
+    asked: &v1::AppOriginSet,
+    package: ImageId,
+) -> Result<SignedOrigin, String> {
+    let city = Name::new(&asked.city).map_err(|error| error.to_string())?;
+    let (_, treaty) = state.treaty_with(&city).ok_or_else(|| format!("there is no treaty with {city}"))?;
+    if asked.document.len() > DOCUMENT_BYTES_MAX {
+        return Err(format!("has more than {DOCUMENT_BYTES_MAX} bytes"));
+    }
+    let said = signed::verify(&asked.document, &treaty.authority);
+    let Said::Origin(entry) = said.map_err(|error| format!("is not an entry that {city} signed: {error}"))?
+    else {
+        return Err("is not an entry of a catalog".into());
+    };
+    let digest = state.compute.images.get(&package).map(|archive| archive.content.digest.to_string());
+    if digest.as_ref() != Some(&entry.digest) {
+        return Err(format!("{city} signed another package. Install it again"));
+    }
+    let name = Name::new(&entry.name).map_err(|error| error.to_string())?;
+    Ok(SignedOrigin { city, name, release: entry.release, document: asked.document.clone() })
+}

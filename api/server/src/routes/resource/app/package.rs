@@ -1,0 +1,82 @@
+//! Uploads of packages and of runtimes.
+
+use axum::extract::{Path, Request};
+use scp_cluster::ByteStream;
+use scp_model::{
+    Command, ImageId,
+    command::{CreateArchive, DeleteArchive},
+    image::{Image, Visibility},
+};
+use scp_state::limits::ARCHIVE_BYTES_MAX;
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    problem::Code,
+    routes::image::{About, content_length, measured, upload_place},
+    v1::{self, Problem},
+};
+
+fn view(archive: &Image) -> v1::Package {
+    let (size_bytes, digest) = (archive.content.size_bytes, archive.content.digest.to_string());
+    v1::Package { id: archive.id.to_string(), size_bytes, digest }
+}
+
+/// Upload a package: a tar archive without a top folder, compressed with zstd, with its Content-Length. The client makes the
+/// id, and a repeat with the same id is answered with the package that is there.
+#[utoipa::path(put, path = "/v1/packages/{id}", tag = "resources",
+    params(("id", description = "a new UUID"), v1::PackageUpload),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 201, body = v1::Package),
+        (status = 200, body = v1::Package, description = "was there already"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn upload_package(
+    call: Call,
+    Path(id): Path<String>,
+    Params(about): Params<v1::PackageUpload>,
+    request: Request,
+) -> Answer {
+    let mut invalid = Invalid::default();
+    let project = call.project_for(Action::ResourceManage, about.project.as_deref());
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|project| project.id);
+    let (id, name) = (invalid.take("id", id.parse::<ImageId>()), invalid.name("name", &about.name));
+    invalid.finish()?;
+    let (id, project) = (valid(id), valid(project));
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    if about.runtime {
+        call.may(Action::CityResourceManage, Scope::City)?;
+    }
+    if let Some(there) = call.state.compute.images.get(&id) {
+        let taken = || Problem::new(Code::IdTaken, "something else has this id").remedy("Make a new id.");
+        return if there.is_archive && there.project == project {
+            call.ok(&view(there))
+        } else {
+            Err(taken())
+        };
+    }
+    let (length, needed) = (content_length(&request)?, Command::DeleteArchive(DeleteArchive { id }).level());
+    let mut invalid = Invalid::default();
+    invalid.within("package", length, 1..=ARCHIVE_BYTES_MAX);
+    invalid.check(
+        call.state.level >= needed,
+        "package",
+        "needs a city whose servers are all upgraded: scpctl node list",
+    );
+    invalid.finish()?;
+    let _place = upload_place(&call)?;
+    let body = measured(request.into_body(), length, call.server.shared.options.idle_timeout);
+    let visibility = if about.runtime { Visibility::Public } else { Visibility::Private };
+    store(call, About { id, project, name: valid(name), visibility }, Box::pin(body)).await
+}
+
+/// Stores the bytes on this node, and records them as an archive.
+pub(super) async fn store(mut call: Call, about: About, bytes: ByteStream) -> Answer {
+    let About { id, project, name, visibility } = about;
+    let content = call.cluster().take_disk(id, bytes).await?;
+    let archive = CreateArchive { id, project, name, visibility, content, held_by: call.cluster().node() };
+    call.commit(Command::CreateArchive(Box::new(archive))).await?;
+    call.created(&view(call.made(call.state.compute.images.get(&id))?))
+}

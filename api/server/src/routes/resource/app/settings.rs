@@ -1,0 +1,212 @@
+//! The city's settings for applications and their router.
+
+use std::net::Ipv4Addr;
+
+use axum::{http::header, response::IntoResponse};
+use scp_cluster::requests::LimitAuthority;
+use scp_model::{
+    Command, ImageId, Kind, Name, ResourceKey,
+    app::settings::{Acme, AddedRoot, AppSettings, MailRelay},
+    command::{ChangeResource, CreateResource},
+    network::spec::ExternalNetwork,
+    resource::Spec,
+    site::check_host,
+};
+use scp_state::State;
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    input::alert,
+    invalid::Invalid,
+    routes::{authority::ask_a_voter, resource::certificate::inspected},
+    v1::{self, Problem},
+    view,
+};
+
+/// The domain, the router's addresses, the mail relay, ACME, registries and runtimes.
+#[utoipa::path(get, path = "/v1/app-settings", tag = "resources",
+    responses(
+        (status = 200, body = v1::AppSettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_app_settings(call: Call) -> Answer {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    call.ok(&view::app_settings(&call.state))
+}
+
+/// The certificate, in PEM, of the CA that signs the router's certificates unless others are set.
+#[utoipa::path(get, path = "/v1/app-settings/ca", tag = "resources", params(v1::AuthorityQuery),
+    responses(
+        (status = 200, body = String, content_type = "application/x-pem-file"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn router_authority(call: Call, Params(query): Params<v1::AuthorityQuery>) -> Answer {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    let pem = match query.browsers {
+        true => ask_a_voter(&call, LimitAuthority { domains: town_domains(&call, &query.domains)? }).await?,
+        false => call.cluster().database_authority()?,
+    };
+    Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
+}
+
+/// The applications' domain and the given ones. The host names of routes are not included: any project can choose one.
+fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
+    const DOMAINS_MAX: usize = 64;
+    let given = given
+        .split(',')
+        .map(|it| it.trim().trim_matches('.').to_ascii_lowercase())
+        .filter(|it| !it.is_empty());
+    let domains: Vec<String> =
+        std::iter::once(call.state.app_settings().domain.clone()).chain(given).collect();
+    let mut invalid = Invalid::default();
+    invalid.check(domains.len() <= DOMAINS_MAX, "domains", format!("are at most {DOMAINS_MAX}"));
+    for domain in &domains {
+        invalid.take("domains", check_host(domain));
+    }
+    invalid.finish().map(|()| domains)
+}
+
+/// Change them: what is given, and nothing else.
+#[utoipa::path(patch, path = "/v1/app-settings", tag = "resources", request_body = v1::AppSettingsChange,
+    responses(
+        (status = 200, body = v1::AppSettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::AppSettingsChange>) -> Answer {
+    call.may(Action::CityResourceManage, Scope::City)?;
+    if call.repeated().is_some_and(|answer| answer.is_ok()) {
+        return call.ok(&view::app_settings(&call.state));
+    }
+    let (mut settings, mut invalid) = (call.state.app_settings().clone(), Invalid::default());
+    let domain = body.domain.as_deref().map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
+    if let Some(domain) = domain.filter(|domain| *domain != settings.domain) {
+        (settings.domain, settings.wildcard) = (domain, None);
+    }
+    match &body.wildcard {
+        Some(files) if files.chain.is_empty() => settings.wildcard = None,
+        Some(files) => {
+            settings.wildcard = Some(inspected(&call, files, &format!("*.{}", settings.domain)).await?)
+        }
+        None => {}
+    }
+    settings.http_port = body.http_port.unwrap_or(settings.http_port);
+    settings.https_port = body.https_port.unwrap_or(settings.https_port);
+    if let Some(text) = &body.address {
+        invalid.take("address", set_address(&call.state, &mut settings, text));
+    }
+    set_mail(&mut settings, &body, &mut invalid);
+    set_acme(&mut settings, &body, &mut invalid);
+    set_sources(&mut settings, &body, &mut invalid);
+    invalid.finish()?;
+    if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
+        call.may(Action::AppSourceManage, Scope::City)?;
+    }
+    let (id, spec) = (AppSettings::ID, Spec::AppSettings(settings));
+    let command = match call.state.resources.get(&ResourceKey { kind: Kind::AppSettings, id }) {
+        Some(before) => {
+            Command::ChangeResource(Box::new(ChangeResource { id, basis: before.generation, spec }))
+        }
+        None => {
+            let name = Name::new(AppSettings::NAME).expect("the constant is a name");
+            Command::CreateResource(Box::new(CreateResource { id, name, project: None, spec }))
+        }
+    };
+    call.commit(command).await?;
+    call.ok(&view::app_settings(&call.state))
+}
+
+fn set_address(state: &State, settings: &mut AppSettings, text: &str) -> Result<(), String> {
+    settings.wants_address = !matches!(text, "none" | "");
+    if !settings.wants_address || text == "auto" {
+        return Ok(());
+    }
+    let address: Ipv4Addr =
+        text.parse().map_err(|_| format!("{text:?} is not an IPv4 address, auto or none"))?;
+    let external = state.each::<ExternalNetwork>().find(|(_, it)| it.range.contains(address.into()));
+    let (external, _) = external
+        .ok_or_else(|| format!("{address} is in no external network: scpctl external-network list"))?;
+    settings.address = Some((external.id, address));
+    Ok(())
+}
+
+/// The new value of an optional text.
+fn optional(asked: Option<&str>, before: Option<&str>) -> Option<String> {
+    asked.or(before).filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
+fn mail_address(text: &str) -> Result<String, String> {
+    match alert::read(&format!("mailto:{}", text.trim().trim_start_matches("mailto:"))) {
+        Ok(alert::Destination::Mail(address)) => Ok(address),
+        Ok(alert::Destination::Hook(_)) | Err(_) => {
+            Err("is a mail address such as noreply@example.org".into())
+        }
+    }
+}
+
+fn url(text: String, schemes: &[&str]) -> Result<String, String> {
+    let is_url = schemes.iter().any(|it| text.starts_with(it)) && text.bytes().all(|c| c.is_ascii_graphic());
+    if is_url { Ok(text) } else { Err(format!("is a URL that begins with {}", schemes.join(" or "))) }
+}
+
+fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
+    let before = settings.mail.take();
+    let sender = optional(body.mail_sender.as_deref(), before.as_ref().map(|it| it.sender.as_str()));
+    let Some(relay) = optional(body.mail_relay.as_deref(), before.as_ref().map(|it| it.url.as_str())) else {
+        return invalid.check(
+            body.mail_sender.as_deref().is_none_or(str::is_empty),
+            "mail_relay",
+            "is needed for a sender",
+        );
+    };
+    let sender = sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|it| mail_address(&it));
+    let (url, sender) =
+        (invalid.take("mail_relay", alert::relay(&relay)), invalid.take("mail_sender", sender));
+    settings.mail = url.zip(sender).map(|(url, sender)| MailRelay { url, sender });
+}
+
+fn set_acme(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
+    let before = settings.acme.take();
+    let Some(directory) =
+        optional(body.acme_directory.as_deref(), before.as_ref().map(|it| it.directory.as_str()))
+    else {
+        let is_partial = [&body.acme_contact, &body.acme_root].into_iter().flatten().any(|it| !it.is_empty());
+        return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
+    };
+    let contact =
+        optional(body.acme_contact.as_deref(), before.as_ref().and_then(|it| it.contact.as_deref()));
+    let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
+    let root = optional(body.acme_root.as_deref(), before.as_ref().and_then(|it| it.root.as_deref()));
+    let account =
+        before.filter(|it| it.directory == directory && it.contact == contact).and_then(|it| it.account);
+    let directory = invalid.take("acme_directory", url(directory, &["https://"]));
+    settings.acme = directory.map(|directory| Acme { directory, contact, root, account });
+}
+
+/// Registries and added runtimes.
+fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
+    for (manager, text) in &body.registries {
+        let registry = match manager.as_str() {
+            "pypi" => &mut settings.registries.pypi,
+            "npm" => &mut settings.registries.npm,
+            "composer" => &mut settings.registries.composer,
+            // Every tenant can read a root's sources.
+            "debian" if text.contains('@') => {
+                return invalid.add("registries", "a Debian mirror cannot have a login");
+            }
+            "debian" => &mut settings.registries.debian,
+            _ => return invalid.add("registries", "there are pypi, npm, composer and debian"),
+        };
+        *registry = optional(Some(text), None)
+            .and_then(|it| invalid.take("registries", url(it, &["https://", "http://"])));
+    }
+    for name in &body.remove_runtimes {
+        let root = Name::new(name).ok().and_then(|name| settings.roots.remove(&name));
+        invalid.check(root.is_some(), "remove_runtimes", format!("{name} was not added"));
+    }
+    for (name, added) in &body.runtimes {
+        let Some(name) = invalid.take("runtimes", Name::new(name)) else { continue };
+        let archive = invalid.take("runtimes", added.package.parse::<ImageId>());
+        settings
+            .roots
+            .extend(archive.map(|archive| (name, AddedRoot { archive, is_end_of_life: added.end_of_life })));
+    }
+}

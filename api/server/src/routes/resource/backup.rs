@@ -1,0 +1,290 @@
+//! Routes for backup schedules and existing backups.
+
+use axum::extract::Path;
+use scp_cluster::{ByteStream, OpenFolder, OpenedFolder, SavedVolume};
+use scp_model::{
+    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    backup::{BackupSchedule, Every},
+    command::{Access, ChangeResource, CreateResource},
+    keys::KeyName,
+    resource::{Of, Resource, Spec},
+};
+use scp_state::State;
+
+use super::{Look, Served, reference, scope, shown_again, shown_as};
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    v1::{self, Problem},
+    view::node_reference,
+};
+
+const KEEP: u16 = 7;
+/// Few work at night; on Sundays fewer still.
+const NIGHT_MINUTE: u16 = 2 * 60;
+
+fn every(every: v1::BackupEvery) -> Every {
+    match every {
+        v1::BackupEvery::Hour => Every::Hour,
+        v1::BackupEvery::Day => Every::Day,
+        v1::BackupEvery::Week => Every::Week,
+    }
+}
+
+fn shown_every(every: Every) -> v1::BackupEvery {
+    match every {
+        Every::Hour => v1::BackupEvery::Hour,
+        Every::Day => v1::BackupEvery::Day,
+        Every::Week => v1::BackupEvery::Week,
+    }
+}
+
+fn usual_minute(every: Every) -> u16 {
+    match every {
+        Every::Hour => 0,
+        Every::Day => NIGHT_MINUTE,
+        Every::Week => 6 * 24 * 60 + NIGHT_MINUTE,
+    }
+}
+
+impl Served for BackupSchedule {
+    type View = v1::BackupSchedule;
+    type Create = v1::BackupScheduleCreate;
+    type Change = v1::BackupScheduleChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let covered = state.volumes_to_save(resource.project, self).map(|(volume, _)| volume.id);
+        let covered = covered.filter(|volume| state.is_written(*volume));
+        let mut volumes: Vec<ResourceId> = covered.chain(self.volumes.keys().copied()).collect();
+        volumes.sort();
+        volumes.dedup();
+        v1::BackupSchedule {
+            volume: self.volume.map(|id| reference(state, Kind::Volume, id)),
+            all_disks: self.has_all_disks,
+            every: shown_every(self.every),
+            at_minute: self.at_minute,
+            keep: self.keep,
+            folder: self.folder.clone(),
+            asked_at: self.asked_at.map(v1::Time::from),
+            running_on: self.run.map(|run| node_reference(state, run.node)),
+            volumes: volumes.into_iter().map(|id| volume_backups(state, resource, self, id)).collect(),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
+        let every = body.every.map_or(self.every, every);
+        let kept_minute = if every == self.every { self.at_minute } else { usual_minute(every) };
+        let (at_minute, keep) = (body.at_minute.unwrap_or(kept_minute), body.keep.unwrap_or(self.keep));
+        Some(Spec::BackupSchedule(Self { every, at_minute, keep, ..self.clone() }))
+    }
+
+    /// Backups also protect a project from its own members, so less of them needs the role that creates schedules.
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        let reach = |it: &Self| u32::from(it.keep) * u32::from(it.every.minutes());
+        if after
+            .is_some_and(|after| after.every.minutes() <= self.every.minutes() && reach(after) >= reach(self))
+        {
+            return Ok(());
+        }
+        let why =
+            "deleting a backup schedule, or making its backups rarer or shorter-lived, is up to the city";
+        call.may(Action::CityResourceManage, Scope::City).map_err(|problem| problem.reason(why))
+    }
+}
+
+fn volume_backups(
+    state: &State,
+    resource: &Resource,
+    schedule: &BackupSchedule,
+    id: ResourceId,
+) -> v1::VolumeBackups {
+    let known = schedule.volumes.get(&id);
+    let last = known.and_then(|known| known.last);
+    let retired = state.volumes_to_save(resource.project, schedule).all(|(volume, _)| volume.id != id);
+    v1::VolumeBackups {
+        volume: reference(state, Kind::Volume, id),
+        last: last.map(|last| last.at.into()),
+        written_by: last.map(|last| node_reference(state, last.node)),
+        size_bytes: last.map(|last| last.size_bytes),
+        added_bytes: last.map(|last| last.added_bytes),
+        checked_at: known.and_then(|known| known.checked_at).map(v1::Time::from),
+        failure: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.why.clone()),
+        failed_at: known.and_then(|known| known.failure.as_ref()).map(|failure| failure.at.into()),
+        overdue: !retired && state.lacks_backup(resource, schedule, id),
+        retired,
+    }
+}
+
+/// Opens the folder first: a schedule that is there can be carried out. Folders of servers are the city's affair.
+pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
+    let mut invalid = Invalid::default();
+    let project = call.project_for(Action::ResourceManage, body.project.as_deref());
+    let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
+    call.may(Action::CityResourceManage, Scope::City)?;
+    // Who chooses folder and passphrase can read what is saved.
+    project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
+    let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
+    let name = invalid.name("name", &body.name);
+    let look = Look { state: &call.state, project };
+    let volume = body.volume.as_deref().map(|text| invalid.take("volume", look.find(Kind::Volume, text)));
+    invalid.check(
+        !body.all_disks || body.volume.is_some(),
+        "all_disks",
+        "needs a volume; a project's schedule has them all",
+    );
+    // Before anything is written there.
+    invalid.check(body.folder.starts_with('/'), "folder", "is the whole path, from / on");
+    if let Some(passphrase) = &body.passphrase {
+        invalid.take("passphrase", v1::password_is_acceptable(passphrase));
+    }
+    invalid.finish()?;
+    let (id, project) = (valid(id), valid(project));
+    let key = ResourceKey { kind: Kind::BackupSchedule, id };
+    if let Some(there) = call.state.resources.get(&key) {
+        if there.project != Some(project) {
+            return Err(Rejection::IdTaken { subject: Subject::Resource(key) }.into());
+        }
+        return call.ok(&shown_as::<BackupSchedule>(&call.state, there));
+    }
+    let schedule = KeyName { project, resource: id };
+    let every = every(body.every);
+    let spec = BackupSchedule {
+        volume: volume.flatten(),
+        every,
+        at_minute: body.at_minute.unwrap_or(usual_minute(every)),
+        keep: body.keep.unwrap_or(KEEP),
+        folder: body.folder.clone(),
+        repository: Default::default(),
+        key: String::new(),
+        wrapped_key: None,
+        // The first ones are made at once.
+        asked_at: Some(call.state.time.max(call.cluster().now())),
+        run: None,
+        volumes: Default::default(),
+        has_all_disks: body.all_disks,
+    };
+    let barred = barred(&call.state, project, &spec);
+    let order = OpenFolder { folder: body.folder, passphrase: body.passphrase, schedule, barred };
+    let OpenedFolder { repository, key: secret, wrapped_key } =
+        call.cluster().open_backup_folder(order).await?;
+    let spec = Spec::BackupSchedule(BackupSchedule { repository, key: secret, wrapped_key, ..spec });
+    let create = CreateResource { id, name: valid(name), project: Some(project), spec };
+    call.commit(Command::CreateResource(Box::new(create))).await?;
+    let made = call.state.resources.get(&key);
+    call.created(&shown_as::<BackupSchedule>(&call.state, call.made(made)?))
+}
+
+/// The servers on which the project's policy forbids these backups.
+fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(scp_model::NodeId, String)> {
+    let barred = state.nodes.values().filter_map(|it| {
+        let forbidden = state.forbids_schedule(project, schedule, it)?;
+        let (what, node, country) = ("the backups".to_owned(), it.profile.name.clone(), it.profile.country);
+        Some((it.id, Rejection::DataForbidden { what, node, country, forbidden }.to_string()))
+    });
+    barred.collect()
+}
+
+/// Makes backups now, whenever the next ones are due.
+#[utoipa::path(post, path = "/v1/backup-schedules/{name}/run", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Resource<v1::BackupSchedule>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn run_backups(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let found = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
+    let (key, basis) = (found.key(), found.generation);
+    call.may(Action::ResourceManage, scope(found.project))?;
+    if let Some(answer) = call.repeated() {
+        answer?;
+        return shown_again::<BackupSchedule>(&call, key);
+    }
+    let schedule = BackupSchedule::of(&found.spec).expect("it was looked for among its kind");
+    let asked_at = Some(call.state.time.max(call.cluster().now()));
+    let spec = Spec::BackupSchedule(BackupSchedule { asked_at, ..schedule.clone() });
+    let change = ChangeResource { id: key.id, basis, spec };
+    call.commit(Command::ChangeResource(Box::new(change))).await?;
+    shown_again::<BackupSchedule>(&call, key)
+}
+
+/// The backups that there are, as the folder has them.
+#[utoipa::path(get, path = "/v1/backup-schedules/{name}/backups", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::BackupList),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_backups(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let schedule = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
+    let saved = call.cluster().backups(schedule.id).await?;
+    let mut saved: Vec<SavedVolume> =
+        saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
+    saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
+    call.ok(&v1::BackupList { items: saved.iter().map(|it| shown(it, &saved)).collect() })
+}
+
+/// Several projects may have backups in one folder. Those of a project that this city does not know, because it was deleted or
+/// belonged to a lost city, are for administrators: only they may read every project's data.
+fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
+    match call.state.tenancy.projects.contains_key(&saved.project) {
+        true => Some(saved.project) == project,
+        false => call.allowed(Action::ResourceRead, Scope::City),
+    }
+}
+
+fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
+    // `all` is sorted by time, the newest first.
+    let of_same_time =
+        all[all.partition_point(|it| it.at > saved.at)..].iter().take_while(|it| it.at == saved.at);
+    v1::Backup {
+        set: saved.set.map(|set| v1::BackupSet {
+            vm: set.vm.to_string(),
+            consistency: crate::routes::vm_snapshot::consistency(set.consistency),
+            complete: of_same_time.filter(|it| it.fits(saved)).count() as u64 == set.disks,
+        }),
+        id: saved.id.to_string(),
+        volume: v1::Reference { id: saved.volume.to_string(), name: saved.name.to_string() },
+        at: saved.at.into(),
+        size_bytes: saved.size_bytes,
+        boots: saved.boots,
+    }
+}
+
+/// The bytes of `SCHEDULE:BACKUP`. For those who may change what was saved.
+pub(crate) async fn contents(
+    call: &Call,
+    backup: &str,
+    project: Option<&str>,
+) -> Result<(u64, ByteStream), Problem> {
+    let Found { schedule, backup, .. } = find(call, backup, project).await?;
+    Ok(call.cluster().read_backup(schedule, backup).await?)
+}
+
+pub(crate) struct Found {
+    pub schedule: ResourceId,
+    pub backup: SavedVolume,
+    /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
+    pub set: Vec<SavedVolume>,
+}
+
+/// Finds `SCHEDULE:BACKUP` in order to read it, which is audited.
+pub(crate) async fn find(call: &Call, backup: &str, project: Option<&str>) -> Result<Found, Problem> {
+    let (schedule, id) = backup.rsplit_once(':').unwrap_or((backup, ""));
+    let schedule = call.find_resource(Kind::BackupSchedule, schedule, project)?;
+    call.may(Action::ResourceManage, scope(schedule.project))?;
+    let mut saved = call.cluster().backups(schedule.id).await?;
+    saved.retain(|saved| is_readable(call, schedule.project, saved));
+    let found = saved.iter().find(|saved| saved.id.to_string() == id).cloned();
+    let found = found.ok_or_else(|| Problem::not_found("backup", backup))?;
+    call.look(Access::Content, Subject::Resource(schedule.key())).await?;
+    saved.retain(|saved| saved.fits(&found));
+    Ok(Found { schedule: schedule.id, backup: found, set: saved })
+}

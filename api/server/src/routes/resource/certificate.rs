@@ -1,0 +1,117 @@
+//! Certificates of host names: uploaded, or by ACME. No answer has a key.
+
+use scp_cluster::requests::{InspectCertificate, QUICK};
+use scp_model::{
+    Command, Kind, Name, ResourceId, ResourceKey, Subject,
+    command::{ChangeResource, CreateResource},
+    resource::{Resource, Spec},
+    site::{Certificate, Issued, check_host},
+};
+use scp_state::State;
+
+use super::{Look, Served, shown_as};
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    labels::{self, Labelled},
+    v1::{self, Problem},
+    view,
+};
+
+pub(super) const NEEDS_FILES: &str =
+    "are needed, because the city has no ACME; an administrator sets it: scpctl app settings --help";
+
+impl Served for Certificate {
+    type View = v1::Certificate;
+    type Create = v1::CertificateCreate;
+    type Change = v1::NothingToChange;
+
+    fn view(&self, _: &State, _: &Resource) -> Self::View {
+        v1::Certificate {
+            host: self.host.clone(),
+            acme: self.is_acme,
+            issued: self.issued.as_ref().map(view::issued),
+            interim: self.is_interim,
+            failure: self.failure.as_ref().map(|(_, why)| why.clone()),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, _: &Self::Change, _: &mut Invalid) -> Option<Spec> {
+        Some(Spec::Certificate(self.clone()))
+    }
+}
+
+/// Uploaded files, if the key belongs to the chain, and the chain is valid for the host now.
+pub(super) async fn inspected(
+    call: &Call,
+    files: &v1::CertificateFiles,
+    host: &str,
+) -> Result<Issued, Problem> {
+    let request = InspectCertificate { chain: files.chain.clone(), key: files.key.clone() };
+    let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
+    let checked = found.and_then(|(issued, hosts)| match () {
+        () if !hosts.iter().any(|it| it == host || Some(it) == wildcard.as_ref()) => {
+            Err(format!("the certificate is for {}, and not for {host}", hosts.join(", ")))
+        }
+        () if issued.not_after <= call.cluster().now() => {
+            Err(format!("the certificate expired at {}", v1::Time::from(issued.not_after)))
+        }
+        () => Ok(issued),
+    });
+    let mut invalid = Invalid::default();
+    let is_about_key =
+        |why: &String| ["the private key", "the key file"].iter().any(|it| why.starts_with(it));
+    let field = if checked.as_ref().is_err_and(is_about_key) { "key" } else { "chain" };
+    let issued = invalid.take(field, checked);
+    invalid.finish().map(|()| valid(issued))
+}
+
+/// A host's certificate from files, or else by ACME. The one before serves until ACME has issued another.
+pub(super) async fn replacement(
+    call: &Call,
+    host: &str,
+    files: Option<&v1::CertificateFiles>,
+    before: Option<&Certificate>,
+) -> Result<Certificate, Problem> {
+    let issued = match files {
+        Some(files) => Some(inspected(call, files, host).await?),
+        None => before.and_then(|it| it.issued.clone()),
+    };
+    let is_acme = files.is_none();
+    let is_interim = is_acme && before.is_some_and(|it| !it.is_acme || it.is_interim);
+    Ok(Certificate { host: host.to_owned(), is_acme, issued, is_interim, challenge: None, failure: None })
+}
+
+/// Creates the host's certificate, or replaces it.
+pub(super) async fn set(mut call: Call, Body(body): Body<Labelled<v1::CertificateCreate>>) -> Answer {
+    let Labelled { labels, rest: body, .. } = body;
+    let (host, mut invalid) = (body.name.trim_end_matches('.').to_ascii_lowercase(), Invalid::default());
+    let project = call.project_for(Action::ResourceManage, body.project.as_deref()).map_err(Unusable::from);
+    let project = invalid.take("project", project).map(|project| project.id);
+    project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
+    let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
+    invalid.take("name", check_host(&host));
+    let has_acme = body.files.is_some() || call.state.app_settings().acme.is_some();
+    invalid.check(has_acme, "files", NEEDS_FILES);
+    call.labels = labels::changes(&labels, &mut invalid);
+    invalid.finish()?;
+    let before = call.state.certificate_of(&host).filter(|(it, _)| it.project == project);
+    let spec =
+        Spec::Certificate(replacement(&call, &host, body.files.as_ref(), before.map(|(_, it)| it)).await?);
+    let id = before.map_or(valid(id), |(it, _)| it.id);
+    let name =
+        Name::new(host.as_str()).or_else(|_| Name::new(format!("host-{id}"))).expect("an id fits a name");
+    let command = match before {
+        Some((it, _)) => Command::ChangeResource(Box::new(ChangeResource { id, basis: it.generation, spec })),
+        None => Command::CreateResource(Box::new(CreateResource { id, name, project, spec })),
+    };
+    if call.repeated().is_none_or(|answer| answer.is_err()) {
+        call.commit(command).await?;
+    }
+    let key = ResourceKey { kind: Kind::Certificate, id };
+    let made = call.made(call.state.resources.get(&key))?;
+    call.created_one(Subject::Resource(key), &shown_as::<Certificate>(&call.state, made))
+}

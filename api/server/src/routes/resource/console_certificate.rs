@@ -1,0 +1,87 @@
+//! The certificate of the console's host name: the one certificate that belongs to no project.
+
+use scp_model::{
+    Command, Name, ResourceId,
+    command::{ChangeResource, CreateResource, DeleteResource},
+    resource::Spec,
+    site::{Certificate, check_host},
+};
+
+use super::{
+    Served,
+    certificate::{NEEDS_FILES, replacement},
+};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, Problem},
+};
+
+fn none() -> Problem {
+    Problem::new(Code::NotFound, "the console has no host name and certificate of its own")
+        .remedy("An administrator sets them: scpctl certificate console HOST --certificate FILE --key FILE")
+}
+
+fn shown(call: &Call) -> Answer {
+    let (resource, certificate) = call.state.console_certificate().ok_or_else(none)?;
+    call.ok(&certificate.view(&call.state, resource))
+}
+
+/// The console's host name and its certificate.
+#[utoipa::path(get, path = "/v1/console-certificate", tag = "access",
+    responses(
+        (status = 200, body = v1::Certificate),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_console_certificate(call: Call) -> Answer {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    shown(&call)
+}
+
+/// Set the certificate that the API's port serves to clients that ask for this host name.
+#[utoipa::path(put, path = "/v1/console-certificate", tag = "access", request_body = v1::ConsoleCertificateSet,
+    responses(
+        (status = 200, body = v1::Certificate),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_console_certificate(
+    mut call: Call,
+    Body(body): Body<v1::ConsoleCertificateSet>,
+) -> Answer {
+    call.may(Action::ConsoleCertificateManage, Scope::City)?;
+    let (host, mut invalid) = (body.host.trim_end_matches('.').to_ascii_lowercase(), Invalid::default());
+    invalid.take("host", check_host(&host));
+    invalid.check(body.files.is_some() || call.state.app_settings().acme.is_some(), "files", NEEDS_FILES);
+    invalid.finish()?;
+    let before = call.state.console_certificate();
+    let of_host = before.map(|(_, it)| it).filter(|it| it.host == host);
+    let spec = Spec::Certificate(replacement(&call, &host, body.files.as_ref(), of_host).await?);
+    let command = match before {
+        Some((it, _)) => {
+            Command::ChangeResource(Box::new(ChangeResource { id: it.id, basis: it.generation, spec }))
+        }
+        None => {
+            let name = Name::new(Certificate::OF_CONSOLE).expect("the constant is a name");
+            let id = ResourceId(call.made_id());
+            Command::CreateResource(Box::new(CreateResource { id, name, project: None, spec }))
+        }
+    };
+    call.commit(command).await?;
+    shown(&call)
+}
+
+/// Remove it: all clients get a certificate of the city's CA again.
+#[utoipa::path(delete, path = "/v1/console-certificate", tag = "access",
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_console_certificate(mut call: Call) -> Answer {
+    call.may(Action::ConsoleCertificateManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let key = call.state.console_certificate().ok_or_else(none)?.0.key();
+    call.commit(Command::DeleteResource(DeleteResource { key })).await?;
+    call.no_content()
+}

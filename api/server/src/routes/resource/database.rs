@@ -1,0 +1,412 @@
+//! Routes for databases: the generic resource routes, plus connections and switchover.
+
+pub(super) mod activity;
+pub(super) mod extensions;
+mod import;
+mod restore;
+mod settings;
+pub(super) mod upgrade;
+mod users;
+
+use std::collections::BTreeSet;
+
+use axum::{
+    extract::{
+        Path,
+        ws::{WebSocketUpgrade, rejection::WebSocketUpgradeRejection},
+    },
+    http::header,
+    response::IntoResponse,
+};
+use scp_cluster::requests::{GetDatabaseLog, QUICK};
+use scp_model::{
+    Command, Digest, Kind, Level, Name, ResourceId, Resources, Subject, Timestamp,
+    command::{Access, ReplacePrimary},
+    database::{
+        Aside, Database, DatabaseStatus, Durability, Encryption, Engine, Member, MemberPhase, Outside,
+        upgrade::FormerVersion,
+    },
+    resource::{Resource, Spec},
+    root::Software,
+};
+use scp_state::{
+    State,
+    feasibility::{self, Room},
+};
+
+use super::{Look, Made, Served, external::ranges, reference, scope};
+use crate::{
+    authorize::Action,
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    problem::Code,
+    routes::console,
+    v1::{self, NewResource, Problem},
+    view::{encryption, node_reference},
+};
+
+fn durability(asked: v1::Durability) -> Durability {
+    match asked {
+        v1::Durability::Replicated => Durability::Replicated,
+        v1::Durability::Degrading => Durability::Degrading,
+        v1::Durability::Local => Durability::Local,
+    }
+}
+
+fn phase(phase: MemberPhase) -> &'static str {
+    match phase {
+        MemberPhase::Starting => "starting",
+        MemberPhase::Serving => "serving",
+        MemberPhase::Following => "following",
+        MemberPhase::Failing => "failing",
+    }
+}
+
+/// The engine, if any server has it or the city can build it.
+fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
+    let packages = match engine {
+        _ if state.storage.engines.values().any(|engines| engines.contains_key(&engine)) => {
+            return Ok(engine);
+        }
+        _ if state.nodes.values().any(|node| node.app_support.builds_roots) => return Ok(engine),
+        _ if Software::Engine(engine).recipes().any(|it| state.root_archive(&it.into()).is_some()) => {
+            return Ok(engine);
+        }
+        Engine::Postgres => "postgresql",
+        Engine::Mysql => "mariadb-server-core mariadb-backup mariadb-client",
+    };
+    Err(format!(
+        "no server has {}. On each that is to have databases: apt-get install runc golang-github-containers-common \
+         xfsprogs zstd {packages}. It is found within a minute",
+        engine.product()
+    ))
+}
+
+/// Whether it takes writes, and everything that was asked for is so.
+fn is_ready(resource: &Resource, database: &Database, status: &DatabaseStatus) -> bool {
+    let serves =
+        |member: &Member| member.phase == MemberPhase::Serving && member.health.write_error.is_none();
+    let primary = status.primary.and_then(|primary| status.members.get(&primary));
+    let is_safe = database.durability != Durability::Replicated
+        || database.members == 1
+        || status.confirmed().next().is_some();
+    primary.is_some_and(serves) && is_safe && status.generation == resource.generation
+}
+
+fn aside(it: &Aside) -> v1::DatabaseAside {
+    v1::DatabaseAside { at: it.at.into(), transactions: it.transactions }
+}
+
+fn outside(look: &Look<'_>, asked: &v1::DatabasePublic, invalid: &mut Invalid) -> Option<Outside> {
+    let external = match asked.external_network.as_deref() {
+        None => None,
+        Some(text) => Some(invalid.take("public.external_network", look.find(Kind::ExternalNetwork, text))?),
+    };
+    let everybody = ["0.0.0.0/0".to_owned()];
+    let allow = if asked.allow.is_empty() { &everybody[..] } else { &asked.allow[..] };
+    Some(Outside { external, address: None, from: ranges(allow, "public.allow", invalid)? })
+}
+
+/// What runs there, with its version where the primary is.
+fn product(state: &State, database: &Database, status: &DatabaseStatus) -> String {
+    let (engine, recipe) = (database.engine, database.recipe());
+    let primary =
+        status.primary.filter(|node| status.members.get(node).is_some_and(|it| it.health.root.is_none()));
+    let installed =
+        primary.and_then(|primary| state.engine_on(primary, engine)).filter(|it| recipe.has_version(it));
+    format!("{} {}", engine.product(), installed.unwrap_or(recipe.version))
+}
+
+/// Why there is no further member, unless one can be placed at any moment.
+fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<String> {
+    if status.members.len() >= usize::from(database.members) {
+        return None;
+    }
+    let others = state.nodes.values().filter(|node| !status.members.contains_key(&node.id));
+    let obstacles = others.map(|node| {
+        let room = Room { offered: state.offered(node), free: state.free(node) };
+        let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
+        Some(format!("{} {obstacle}", node.profile.name))
+    });
+    // Where nothing stands in the way a member will be in a moment.
+    let obstacles = obstacles.collect::<Option<Vec<_>>>()?;
+    Some(match obstacles.is_empty() {
+        true => "the city has no further server".into(),
+        false => obstacles.join("; "),
+    })
+}
+
+impl Served for Database {
+    type View = v1::Database;
+    type Create = v1::DatabaseCreate;
+    type Change = v1::DatabaseChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let status = state.storage.databases.get(&resource.id).cloned().unwrap_or_default();
+        let members = status.members.iter().map(|(node, member)| v1::DatabaseMember {
+            node: node_reference(state, *node),
+            phase: phase(member.phase).into(),
+            since: member.since.into(),
+            confirmed: member.is_confirmed,
+            up: state.nodes.get(node).is_some_and(|node| node.is_up()),
+            message: member.message.clone(),
+            lag_s: member.health.lag_s,
+            waiting_commits: member.health.waiting_commits,
+            oom_kills: member.health.oom_kills,
+            write_error: member.health.write_error.clone(),
+            needs_restart: member.health.needs_restart,
+        });
+        let former = |it: &FormerVersion| v1::DatabaseFormerVersion {
+            version: it.version.clone(),
+            until: it.until.into(),
+        };
+        let awaited = upgrade::awaited(state, self, &status);
+        v1::Database {
+            engine: self.engine.word().into(),
+            product: product(state, self, &status),
+            version: Some(self.recipe().version.into()),
+            former_versions: self.former_versions.iter().map(former).collect(),
+            upgrade: status.upgrade.as_deref().map(upgrade::view),
+            awaited_runtime: awaited.map(|it| it.name().to_string()),
+            build_failure: awaited.and_then(|it| state.root_obstacle(&it.into(), resource.created_at)),
+            wanted_members: self.members,
+            members: members.collect(),
+            primary: status.primary.map(|node| node_reference(state, node)),
+            obstacle: obstacle(state, resource.id, self, &status),
+            ready: is_ready(resource, self, &status) && state.is_configured(resource.id),
+            vcpus: self.resources.vcpus,
+            memory_mib: self.resources.memory_mib,
+            storage_mib: self.resources.disk_mib,
+            durability: match self.durability {
+                Durability::Replicated => v1::Durability::Replicated,
+                Durability::Degrading => v1::Durability::Degrading,
+                Durability::Local => v1::Durability::Local,
+            },
+            network: self.network.map(|network| reference(state, Kind::Network, network)),
+            dns_name: state.database_name(resource),
+            addresses: self.addresses.iter().map(ToString::to_string).collect(),
+            port: self.engine.port(),
+            read_port: self.engine.port() + 1,
+            users: self.users.keys().map(ToString::to_string).collect(),
+            rotating_users: users::rotating(self),
+            databases: restore::inner_databases(state, resource, self),
+            extensions: self.extensions.iter().map(ToString::to_string).collect(),
+            backup: (status.backup.full_at.0 > 0).then(|| v1::DatabaseBackup {
+                full_at: status.backup.full_at.into(),
+                until: status.backup.until.into(),
+                checked_at: Some(status.backup.checked_at).filter(|at| at.0 > 0).map(Into::into),
+                aside: status.backup.aside.iter().map(aside).collect(),
+                size_mib: status.backup.size_mib,
+            }),
+            locale: self.locale.clone(),
+            settings: self.settings.clone(),
+            encryption: encryption::of_database(state, resource.id, self),
+            public: self.outside.as_ref().and_then(|outside| {
+                let allow = outside.from.iter().map(ToString::to_string).collect();
+                Some(v1::DatabaseOutside { address: outside.address?.to_string(), allow })
+            }),
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let mut changed = self.clone();
+        changed.members = body.members.unwrap_or(self.members);
+        changed.resources.disk_mib = body.storage_mib.unwrap_or(self.resources.disk_mib);
+        changed.durability = body.durability.map_or(self.durability, durability);
+        let name = |text: &str| Name::new(text).map_err(|error| error.to_string());
+        users::change(&mut changed, body, invalid)?;
+        settings::change(look.state, &mut changed, body, invalid);
+        changed.full_after = body.backup_after.map_or(self.full_after, |after| after.0);
+        changed.restarts += u64::from(body.restart == Some(true));
+        if body.encrypt && !self.encryption.is_on() {
+            changed.encryption = Encryption::Converted;
+        }
+        if let Some(public) = &body.public {
+            changed.outside = Some(outside(look, public, invalid)?);
+        }
+        changed.outside = changed.outside.filter(|_| body.private != Some(true));
+        if let Some(database) = &body.database {
+            changed.schemas.insert(invalid.take("database", name(database))?);
+        }
+        if let Some(extension) = &body.extension {
+            if self.engine == Engine::Mysql {
+                let none = "MariaDB has none; what it can do is there for all its users".to_owned();
+                invalid.take::<(), _>("extension", Err(none))?;
+            }
+            let allowed = name(extension).and_then(|name| extensions::allowed(look.state, name));
+            changed.extensions.insert(invalid.take("extension", allowed)?);
+        }
+        if let Some(extension) = &body.without_extension {
+            let extension = invalid.take("without_extension", name(extension))?;
+            let known = changed.extensions.remove(&extension);
+            let known = known.then_some(()).ok_or_else(|| format!("{extension} was not asked for"));
+            invalid.take("without_extension", known)?;
+        }
+        Some(Spec::Database(changed))
+    }
+}
+
+impl Made for Database {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let engine = Engine::from_word(&body.engine);
+        let engine = engine.ok_or_else(|| format!("{:?} is none; there are postgres and mysql", body.engine));
+        let engine = invalid.take("engine", engine.and_then(|engine| installed(look.state, engine)))?;
+        let network = match body.network.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
+        };
+        let password = invalid.take("password", users::verifier(engine, &body.password, None))?;
+        let outside = match &body.public {
+            None => None,
+            Some(public) => Some(outside(look, public, invalid)?),
+        };
+        // What is wrong with the name is told already.
+        let name = Name::new(body.name.as_str()).ok()?;
+        let from = match body.from.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("from", restore::source(look, engine, text, body))?),
+        };
+        // A repeated request draws other random bytes than the first.
+        let id = body.id.as_deref().and_then(|id| id.parse::<ResourceId>().ok());
+        let first = id.and_then(|id| look.state.spec_of::<Self>(id));
+        let (source, from) = from.unzip();
+        let restored = source
+            .zip(from.as_ref())
+            .and_then(|(it, from)| it.periods().into_iter().find(|(_, period)| *period == from.period));
+        let stated = restored.map(|(version, _)| version).or(body.version.as_deref());
+        invalid.check(
+            body.version.is_none() || body.version.as_deref() == stated,
+            "version",
+            "is that of the backup in a restore",
+        );
+        let sizes =
+            source.map_or(Resources { vcpus: 1, memory_mib: 1 << 10, disk_mib: 10 << 10 }, |it| it.resources);
+        let mut users = source.map(|it| it.users.clone()).unwrap_or_default();
+        users.insert(name.clone(), password);
+        let database = Self {
+            engine,
+            members: body.members.unwrap_or(3),
+            resources: Resources {
+                vcpus: body.vcpus.unwrap_or(sizes.vcpus),
+                memory_mib: body.memory_mib.unwrap_or(sizes.memory_mib),
+                disk_mib: body.storage_mib.unwrap_or(sizes.disk_mib),
+            },
+            durability: durability(body.durability),
+            network,
+            addresses: BTreeSet::new(),
+            users: first.map_or(users, |first| first.users.clone()),
+            schemas: source.map_or_else(|| [name].into(), |it| it.schemas.clone()),
+            extensions: source.map(|it| it.extensions.clone()).unwrap_or_default(),
+            restarts: 0,
+            outside,
+            secret: first.map_or_else(|| Digest(rand::random()), |first| first.secret),
+            full_after: Timestamp(0),
+            from,
+            version: invalid.take("version", upgrade::version(look.state, engine, stated))?,
+            former_versions: Vec::new(),
+            locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
+            settings: source.map(|it| it.settings.clone()).unwrap_or_default(),
+            encryption: match body.encrypted.unwrap_or(look.state.keys.is_enabled()) {
+                true => Encryption::FromCreation,
+                false => Encryption::Off,
+            },
+        };
+        settings::check_memory(&database, invalid);
+        Some(Spec::Database(database))
+    }
+}
+
+/// A connection to the primary, in the engine's own protocol: WebSocket, binary both ways. It waits while one is chosen.
+#[utoipa::path(get, path = "/v1/databases/{name}/connect", tag = "resources",
+    params(("name", description = "id or name"), v1::DatabaseConnectQuery),
+    responses(
+        (status = 101, description = "a WebSocket"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn connect(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::DatabaseConnectQuery>,
+    upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Answer {
+    let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(database.project))?;
+    let admitted = console::place(&call, upgrade)?;
+    let (subject, is_import) =
+        (Subject::Resource(database.key()), query.import && call.state.level >= Level::FOURTH);
+    call.look(if is_import { Access::DatabaseImport } else { Access::DatabaseConnection }, subject).await?;
+    let connection = call.cluster().connect_database(database.id).await?;
+    let connection = if is_import { import::watched(call.clone(), subject, connection) } else { connection };
+    Ok(console::relayed(&call, connection, admitted))
+}
+
+/// The certificate, in PEM, of the authority that clients have to trust to be sure whom they speak with.
+#[utoipa::path(get, path = "/v1/databases/{name}/ca", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = String, content_type = "application/x-pem-file"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub async fn authority(call: Call, Path(name): Path<String>, Params(query): Params<v1::OneQuery>) -> Answer {
+    call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    let pem = call.cluster().database_authority()?;
+    Ok(call.stamp(([(header::CONTENT_TYPE, "application/x-pem-file")], pem).into_response()))
+}
+
+/// The end of what a member's engine wrote to its log.
+#[utoipa::path(get, path = "/v1/databases/{name}/log", tag = "resources",
+    params(("name", description = "id or name"), v1::DatabaseLogQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn log(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::DatabaseLogQuery>,
+) -> Answer {
+    let mut invalid = Invalid::default();
+    let bytes_max =
+        invalid.number("bytes", query.bytes, v1::CONSOLE_LOG_BYTES_DEFAULT, 1..=v1::CONSOLE_LOG_BYTES_MAX);
+    invalid.finish()?;
+    let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    // It may tell what is in the database.
+    call.may(Action::ResourceManage, scope(database.project))?;
+    let primary = call.state.storage.databases.get(&database.id).and_then(|status| status.primary);
+    let node = match query.node.as_deref() {
+        Some(text) => {
+            call.state.find_node(text).map(|node| node.id).ok_or_else(|| Problem::not_found("node", text))?
+        }
+        None => primary.ok_or_else(|| {
+            Problem::new(Code::NotFound, format!("database {name} has no primary at the moment"))
+                .remedy(format!("Name a server: scpctl db logs {name} --server SERVER"))
+        })?,
+    };
+    call.look(Access::DatabaseLog, Subject::Resource(database.key())).await?;
+    let bytes = call.cluster().call(node, GetDatabaseLog { database: database.id, bytes_max }, QUICK).await?;
+    Ok(console::text(&call, bytes.into()))
+}
+
+/// Has another member take writes. Clients wait for a moment, and their sessions move.
+#[utoipa::path(post, path = "/v1/databases/{name}/switchover", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 204, description = "another member is being chosen"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn switchover(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(database.project))?;
+    let id = database.id;
+    let basis = call.state.storage.databases.get(&id).map_or(0, |status| status.revision);
+    call.commit(Command::ReplacePrimary(ReplacePrimary { database: id, is_planned: true, basis })).await?;
+    call.no_content()
+}

@@ -1,0 +1,67 @@
+//! Current activity of a database's members. Each member is queried, because the city's state does not store activity.
+
+use std::time::Duration;
+
+use axum::{Json, extract::Path, response::IntoResponse};
+use futures::future::join_all;
+use scp_cluster::requests::{GetDatabaseActivity, QUICK};
+use scp_model::{Kind, NodeId, ResourceId, database::Activity};
+use tokio::time::timeout;
+
+use crate::{
+    body::Params,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view::node_reference,
+};
+
+/// A member that hangs keeps nobody from seeing the others.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+
+/// Connections, disks, and how far replicas are behind, now.
+#[utoipa::path(get, path = "/v1/databases/{name}/activity", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = Vec<v1::DatabaseActivity>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?.id;
+    let members =
+        call.state.storage.databases.get(&database).map(|status| status.members.clone()).unwrap_or_default();
+    let asked = members.into_keys().map(|node| ask(&call, database, node));
+    let all = join_all(asked).await;
+    Ok(call.stamp(Json(all).into_response()))
+}
+
+async fn ask(call: &Call, database: ResourceId, node: NodeId) -> v1::DatabaseActivity {
+    let is_up = call.state.nodes.get(&node).is_some_and(|node| node.is_up());
+    let said = match is_up {
+        true => {
+            match timeout(ANSWERS_WITHIN, call.cluster().call(node, GetDatabaseActivity { database }, QUICK))
+                .await
+            {
+                Ok(said) => said.map_err(|error| error.to_string()),
+                Err(_) => Err("it does not answer".into()),
+            }
+        }
+        false => Err("its server is down".into()),
+    };
+    let (activity, message) = match said {
+        Ok(activity) => (activity, None),
+        Err(why) => (Activity::default(), Some(why)),
+    };
+    let Activity { connections, connections_max, behind_ms, used_mib, storage_mib } = activity;
+    v1::DatabaseActivity {
+        node: node_reference(&call.state, node),
+        message,
+        connections,
+        connections_max,
+        behind_ms,
+        storage_used_mib: used_mib,
+        storage_mib,
+    }
+}

@@ -1,0 +1,59 @@
+//! The city's allow list of PostgreSQL extensions.
+
+use std::collections::BTreeSet;
+
+use scp_model::{Command, Name, command::AllowDatabaseExtension, database::extensions};
+use scp_state::State;
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    v1::{self, Problem},
+};
+
+fn added(state: &State) -> BTreeSet<Name> {
+    state.city.as_ref().map(|city| city.database_extensions.clone()).unwrap_or_default()
+}
+
+pub(super) fn allowed(state: &State, extension: Name) -> Result<Name, String> {
+    match extensions::is_allowed(&extension, &added(state)) {
+        true => Ok(extension),
+        false => Err(extensions::refusal(&extension)),
+    }
+}
+
+fn list(call: &Call) -> Answer {
+    call.ok(&v1::DatabaseExtensions {
+        built_in: extensions::built_in().map(str::to_owned).collect(),
+        added: added(&call.state).iter().map(ToString::to_string).collect(),
+    })
+}
+
+/// The PostgreSQL extensions that databases may have.
+#[utoipa::path(get, path = "/v1/database-extensions", tag = "resources",
+    responses(
+        (status = 200, body = v1::DatabaseExtensions),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_allowed(call: Call) -> Answer {
+    call.may(Action::CityResourceRead, Scope::City)?;
+    list(&call)
+}
+
+/// Add an extension to the allow list, or remove it. Extensions are installed as the engine's superuser.
+#[utoipa::path(patch, path = "/v1/database-extensions", tag = "resources", request_body = v1::DatabaseExtensionChange,
+    responses(
+        (status = 200, body = v1::DatabaseExtensions),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_allowed(mut call: Call, Body(body): Body<v1::DatabaseExtensionChange>) -> Answer {
+    call.may(Action::DatabaseExtensionAllow, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let extension = invalid.take("extension", Name::new(&body.extension));
+    let is_built_in = extensions::built_in().any(|name| name == body.extension);
+    invalid.check(!is_built_in, "extension", "is always allowed");
+    invalid.finish()?;
+    let command = AllowDatabaseExtension { extension: valid(extension), is_allowed: body.allowed };
+    call.commit(Command::AllowDatabaseExtension(command)).await?;
+    list(&call)
+}

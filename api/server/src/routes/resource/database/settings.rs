@@ -1,0 +1,80 @@
+//! A database's engine settings, memory, processors and locale, as requests give them.
+
+use scp_model::{
+    Level,
+    database::{
+        Database, locale,
+        settings::{self, Setting, Values},
+    },
+};
+use scp_state::State;
+
+use crate::{invalid::Invalid, v1};
+
+pub(super) fn change(
+    state: &State,
+    database: &mut Database,
+    body: &v1::DatabaseChange,
+    invalid: &mut Invalid,
+) {
+    // Members of release 0.2 would keep their size.
+    for (field, value) in [("memory_mib", body.memory_mib), ("vcpus", body.vcpus)] {
+        let why = "cannot be changed until all servers are upgraded. See which are not: scpctl node list";
+        invalid.check(value.is_none() || state.level >= Level::THIRD, field, why);
+    }
+    let resources = &mut database.resources;
+    resources.memory_mib = body.memory_mib.unwrap_or(resources.memory_mib);
+    resources.vcpus = body.vcpus.unwrap_or(resources.vcpus);
+    for (name, value) in &body.settings {
+        let field = format!("settings.{name:.64}");
+        let Some(setting) = invalid.take(&field, find(database, name)) else { continue };
+        database.settings.remove(setting.name);
+        let value = value.as_ref().map(|text| parse(setting, text, database.resources.memory_mib));
+        database
+            .settings
+            .extend(value.and_then(|it| invalid.take(&field, it)).map(|it| (setting.name.into(), it)));
+    }
+    check_memory(database, invalid);
+}
+
+fn find(database: &Database, name: &str) -> Result<&'static Setting, String> {
+    settings::find(database.engine, name).ok_or_else(|| {
+        let all: Vec<&str> = settings::all(database.engine).iter().map(|setting| setting.name).collect();
+        format!("cannot be set. {} has: {}", database.engine.product(), all.join(", "))
+    })
+}
+
+fn parse(setting: &Setting, text: &str, memory_mib: u64) -> Result<String, String> {
+    let is_zone = |value: &str| {
+        matches!(setting.values, Values::TimeZone | Values::TimeZoneOrOffset) && settings::is_zone_name(value)
+    };
+    let exists = |zone: &str| std::path::Path::new("/usr/share/zoneinfo").join(zone).is_file();
+    let value = setting.values.parse(text, memory_mib).filter(|value| !is_zone(value) || exists(value));
+    value.ok_or_else(|| format!("takes {}", setting.values.describe(memory_mib)))
+}
+
+/// Settings that were valid may be too large for less memory.
+pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
+    let memory_mib = database.resources.memory_mib;
+    for setting in settings::all(database.engine) {
+        if let Some(value) = database.settings.get(setting.name)
+            && setting.values.parse(value, memory_mib).is_none()
+        {
+            let (name, valid) = (setting.name, setting.values.describe(memory_mib));
+            invalid
+                .add("memory_mib", format!("is too little for {name} = {value}. Set that to {valid} first"));
+        }
+    }
+}
+
+/// `source`: the database that is restored.
+pub(super) fn locale(text: Option<&str>, source: Option<&Database>) -> Result<Option<String>, String> {
+    let unknown =
+        || format!("is unknown. Write pt-PT or pt, with one of: {}", locale::languages().join(", "));
+    let requested = text.map(|text| locale::parse(text).ok_or_else(unknown)).transpose()?;
+    match source {
+        None => Ok(requested),
+        Some(source) if requested.is_none() || requested == source.locale => Ok(source.locale.clone()),
+        Some(_) => Err("stays in a restore. For another one, export and import".into()),
+    }
+}

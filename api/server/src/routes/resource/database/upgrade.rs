@@ -1,0 +1,88 @@
+//! The versions of a database: that of a new one, and major upgrades.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, Kind, Level, Subject,
+    command::{DatabaseStep, StepDatabase},
+    database::{
+        Database, DatabaseStatus, Engine,
+        upgrade::{Upgrade, UpgradePhase},
+    },
+    root::{Recipe, Software},
+};
+use scp_state::State;
+
+use super::super::{scope, shown_as};
+use crate::{
+    authorize::Action,
+    body::{Body, Params},
+    call::{Answer, Call},
+    v1::{self, Problem},
+};
+
+/// The version to store for a new database. None: the city cannot store one yet, and has only that of release 0.3.
+pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, String> {
+    let software = Software::Engine(engine);
+    let recipe = match stated {
+        None if state.level < Level::FOURTH => software.original(),
+        None => state.default_recipe(software),
+        Some(stated) => engine.recipe(stated),
+    };
+    let offered = || software.recipes().map(|it| it.version).collect::<Vec<_>>().join(" and ");
+    let recipe =
+        recipe.ok_or_else(|| format!("{} is offered in the versions {}", engine.product(), offered()))?;
+    Ok((Some(recipe) != software.original()).then(|| recipe.version.to_owned()))
+}
+
+pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
+    v1::DatabaseUpgrade {
+        from: upgrade.from.clone(),
+        to: upgrade.to.clone(),
+        phase: upgrade.phase.word().into(),
+        since: upgrade.since.into(),
+        message: if let UpgradePhase::Failed(why) = &upgrade.phase { Some(why.clone()) } else { None },
+    }
+}
+
+/// The root that the city has yet to build for a database's first member, or for its upgrade.
+pub(super) fn awaited(
+    state: &State,
+    database: &Database,
+    status: &DatabaseStatus,
+) -> Option<&'static Recipe> {
+    let target = status.upgrade_in_progress().and_then(|it| database.engine.recipe(&it.to));
+    let recipe =
+        target.or_else(|| (status.members.len() < database.members.into()).then(|| database.recipe()))?;
+    let root = recipe.into();
+    (state.root_archive(&root).is_none() && state.roots_to_build(state.time).contains(&root))
+        .then_some(recipe)
+}
+
+/// Start a major upgrade, revert the last one, or cancel one. The database's `upgrade` shows the progress.
+#[utoipa::path(post, path = "/v1/databases/{name}/upgrade", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery), request_body = v1::DatabaseUpgradeRequest,
+    responses(
+        (status = 200, body = ref("#/components/schemas/DatabaseResource")),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn upgrade_database(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::DatabaseUpgradeRequest>,
+) -> Answer {
+    let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(database.project))?;
+    let key = database.key();
+    let step = match (body.to, body.revert, body.cancel) {
+        (Some(to), false, false) => DatabaseStep::Upgrade { to },
+        (None, true, false) => DatabaseStep::Revert,
+        (None, false, true) => DatabaseStep::Cancel,
+        _ => return Err(Problem::invalid_field("to", "give exactly one of to, revert and cancel")),
+    };
+    match call.repeated() {
+        Some(answer) => answer?,
+        None => call.commit(Command::StepDatabase(Box::new(StepDatabase { database: key.id, step }))).await?,
+    }
+    let database = call.made(call.state.resources.get(&key))?;
+    call.one(Subject::Resource(key), &shown_as::<Database>(&call.state, database))
+}

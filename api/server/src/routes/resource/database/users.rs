@@ -1,0 +1,100 @@
+//! Database users and their passwords. Plaintext passwords are never stored.
+
+use std::num::NonZeroU32;
+
+use data_encoding::{BASE64, HEXUPPER};
+use ring::{digest, hmac, pbkdf2};
+use scp_model::{
+    Name,
+    database::{Database, Engine, verifiers},
+};
+use sha1::{Digest as _, Sha1};
+
+use crate::{invalid::Invalid, v1};
+
+const PASSWORD_CHARACTERS_MIN: usize = 12;
+/// As PostgreSQL has it.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
+
+/// In the form in which the engine keeps it. `beside`: a verifier that is to be valid at the same time.
+pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, String> {
+    if password.chars().count() < PASSWORD_CHARACTERS_MIN {
+        return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
+    }
+    Ok(match engine {
+        Engine::Postgres => {
+            // A client is told one salt, before anybody knows which password it has.
+            let salt = beside.and_then(|it| BASE64.decode(it.split(['$', ':']).nth(2)?.as_bytes()).ok());
+            scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
+        }
+        // All its clients know this form. It is short work to try words, so passwords are random.
+        Engine::Mysql => format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest(password)))),
+    })
+}
+
+/// By RFC 5802. The function of `postgres-protocol` takes no salt.
+fn scram(password: &str, salt: &[u8]) -> String {
+    let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut salted);
+    let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
+    let (stored, server) = (digest::digest(&digest::SHA256, key(b"Client Key").as_ref()), key(b"Server Key"));
+    let [salt, stored, server] = [salt, stored.as_ref(), server.as_ref()].map(|it| BASE64.encode(it));
+    format!("SCRAM-SHA-256${ROUNDS}:{salt}${stored}:{server}")
+}
+
+/// Those who have two passwords.
+pub(super) fn rotating(database: &Database) -> Vec<String> {
+    let users = database.users.iter().filter(|(_, stored)| verifiers(stored).count() > 1);
+    users.map(|(user, _)| user.to_string()).collect()
+}
+
+pub(super) fn change(
+    database: &mut Database,
+    body: &v1::DatabaseChange,
+    invalid: &mut Invalid,
+) -> Option<()> {
+    if let Some(user) = &body.user {
+        let verifier = invalid.take("user.password", verifier(database.engine, &user.password, None));
+        database.users.insert(invalid.take("user.name", Name::new(user.name.as_str()))?, verifier?);
+    }
+    if let Some(user) = &body.rotate {
+        invalid.take("rotate", rotate(database, user))?;
+    }
+    for (field, user, kept) in
+        [("finish_rotation", &body.finish_rotation, 0), ("cancel_rotation", &body.cancel_rotation, 1)]
+    {
+        let Some(user) = user else { continue };
+        let stored = invalid.take(field, stored(database, user))?;
+        let kept = verifiers(stored).nth(kept).unwrap_or(stored).to_owned();
+        *stored = kept;
+    }
+    if let Some(user) = &body.without_user {
+        invalid.take("without_user", stored(database, user))?;
+        database.users.retain(|name, _| name.as_str() != user);
+    }
+    Some(())
+}
+
+fn stored<'a>(database: &'a mut Database, user: &str) -> Result<&'a mut String, String> {
+    let user = Name::new(user).map_err(|error| error.to_string())?;
+    database.users.get_mut(&user).ok_or_else(|| format!("there is no user {user}"))
+}
+
+fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), String> {
+    let engine = database.engine;
+    let stored = stored(database, &user.name)?;
+    let new = verifier(engine, &user.password, Some(stored))?;
+    let present: Vec<&str> = verifiers(stored).collect();
+    match present[..] {
+        // The same request again.
+        [first, ..] if first == new => {}
+        [only] => *stored = format!("{new} {only}"),
+        _ => {
+            return Err(format!(
+                "{} has two passwords already; finish or cancel that rotation first",
+                user.name
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! What a project's VMs may reach in the servers' networks.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Command, ProjectId,
+    command::ChangeEgress,
+    network::{egress::Allowance, spec},
+};
+
+use super::port::protocol_text;
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, Problem},
+    view::project_reference,
+};
+
+/// The destinations in the servers' networks that an administrator opened for a project.
+#[utoipa::path(get, path = "/v1/network-egress", tag = "resources", params(v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Egress),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_egress(call: Call, Params(query): Params<v1::OneQuery>) -> Answer {
+    shown(&call, project(&call, &query)?)
+}
+
+/// Allow destinations, or revoke them, which cuts their connections. The platform's own ports on servers stay closed.
+#[utoipa::path(patch, path = "/v1/network-egress", tag = "resources", params(v1::OneQuery),
+    request_body = v1::EgressChange,
+    responses(
+        (status = 200, body = v1::Egress),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_egress(
+    mut call: Call,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::EgressChange>,
+) -> Answer {
+    let project = project(&call, &query)?;
+    call.may(Action::ProjectManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| shown(&call, project));
+    }
+    let mut invalid = Invalid::default();
+    let allow = allowances("allow", &body.allow, &mut invalid);
+    let revoke = allowances("revoke", &body.revoke, &mut invalid);
+    let before = &call.made(call.state.tenancy.projects.get(&project))?.egress;
+    // A wider rule may still let it through, so success would mislead.
+    for missing in revoke.difference(before) {
+        let v1::EgressRule { to, protocol } = rule(missing);
+        invalid.add(
+            "revoke",
+            format!("there is no rule for {protocol} to {to}; see them: scpctl network allowed"),
+        );
+    }
+    invalid.finish()?;
+    call.commit(Command::ChangeEgress(Box::new(ChangeEgress { project, allow, revoke }))).await?;
+    shown(&call, project)
+}
+
+fn project(call: &Call, query: &v1::OneQuery) -> Result<ProjectId, Problem> {
+    let found = call.project_for(Action::ProjectRead, query.project.as_deref());
+    let named = |problem: Problem| match query.project {
+        Some(_) => problem,
+        None => Problem::invalid_field("project", problem.detail),
+    };
+    Ok(found.map_err(named)?.id)
+}
+
+fn allowances(field: &str, rules: &[v1::EgressRule], invalid: &mut Invalid) -> BTreeSet<Allowance> {
+    let allowance = |rule: &v1::EgressRule| {
+        let to = invalid.take(field, rule.to.parse());
+        let protocol = invalid.take(field, spec::protocol(&rule.protocol));
+        Some(Allowance { to: to?, protocol: protocol? })
+    };
+    rules.iter().filter_map(allowance).collect()
+}
+
+fn rule(allowance: &Allowance) -> v1::EgressRule {
+    v1::EgressRule { to: allowance.to.to_string(), protocol: protocol_text(allowance.protocol) }
+}
+
+fn shown(call: &Call, project: ProjectId) -> Answer {
+    let allowed = call.made(call.state.tenancy.projects.get(&project))?.egress.iter().map(rule).collect();
+    call.ok(&v1::Egress { project: project_reference(&call.state, project), allowed })
+}

@@ -1,0 +1,63 @@
+//! Why a volume, a database or an application is where it is.
+
+use axum::extract::Path;
+use scp_model::{Kind, ResourceKey, explain::CopiesExplanation};
+
+use crate::{
+    body::Params,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view::{Names, verdicts},
+};
+
+/// Where its copies are, and why there are no more: one line a node.
+#[utoipa::path(get, path = "/v1/volumes/{name}/explain", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::CopiesExplanation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn explain_volume(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    explain(&call, call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key())
+}
+
+/// Where its members are, and why there are no more: one line a node.
+#[utoipa::path(get, path = "/v1/databases/{name}/explain", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::CopiesExplanation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn explain_database(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    explain(&call, call.find_resource(Kind::Database, &name, query.project.as_deref())?.key())
+}
+
+/// Where its instances are, and why there are no more: one line a node.
+#[utoipa::path(get, path = "/v1/apps/{name}/explain", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::CopiesExplanation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn explain_app(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    explain(&call, call.find_resource(Kind::App, &name, query.project.as_deref())?.key())
+}
+
+fn explain(call: &Call, key: ResourceKey) -> Answer {
+    let CopiesExplanation { summary, nodes, remedy } = call.cluster().explain_copies(&call.state, key)?;
+    call.ok(&v1::CopiesExplanation {
+        id: key.id.to_string(),
+        summary,
+        nodes: verdicts(&nodes, Names::Told),
+        remedy,
+    })
+}

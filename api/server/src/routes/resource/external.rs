@@ -1,0 +1,215 @@
+//! Routes for external networks and floating IPs.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use scp_model::{
+    Kind, ResourceId,
+    network::{
+        IpRange,
+        node::{ForwardProtocol, Protocol},
+        spec::{self, ExternalNetwork, FloatingIp, Port, PortForward},
+    },
+    resource::{Resource, Spec},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served, reference, vm_reference};
+use crate::{
+    invalid::{Invalid, Unusable},
+    v1::{self, NewResource},
+};
+
+pub(super) fn ranges(texts: &[String], field: &str, invalid: &mut Invalid) -> Option<BTreeSet<IpRange>> {
+    texts.iter().map(|text| invalid.take(field, text.parse())).collect()
+}
+
+impl Served for ExternalNetwork {
+    type View = v1::ExternalNetwork;
+    type Create = v1::ExternalNetworkCreate;
+    type Change = v1::ExternalNetworkChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        v1::ExternalNetwork {
+            range: self.range.to_string(),
+            excluded: self.excluded.iter().map(ToString::to_string).collect(),
+            gateway: self.gateway.map(|gateway| gateway.to_string()),
+            interface: self.interface.clone(),
+            vlan: self.vlan,
+            reaches_servers: self.reaches_servers,
+            given: state
+                .users_of(resource.key())
+                .filter(|user| !matches!(user.spec.kind(), Kind::Router | Kind::Network))
+                .count() as u64,
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let excluded = match &body.excluded {
+            None => self.excluded.clone(),
+            Some(texts) => ranges(texts, "excluded", invalid)?,
+        };
+        let reaches_servers = body.reaches_servers.unwrap_or(self.reaches_servers);
+        Some(Spec::ExternalNetwork(Self { excluded, reaches_servers, ..self.clone() }))
+    }
+}
+
+impl Made for ExternalNetwork {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(_: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let range = invalid.take("range", body.range.parse());
+        let excluded = ranges(&body.excluded, "excluded", invalid);
+        let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
+        Some(Spec::ExternalNetwork(Self {
+            range: range?,
+            excluded: excluded?,
+            gateway: gateway.flatten(),
+            interface: body.interface.clone(),
+            vlan: body.vlan,
+            reaches_servers: body.reaches_servers,
+        }))
+    }
+}
+
+fn port_of(look: &Look<'_>, vm: &str) -> Result<ResourceId, Unusable> {
+    let vm = look.find_vm(vm)?;
+    let port = look.state.port_for_floating_ip(vm);
+    port.ok_or_else(|| "it has no port yet: it gets one at its next start".into())
+}
+
+/// The floating IP as it leads to the port and address that a request names, if it names them.
+fn at_port(
+    floating: FloatingIp,
+    look: &Look<'_>,
+    port: Option<&str>,
+    fixed_address: Option<&str>,
+    invalid: &mut Invalid,
+) -> FloatingIp {
+    let port = port.and_then(|text| invalid.take("port", look.find(Kind::Port, text))).or(floating.port);
+    let named = fixed_address.and_then(|text| invalid.take("fixed_address", text.trim().parse::<Ipv4Addr>()));
+    if let Some(address) = named {
+        let spec = port.and_then(|port| look.state.spec_of::<Port>(port));
+        let has_it = spec.is_some_and(|port| port.addresses.contains(&address.into()));
+        invalid.check(has_it, "fixed_address", format!("{address} is not an address of the port"));
+    }
+    FloatingIp { port, fixed_address: named.or(floating.fixed_address), ..floating }
+}
+
+fn forward_shown(state: &State, forward: &PortForward) -> v1::PortForward {
+    let vm = state.spec_of::<Port>(forward.port).and_then(|port| port.vm);
+    v1::PortForward {
+        port: format!("{}:{}", forward.protocol.word(), forward.number),
+        vm: vm.map(|vm| vm_reference(state, vm)),
+        to: forward.to_number,
+    }
+}
+
+/// `tcp:443`: one port, of a protocol that has such.
+fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
+    match spec::protocol(text)? {
+        Protocol::Tcp { first, last } if first == last => Ok((ForwardProtocol::Tcp, first)),
+        Protocol::Udp { first, last } if first == last => Ok((ForwardProtocol::Udp, first)),
+        Protocol::Tcp { .. }
+        | Protocol::Udp { .. }
+        | Protocol::Icmp
+        | Protocol::Any
+        | Protocol::IcmpType { .. }
+        | Protocol::Number(_) => Err(format!("{text:?} is not one port, as tcp:443 or udp:53 is")),
+    }
+}
+
+/// What an address forwards after a change.
+fn forwards(
+    before: &FloatingIp,
+    look: &Look<'_>,
+    body: &v1::FloatingIpChange,
+    invalid: &mut Invalid,
+) -> Option<BTreeSet<PortForward>> {
+    let mut forwards = before.forwards.clone();
+    for text in &body.remove {
+        let (protocol, number) = invalid.take("remove", one_port(text))?;
+        let there = forwards.iter().find(|it| (it.protocol, it.number) == (protocol, number)).copied();
+        let there = there.ok_or_else(|| format!("{text} is not forwarded"));
+        forwards.remove(&invalid.take("remove", there)?);
+    }
+    for new in &body.forward {
+        let (protocol, number) = invalid.take("forward", one_port(&new.port))?;
+        let port = invalid.take("forward", port_of(look, &new.vm))?;
+        forwards.retain(|it| (it.protocol, it.number) != (protocol, number));
+        forwards.insert(PortForward { protocol, number, port, to_number: new.to.unwrap_or(number) });
+    }
+    Some(forwards)
+}
+
+impl Served for FloatingIp {
+    type View = v1::FloatingIp;
+    type Create = v1::FloatingIpCreate;
+    type Change = v1::FloatingIpChange;
+
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
+        let vm = self.port.and_then(|port| state.spec_of::<Port>(port)?.vm);
+        v1::FloatingIp {
+            address: self.address.map(|address| address.to_string()).unwrap_or_default(),
+            external_network: reference(state, Kind::ExternalNetwork, self.external),
+            port: self.port.map(|port| reference(state, Kind::Port, port)),
+            vm: vm.map(|vm| vm_reference(state, vm)),
+            forwards: self.forwards.iter().map(|forward| forward_shown(state, forward)).collect(),
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let forwards_change = !body.forward.is_empty() || !body.remove.is_empty();
+        let (port, forwards) = match body.vm.as_deref() {
+            Some(_) if forwards_change => {
+                invalid.add("vm", "an address leads to one VM, or forwards ports: leave out one of them");
+                return None;
+            }
+            None if forwards_change => (self.port, forwards(self, look, body, invalid)?),
+            None | Some("") => (None, BTreeSet::new()),
+            Some(vm) => (Some(invalid.take("vm", port_of(look, vm))?), self.forwards.clone()),
+        };
+        invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
+        let forwards = if body.port.is_some() && !forwards_change { self.forwards.clone() } else { forwards };
+        let floating = Self { port, forwards, ..self.clone() };
+        Some(Spec::FloatingIp(at_port(
+            floating,
+            look,
+            body.port.as_deref(),
+            body.fixed_address.as_deref(),
+            invalid,
+        )))
+    }
+}
+
+impl Made for FloatingIp {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let mut known = look.state.resources_of(Kind::ExternalNetwork);
+        let external = match (&body.external_network, known.next(), known.next()) {
+            (Some(text), _, _) => look.find(Kind::ExternalNetwork, text),
+            (None, Some(only), None) => Ok(only.id),
+            (None, None, _) => {
+                Err("there is none yet; an operator makes one: scpctl external-network create outside --range 203.0.113.0/24".into())
+            }
+            (None, Some(_), Some(_)) => Err("is needed: there are several".into()),
+        };
+        let external = invalid.take("external_network", external);
+        let address = body.address.as_deref().map(|text| invalid.take("address", text.trim().parse()));
+        let port = body.vm.as_deref().map(|vm| invalid.take("vm", port_of(look, vm)));
+        let (address, port) = (address.flatten(), port.flatten());
+        invalid.check(body.vm.is_none() || body.port.is_none(), "port", "give either this or vm");
+        let floating = Self { address, port, ..Self::of_network(external?) };
+        Some(Spec::FloatingIp(at_port(
+            floating,
+            look,
+            body.port.as_deref(),
+            body.fixed_address.as_deref(),
+            invalid,
+        )))
+    }
+}

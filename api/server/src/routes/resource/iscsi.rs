@@ -1,0 +1,112 @@
+//! Routes for iSCSI exports of volumes.
+
+use std::net::Ipv4Addr;
+
+use axum::extract::Path;
+use scp_cluster::{
+    ClusterError,
+    requests::{GetChapPassword, QUICK},
+};
+use scp_model::{
+    Kind, ResourceKey, Subject,
+    command::Access,
+    iscsi::{CHAP_USER, EXPORTED_LUN, ISCSI_PORT, IscsiExport, target_name},
+    network::spec::ExternalNetwork,
+    resource::{Of, Resource, Spec},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served, external::ranges, reference, scope};
+use crate::{
+    authorize::Action,
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, NewResource, Problem},
+    view::{iscsi_server, node_reference},
+};
+
+impl Served for IscsiExport {
+    type View = v1::IscsiExport;
+    type Create = v1::IscsiExportCreate;
+    type Change = v1::IscsiExportChange;
+
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
+        v1::IscsiExport {
+            volume: reference(state, Kind::Volume, self.volume),
+            portal: self.address.map(|address| format!("{address}:{ISCSI_PORT}")).unwrap_or_default(),
+            target: target_name(self.volume),
+            lun: EXPORTED_LUN,
+            allow: self.allow.iter().map(ToString::to_string).collect(),
+            served_by: iscsi_server(state, self).map(|node| node_reference(state, node)),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let allow = match &body.allow {
+            None => self.allow.clone(),
+            Some(texts) => ranges(texts, "allow", invalid)?,
+        };
+        Some(Spec::IscsiExport(Self { allow, ..self.clone() }))
+    }
+}
+
+impl Made for IscsiExport {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        look.project?;
+        let has_server = look.state.nodes.values().any(|node| node.app_support.serves_iscsi);
+        invalid.check(
+            has_server,
+            "volume",
+            "no server can export it. On each that is to: apt-get install tgt",
+        );
+        let why = "cannot be exported yet: its CHAP password is derived from the city's secret. An administrator creates \
+                   that: scpctl encryption enable";
+        invalid.check(look.state.keys.is_enabled(), "volume", why);
+        let volume = invalid.take("volume", look.find(Kind::Volume, &body.volume));
+        let allow = ranges(&body.allow, "allow", invalid);
+        let address = match body.address.as_deref().map(str::parse::<Ipv4Addr>) {
+            None => None,
+            Some(parsed) => {
+                Some(invalid.take("address", parsed.map_err(|_| "is not an IPv4 address".to_owned()))?)
+            }
+        };
+        let external = match body.external_network.as_deref() {
+            Some(text) => Some(invalid.take("external_network", look.find(Kind::ExternalNetwork, text))?),
+            None => {
+                let mut networks = look.state.each::<ExternalNetwork>();
+                let around = networks.find(|(_, it)| address.is_some_and(|at| it.range.contains(at.into())));
+                around.map(|(network, _)| network.id)
+            }
+        };
+        Some(Spec::IscsiExport(Self { external, address, ..Self::new(volume?, allow?) }))
+    }
+}
+
+/// The CHAP user and password. They give access to the volume's contents, so the request is audited as such.
+#[utoipa::path(get, path = "/v1/iscsi-exports/{name}/credentials", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ChapCredentials),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn iscsi_credentials(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let export = call.find_resource(Kind::IscsiExport, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(export.project))?;
+    let volume = IscsiExport::of(&export.spec).expect("it was looked up among the exports").volume;
+    call.look(Access::Content, Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })).await?;
+    // This node if it can: it is known to have applied the export's creation.
+    let me = call.cluster().node();
+    let able = call.state.nodes_up().filter(|node| node.app_support.serves_iscsi);
+    let node = able.map(|node| node.id).min_by_key(|node| *node != me).unwrap_or(me);
+    let password = call.cluster().call(node, GetChapPassword { export: export.id }, QUICK);
+    let password = password.await?.map_err(ClusterError::refused)?;
+    call.ok(&v1::ChapCredentials { user: CHAP_USER.into(), password })
+}

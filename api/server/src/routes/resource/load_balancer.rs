@@ -1,0 +1,185 @@
+//! Load balancers for VMs.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Path;
+use futures::future::join_all;
+use scp_cluster::requests::{GetBackendHealth, QUICK};
+use scp_model::{
+    Kind, Name,
+    label::{LabelValue, Labels},
+    resource::{Of, Resource, Spec},
+    routing::{member_id, pool_name},
+    site::{BALANCER_PORTS, Front, LoadBalancer, Monitor, PrivateFront, Site},
+    vm::VmPhase,
+};
+use scp_state::State;
+
+use super::{Look, Made, Served, app::change_site, reference, vm_reference};
+use crate::{
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, NewResource, Problem},
+    view,
+};
+
+impl Served for LoadBalancer {
+    type View = v1::LoadBalancer;
+    type Create = v1::LoadBalancerCreate;
+    type Change = v1::LoadBalancerChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let routes = resource.spec.site().map(|site| state.routes_of(site)).unwrap_or_default();
+        let (protocol, port) = match self.front {
+            Front::Http(_) => ("http", None),
+            Front::Tcp(port) | Front::Private(PrivateFront { port, .. }) => ("tcp", port),
+            Front::Closed => ("tcp", None),
+        };
+        let private = self.private_address();
+        v1::LoadBalancer {
+            protocol: protocol.into(),
+            url: routes.first().map(|route| state.app_settings().url(&route.host, &route.path)),
+            routes: routes.iter().map(ToString::to_string).collect(),
+            allow_http: resource.spec.site().is_some_and(|site| site.allows_http),
+            port,
+            router_addresses: view::router_addresses(state),
+            member_port: self.member_port,
+            members: state.balanced_vms(resource, self).iter().map(|vm| vm_reference(state, vm.id)).collect(),
+            selector: self.selector.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect(),
+            health_path: self.health_path.clone(),
+            sticky: self.is_sticky,
+            network: private.map(|(network, _)| reference(state, Kind::Network, network)),
+            address: private.map(|(_, address)| address.to_string()),
+            round_robin: self.is_round_robin,
+            monitor: self.monitor.as_ref().map(|it| v1::HealthMonitor {
+                interval_s: Some(it.interval_s),
+                timeout_s: Some(it.timeout_s),
+                rise: Some(it.rise),
+                fall: Some(it.fall),
+                statuses: Some(it.statuses.clone()),
+            }),
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let mut it = self.clone();
+        it.member_port = body.member_port.unwrap_or(it.member_port);
+        it.members.retain(|vm| look.state.compute.vms.contains_key(vm));
+        for text in &body.remove_members {
+            let Some(vm) = invalid.take("remove_members", look.find_vm(text)) else { continue };
+            invalid.check(it.members.remove(&vm), "remove_members", format!("{text} was not added by name"));
+        }
+        it.members.extend(
+            body.add_members.iter().filter_map(|text| invalid.take("add_members", look.find_vm(text))),
+        );
+        if let Some(selector) = &body.selector {
+            it.selector = invalid.take("selector", labels(selector))?;
+        }
+        it.health_path = body.health_path.clone().or(it.health_path).filter(|path| !path.is_empty());
+        it.is_sticky = body.sticky.unwrap_or(it.is_sticky);
+        it.is_round_robin = body.round_robin.unwrap_or(it.is_round_robin);
+        if let Some(change) = &body.monitor {
+            it.monitor = Some(changed_monitor(it.monitor.unwrap_or_default(), change));
+        }
+        match &mut it.front {
+            Front::Http(site) => {
+                change_site(site, &body.add_routes, &body.remove_routes, body.allow_http, invalid)
+            }
+            Front::Tcp(_) | Front::Private(_) | Front::Closed => {
+                let is_http = !body.add_routes.is_empty() || !body.remove_routes.is_empty() || it.is_sticky;
+                invalid.check(
+                    !is_http,
+                    "protocol",
+                    "a TCP load balancer has neither routes nor sticky sessions",
+                );
+            }
+        }
+        Some(Spec::LoadBalancer(it))
+    }
+}
+
+fn changed_monitor(before: Monitor, change: &v1::HealthMonitor) -> Monitor {
+    Monitor {
+        interval_s: change.interval_s.unwrap_or(before.interval_s),
+        timeout_s: change.timeout_s.unwrap_or(before.timeout_s),
+        rise: change.rise.unwrap_or(before.rise),
+        fall: change.fall.unwrap_or(before.fall),
+        statuses: change.statuses.clone().unwrap_or(before.statuses),
+    }
+}
+
+fn labels(selector: &BTreeMap<String, String>) -> Result<Labels, scp_model::label::LabelError> {
+    selector.iter().map(|(key, value)| Ok((Name::new(key)?, LabelValue::try_from(value.clone())?))).collect()
+}
+
+impl Made for LoadBalancer {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let front = match (body.protocol.as_str(), body.port) {
+            ("http" | "https", None) => Ok(Front::Http(Site::default())),
+            ("http" | "https", Some(_)) => Err("http is served at the router's own ports, by host name"),
+            ("tcp", port) => Ok(Front::Tcp(port)),
+            _ => Err("is http or tcp"),
+        };
+        let mut front = invalid.take("protocol", front)?;
+        if let Some(text) = &body.network {
+            invalid.check(body.port.is_some(), "network", "needs the protocol tcp and a port");
+            let network = invalid.take("network", look.find(Kind::Network, text))?;
+            front = Front::Private(PrivateFront { network, address: None, port: body.port });
+        }
+        invalid.check(
+            body.settings.member_port.is_some() || body.protocol != "tcp",
+            "member_port",
+            "is needed",
+        );
+        Self::new(front).changed(look, &body.settings, invalid)
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        match self.front {
+            Front::Tcp(Some(port)) if !BALANCER_PORTS.contains(&port) => {
+                call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+                    problem.remedy(
+                        "Choose a port from 20000 to 29999, or leave it out. Other ports need an operator.",
+                    )
+                })
+            }
+            Front::Tcp(_) | Front::Http(_) | Front::Private(_) | Front::Closed => Ok(()),
+        }
+    }
+}
+
+/// Whether each member passes its health check, as the router of its own node sees it.
+#[utoipa::path(get, path = "/v1/load-balancers/{name}/health", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::LoadBalancerHealth),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn load_balancer_health(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let resource = call.find_resource(Kind::LoadBalancer, &name, query.project.as_deref())?;
+    let balancer = LoadBalancer::of(&resource.spec).expect("it was looked for among its kind");
+    let (call, mut asked) = (&call, Vec::new());
+    for vm in call.state.balanced_vms(resource, balancer) {
+        asked.push(async move {
+            let mut healthy = None;
+            if let Some(at) = vm.placement.filter(|_| vm.status.phase == VmPhase::Running) {
+                let request = GetBackendHealth {
+                    pool: pool_name(resource.key()),
+                    backend: member_id(resource.id, at.epoch),
+                };
+                healthy = call.cluster().call(at.node, request, QUICK).await.ok().flatten();
+            }
+            v1::MemberHealth { vm: vm_reference(&call.state, vm.id), healthy }
+        });
+    }
+    call.ok(&v1::LoadBalancerHealth { members: join_all(asked).await })
+}

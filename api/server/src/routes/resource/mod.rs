@@ -1,0 +1,463 @@
+//! Generic resource routes: list, show, create, change and delete are implemented once. Each kind implements [`Served`],
+//! which defines how the kind is shown and how a request is converted.
+
+mod alert;
+mod app;
+pub(super) mod backup;
+mod certificate;
+mod console_certificate;
+mod database;
+mod egress;
+mod explain;
+mod external;
+mod group_rules;
+mod iscsi;
+mod load_balancer;
+mod network;
+mod network_settings;
+mod openapi;
+mod port;
+mod server_group;
+mod steps;
+pub(super) mod trace;
+pub(crate) mod treaty;
+mod volume;
+
+use std::{net::Ipv4Addr, str::FromStr};
+
+use axum::{
+    Router,
+    extract::Path,
+    routing::{get, patch},
+};
+use scp_model::{
+    Command, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    command::{ChangeResource, CreateResource, DeleteResource},
+    network::spec::FloatingIp,
+    resource::{Of, Resource, Spec},
+    vm::Vm,
+};
+use scp_state::State;
+use serde::de::DeserializeOwned;
+use utoipa::ToSchema;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+pub use self::{
+    group_rules::{loose_range, parse_rule, rule_view},
+    network_settings::mac_text,
+};
+pub(super) use self::{
+    port::vm_network,
+    steps::{change_as_step, create_as_step},
+    volume::{contents, vm_disk},
+};
+use crate::{
+    Server,
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    labels::{self, Labelled},
+    page::{ByProject, Filter, NoPhase},
+    problem::{Code, shown},
+    v1::{self, NewResource, Problem, ResourceKind},
+    view::{annotations_of, labels_of, project_reference},
+};
+
+/// A kind of resource, as the API serves it.
+pub trait Served: Of + Clone + Send + Sync {
+    type View: ResourceKind<Create = Self::Create, Change = Self::Change> + ToSchema + Send;
+    type Create: DeserializeOwned + ToSchema + Send;
+    type Change: DeserializeOwned + ToSchema + Send;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View;
+
+    /// Adds what the state does not hold to the view of a single resource.
+    fn complete(
+        _call: &Call,
+        _resource: &Resource,
+        _view: &mut Self::View,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// What it is to be after the change.
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// The same, for a kind whose change depends on the resource's id.
+    fn changed_by_id(
+        &self,
+        _id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        self.changed(look, body, invalid)
+    }
+
+    /// Refuses a change that the state would accept, but that destroys data by mistake.
+    fn is_safe_change(&self, _state: &State, _resource: &Resource, _after: &Self) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// What a change needs beyond the right to manage this kind. `after` is `None` for a deletion.
+    fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+/// A kind that is made of what a request says, and of nothing else.
+pub trait Made: Served {
+    fn head(body: &Self::Create) -> NewResource<'_>;
+
+    /// What is asked for; what is not valid is said to `invalid`, and none is answered.
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
+
+    /// What creating it needs beyond the right to manage this kind.
+    fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+/// Finds what a request refers to: things of the same project, or of the city.
+pub struct Look<'a> {
+    pub state: &'a State,
+    pub project: Option<ProjectId>,
+}
+
+impl Look<'_> {
+    pub fn find(&self, kind: Kind, text: &str) -> Result<ResourceId, Unusable> {
+        let of_city = || self.state.find_resource(kind, None, text);
+        let found = self.state.find_resource(kind, self.project, text).or_else(of_city);
+        found.map(|found| found.id).ok_or_else(|| Unusable::missing(kind.word(), text))
+    }
+
+    pub(crate) fn find_vm(&self, text: &str) -> Result<VmId, Unusable> {
+        let vm = self.project.and_then(|project| self.state.find_vm(project, text));
+        vm.map(|vm| vm.id).ok_or_else(|| Unusable::missing("vm", text))
+    }
+}
+
+/// All of them, and their place in the OpenAPI document.
+pub(super) fn all() -> OpenApiRouter<Server> {
+    use scp_model::network::spec::{
+        ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
+    };
+    use scp_model::{
+        alert::Alert, backup::BackupSchedule, database::Database, treaty::Treaty, volume::Volume,
+    };
+    let router = Router::new()
+        .merge(routes_of::<Network>())
+        .merge(routes_of::<Subnet>())
+        .merge(routes_of::<SpecRouter>())
+        .merge(routes_of::<SecurityGroup>())
+        .merge(routes_of::<Port>())
+        .merge(routes_of::<FloatingIp>())
+        .merge(routes_of::<ExternalNetwork>())
+        .merge(routes_of::<Volume>())
+        .merge(routes_of::<Database>())
+        .merge(routes_of::<Alert>())
+        .merge(routes_of::<scp_model::vm_control::ServerGroup>())
+        .merge(routes_of::<scp_model::iscsi::IscsiExport>())
+        .route("/v1/backup-schedules", get(list::<BackupSchedule>).post(backup::create))
+        .route(
+            "/v1/backup-schedules/{name}",
+            patch(change::<BackupSchedule>).get(show::<BackupSchedule>).delete(delete::<BackupSchedule>),
+        )
+        .route("/v1/treaties", get(list::<Treaty>).post(treaty::accept))
+        .route("/v1/treaties/{name}", patch(change::<Treaty>).get(show::<Treaty>).delete(delete::<Treaty>));
+    let mut document = utoipa::openapi::OpenApi::default();
+    openapi::describe::<Network>(&mut document);
+    openapi::describe::<Subnet>(&mut document);
+    openapi::describe::<SpecRouter>(&mut document);
+    openapi::describe::<SecurityGroup>(&mut document);
+    openapi::describe::<Port>(&mut document);
+    openapi::describe::<FloatingIp>(&mut document);
+    openapi::describe::<ExternalNetwork>(&mut document);
+    openapi::describe::<Volume>(&mut document);
+    openapi::describe::<Database>(&mut document);
+    openapi::describe::<Treaty>(&mut document);
+    openapi::describe::<Alert>(&mut document);
+    openapi::describe::<scp_model::vm_control::ServerGroup>(&mut document);
+    openapi::describe::<scp_model::iscsi::IscsiExport>(&mut document);
+    openapi::describe::<BackupSchedule>(&mut document);
+    OpenApiRouter::with_openapi(document)
+        .merge(router.into())
+        .merge(applications())
+        .routes(routes!(trace::show))
+        .routes(routes!(egress::show_egress, egress::change_egress))
+        .routes(routes!(treaty::offer))
+        .routes(routes!(volume::content))
+        .routes(routes!(volume::accept_replica))
+        .routes(routes!(volume::zero_damaged_blocks))
+        .routes(routes!(iscsi::iscsi_credentials))
+        .routes(routes!(explain::explain_volume))
+        .routes(routes!(explain::explain_database))
+        .routes(routes!(database::connect))
+        .routes(routes!(database::activity::show))
+        .routes(routes!(database::authority))
+        .routes(routes!(database::extensions::show_allowed, database::extensions::change_allowed))
+        .routes(routes!(database::log))
+        .routes(routes!(database::switchover))
+        .routes(routes!(database::upgrade::upgrade_database))
+        .routes(routes!(alert::test))
+        .routes(routes!(backup::run_backups))
+        .routes(routes!(backup::list_backups))
+}
+
+/// Applications, load balancers and certificates.
+fn applications() -> OpenApiRouter<Server> {
+    use scp_model::{
+        app::App,
+        site::{Certificate, LoadBalancer},
+    };
+    let one = patch(change::<Certificate>).get(show::<Certificate>).delete(delete::<Certificate>);
+    let router = routes_of::<App>()
+        .merge(routes_of::<LoadBalancer>())
+        .route("/v1/certificates", get(list::<Certificate>).post(certificate::set))
+        .route("/v1/certificates/{name}", one);
+    let mut document = utoipa::openapi::OpenApi::default();
+    openapi::describe::<App>(&mut document);
+    openapi::describe::<LoadBalancer>(&mut document);
+    openapi::describe::<Certificate>(&mut document);
+    OpenApiRouter::with_openapi(document)
+        .merge(router.into())
+        .routes(routes!(explain::explain_app))
+        .routes(routes!(app::access::app_env))
+        .routes(routes!(app::access::app_log))
+        .routes(routes!(app::access::run_task))
+        .routes(routes!(app::access::cancel_task))
+        .routes(routes!(app::access::task_terminal))
+        .routes(routes!(app::access::load_balancer_log))
+        .routes(routes!(app::package::upload_package))
+        .routes(routes!(app::stage::stage_package))
+        .routes(routes!(app::deploy::deploy_package))
+        .routes(routes!(app::capacity::check_app_capacity))
+        .routes(routes!(app::catalog::app_package))
+        .routes(routes!(app::catalog::publish_app, app::catalog::unpublish_app))
+        .routes(routes!(app::catalog::list_catalog))
+        .routes(routes!(app::catalog::signed_catalog_entry))
+        .routes(routes!(app::catalog::catalog_package))
+        .routes(routes!(app::settings::show_app_settings, app::settings::change_app_settings))
+        .routes(routes!(app::settings::router_authority))
+        .routes(routes!(
+            console_certificate::show_console_certificate,
+            console_certificate::set_console_certificate,
+            console_certificate::delete_console_certificate
+        ))
+        .routes(routes!(load_balancer::load_balancer_health))
+}
+
+fn routes_of<T: Made>() -> Router<Server> {
+    let path = format!("/v1/{}", T::View::PATH);
+    Router::new()
+        .route(&path, get(list::<T>).post(create::<T>))
+        .route(&format!("{path}/{{name}}"), patch(change::<T>).get(show::<T>).delete(delete::<T>))
+}
+
+/// What is needed to see, and to change, a kind.
+pub(super) fn actions(kind: Kind) -> (Action, Action) {
+    match (kind, kind.about().is_of_city) {
+        // Links of hooks are secrets, and warnings name what tenants have.
+        (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
+        (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
+        (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
+        (_, false) => (Action::ResourceRead, Action::ResourceManage),
+    }
+}
+
+fn scope(project: Option<ProjectId>) -> Scope {
+    project.map_or(Scope::City, Scope::Project)
+}
+
+fn shown_as<T: Served>(state: &State, resource: &Resource) -> Option<v1::Resource<T::View>> {
+    Some(v1::Resource {
+        id: resource.id.to_string(),
+        name: resource.name.to_string(),
+        project: resource.project.map(|project| project_reference(state, project)),
+        generation: resource.generation,
+        protected: resource.is_protected,
+        labels: labels_of(state, Subject::Resource(resource.key())),
+        annotations: annotations_of(state, Subject::Resource(resource.key())),
+        created_at: resource.created_at.into(),
+        spec: T::of(&resource.spec)?.view(state, resource),
+    })
+}
+
+async fn list<T: Served>(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let by_project = if T::KIND.about().is_of_city { ByProject::No } else { ByProject::Yes };
+    let filter: Filter<ResourceId, NoPhase> = Filter::new(&call, &query, by_project)?;
+    let (read, _) = actions(T::KIND);
+    let keep = |it: &&Resource| {
+        filter.keeps(Subject::Resource(it.key()), &it.name, it.project)
+            && call.allowed(read, scope(it.project))
+    };
+    let kept = call.state.resources_of(T::KIND).filter(keep);
+    let state = call.state.at(call.cluster().now());
+    call.ok(&filter.page_over(kept.map(|it| (it.id, it)), |it| shown_as::<T>(&state, it)))
+}
+
+async fn show<T: Served>(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
+    let mut shown = shown_as::<T>(&call.state.at(call.cluster().now()), resource);
+    if let Some(shown) = &mut shown {
+        T::complete(&call, resource, &mut shown.spec).await;
+    }
+    call.one(Subject::Resource(resource.key()), &shown)
+}
+
+async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) -> Answer {
+    let Labelled { labels, rest: body, .. } = body;
+    let head = T::head(&body);
+    let (_, manage) = actions(T::KIND);
+    let mut invalid = Invalid::default();
+    let project = match (T::KIND.about().is_of_city, head.project) {
+        (true, None) => None,
+        (true, Some(_)) => {
+            invalid.add("project", "it belongs to the city: leave it out");
+            None
+        }
+        (false, text) => {
+            let project = call.project_for(manage, text).map_err(Unusable::from);
+            invalid.take("project", project).map(|project| project.id)
+        }
+    };
+    if project.is_some() || T::KIND.about().is_of_city {
+        call.may(manage, scope(project))?;
+    }
+    let id = invalid.id(head.id, ResourceId(call.made_id()));
+    let name = invalid.name("name", head.name);
+    let look = Look { state: &call.state, project };
+    let spec = T::asked(&look, &body, &mut invalid);
+    let labels = labels::changes(&labels, &mut invalid);
+    invalid.finish()?;
+    call.labels = labels;
+    let (id, spec) = (valid(id), valid(spec));
+    T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
+    let create = CreateResource { id, name: valid(name), project, spec };
+    call.commit(Command::CreateResource(Box::new(create))).await?;
+    let key = ResourceKey { kind: T::KIND, id };
+    let made = call.state.resources.get(&key);
+    call.created_one(Subject::Resource(key), &shown_as::<T>(&call.state, call.made(made)?))
+}
+
+async fn change<T: Served>(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<Labelled<T::Change>>,
+) -> Answer {
+    let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
+    let (key, basis, project) = (resource.key(), resource.generation, resource.project);
+    call.may(actions(T::KIND).1, scope(project))?;
+    if let Some(answer) = call.repeated() {
+        answer?;
+        return shown_again::<T>(&call, key);
+    }
+    let Labelled { labels, is_alone, rest: body } = body;
+    let mut invalid = Invalid::default();
+    let labels = labels::changes(&labels, &mut invalid);
+    if is_alone {
+        invalid.finish()?;
+        call.labels = labels;
+        call.commit_labels(Subject::Resource(key)).await?;
+        return shown_again::<T>(&call, key);
+    }
+    let look = Look { state: &call.state, project };
+    let before = T::of(&resource.spec).expect("it was looked for among its kind");
+    let spec = before.changed_by_id(key.id, &look, &body, &mut invalid);
+    invalid.finish()?;
+    let spec = valid(spec);
+    before.may_become(&call, T::of(&spec))?;
+    T::of(&spec).map_or(Ok(()), |after| before.is_safe_change(&call.state, resource, after))?;
+    call.labels = labels;
+    let change = ChangeResource { id: key.id, basis, spec };
+    call.commit(Command::ChangeResource(Box::new(change))).await?;
+    shown_again::<T>(&call, key)
+}
+
+fn shown_again<T: Served>(call: &Call, key: ResourceKey) -> Answer {
+    call.one(Subject::Resource(key), &shown_as::<T>(&call.state, call.made(call.state.resources.get(&key))?))
+}
+
+async fn delete<T: Served>(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::DeleteQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
+    let key = resource.key();
+    call.may(actions(T::KIND).1, scope(resource.project))?;
+    T::of(&resource.spec).map_or(Ok(()), |spec| spec.may_become(&call, None))?;
+    call.commit(super::trash::deletion(&call.state, &query, Command::DeleteResource(DeleteResource { key })))
+        .await?;
+    call.no_content()
+}
+
+impl Call {
+    /// A resource, among what the asker may see.
+    pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
+        let (read, _) = actions(kind);
+        // Clients send their context's project with every name; what belongs to the city is in no project.
+        let project = project.filter(|_| !kind.about().is_of_city);
+        let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
+        let visible = |it: &&Resource| {
+            !it.is_trashed()
+                && self.allowed(read, scope(it.project))
+                && within.is_none_or(|project| it.project == Some(project))
+        };
+        let by_id = ResourceId::from_str(text)
+            .ok()
+            .and_then(|id| self.state.resources.get(&ResourceKey { kind, id }));
+        if let Some(found) = by_id.map(|found| &**found).filter(visible) {
+            return Ok(found);
+        }
+        let owners: Vec<Option<ProjectId>> = match (kind.about().is_of_city, within) {
+            (true, _) => vec![None],
+            (false, Some(project)) => vec![Some(project)],
+            (false, None) => self.projects(read).into_iter().map(Some).collect(),
+        };
+        let named = owners.iter().filter_map(|owner| self.state.find_resource(kind, *owner, text));
+        let mut found: Vec<&Resource> = named.filter(visible).collect();
+        if found.is_empty() && kind == Kind::FloatingIp {
+            found.extend(floating_at(&self.state, text).map(|(it, _)| it).filter(visible));
+        }
+        match found[..] {
+            [] => Err(Problem::not_found(kind.word(), text)),
+            [found] => Ok(found),
+            [_, _, ..] => {
+                let word = kind.word().replace('_', " ");
+                let what = format!("{} projects have a {word} {}", found.len(), shown(text));
+                Err(Problem::new(Code::Ambiguous, what)
+                    .remedy("Name the project (scpctl --project PROJECT), or give the id."))
+            }
+        }
+    }
+}
+
+/// A floating address by itself: that is what people remember of it.
+fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
+    let address: Ipv4Addr = text.parse().ok()?;
+    state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))
+}
+
+/// A resource by its present name.
+pub(super) fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
+    let resource = state.resources.get(&ResourceKey { kind, id });
+    v1::Reference {
+        id: id.to_string(),
+        name: resource.map_or_else(|| id.to_string(), |it| it.name.to_string()),
+    }
+}
+
+fn vm_reference(state: &State, id: VmId) -> v1::Reference {
+    let name = state.compute.vms.get(&id).map_or_else(|| id.to_string(), |vm: &Vm| vm.spec.name.to_string());
+    v1::Reference { id: id.to_string(), name }
+}

@@ -1,0 +1,170 @@
+//! Networks, subnets and routers.
+
+use scp_model::{
+    Kind, ResourceId, ResourceKey,
+    network::spec::{Network, Port, Router, Subnet},
+    resource::{Of, Resource, Spec},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served, network_settings as settings, reference};
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    invalid::Invalid,
+    v1::{self, NewResource, Problem},
+};
+
+/// A bridged network and its pools are a grant: they let a project use addresses of a LAN that is not its own.
+fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
+    let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
+    may.map_err(|problem| {
+        problem.remedy("Ask an administrator, who decides which projects use an external network.")
+    })
+}
+
+impl Served for Network {
+    type View = v1::Network;
+    type Create = v1::NetworkCreate;
+    type Change = v1::NetworkChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let users = state.users_of(ResourceKey { kind: Kind::Network, id: resource.id });
+        v1::Network {
+            ranges: state.subnets_of(resource.id).map(|subnet| subnet.range.to_string()).collect(),
+            router: state.router_of(resource.id).map(|(router, _)| reference(state, Kind::Router, router.id)),
+            ports: users.filter(|user| Port::of(&user.spec).is_some()).count() as u64,
+            external_network: self.external.map(|id| reference(state, Kind::ExternalNetwork, id)),
+            settings: settings::of_network(self),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
+        Some(Spec::Network(settings::network(*self, &body.settings)))
+    }
+}
+
+impl Made for Network {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let external = body.external_network.as_deref();
+        let external = external
+            .and_then(|text| invalid.take("external_network", look.find(Kind::ExternalNetwork, text)));
+        Some(Spec::Network(settings::network(Self { external, ..Self::default() }, &body.settings)))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        may_grant(call, self.external)
+    }
+}
+
+impl Served for Subnet {
+    type View = v1::Subnet;
+    type Create = v1::SubnetCreate;
+    type Change = v1::SubnetChange;
+
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
+        v1::Subnet {
+            network: reference(state, Kind::Network, self.network),
+            range: self.range.to_string(),
+            gateway: self.gateway.map(|gateway| gateway.to_string()).unwrap_or_default(),
+            settings: settings::of_subnet(&self.options),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let gateway =
+            body.gateway.as_deref().and_then(|text| invalid.take("gateway", settings::address(text)));
+        let options = settings::subnet(self.options.clone(), &body.settings, invalid);
+        Some(Spec::Subnet(Self { gateway: gateway.or(self.gateway), options, ..*self }))
+    }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        after.filter(|after| *after != self).map_or(Ok(()), |after| after.may_be_made(call))
+    }
+}
+
+impl Made for Subnet {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let network = invalid.take("network", look.find(Kind::Network, &body.network));
+        let range = invalid.take("range", body.range.parse());
+        let gateway = body.gateway.as_deref().map(|text| invalid.take("gateway", text.trim().parse()));
+        let options = settings::subnet(Default::default(), &body.settings, invalid);
+        Some(Spec::Subnet(Self { network: network?, range: range?, gateway: gateway.flatten(), options }))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        may_grant(call, call.state.bridged_to(self.network))
+    }
+}
+
+impl Served for Router {
+    type View = v1::Router;
+    type Create = v1::RouterCreate;
+    type Change = v1::RouterChange;
+
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
+        let networks = self.networks.iter().map(|network| reference(state, Kind::Network, *network));
+        let subnets = state.connected_subnets(self).into_iter();
+        v1::Router {
+            networks: networks.collect(),
+            way_out: self.has_way_out,
+            settings: settings::of_router(state, &self.options),
+            subnets: subnets.map(|(id, _)| reference(state, Kind::Subnet, id)).collect(),
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let mut router = self.clone();
+        for (field, names) in [("connect", &body.connect), ("disconnect", &body.disconnect)] {
+            for name in names {
+                let network = invalid.take(field, look.find(Kind::Network, name))?;
+                if field == "connect" {
+                    router.networks.insert(network);
+                } else if !router.networks.remove(&network) {
+                    invalid.add(field, format!("{name} is not connected to it"));
+                }
+                // From now on, all of the network's subnets are connected, or none.
+                for (subnet, _) in look.state.subnets_by_id(network) {
+                    router.options.interfaces.remove(&subnet);
+                }
+            }
+        }
+        for name in &body.disconnect_subnets {
+            let subnet = invalid.take("disconnect_subnets", look.find(Kind::Subnet, name))?;
+            let is_connected = look.state.connected_subnets(&router).iter().any(|(id, _)| *id == subnet);
+            invalid.check(is_connected, "disconnect_subnets", format!("{name} is not connected to it"));
+            router = look.state.without_interface(&router, subnet);
+        }
+        for v1::RouterInterface { subnet, port } in &body.connect_subnets {
+            let subnet = invalid.take("connect_subnets", look.find(Kind::Subnet, subnet))?;
+            let port =
+                port.as_ref().and_then(|it| invalid.take("connect_subnets", look.find(Kind::Port, it)));
+            router = look.state.with_interface(&router, subnet, port);
+        }
+        router.options = settings::router(router.options, look, &body.settings, invalid);
+        router.has_way_out = body.way_out.unwrap_or(router.has_way_out);
+        Some(Spec::Router(router))
+    }
+}
+
+impl Made for Router {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let networks =
+            body.networks.iter().map(|text| invalid.take("networks", look.find(Kind::Network, text)));
+        let networks = networks.collect::<Option<_>>()?;
+        let options = settings::router(Default::default(), look, &body.settings, invalid);
+        Some(Spec::Router(Self { number: None, networks, has_way_out: !body.no_way_out, options }))
+    }
+}

@@ -1,0 +1,266 @@
+//! Routes for security groups and ports, and the network setup of a new VM.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use scp_model::{
+    Kind, ResourceId, ResourceKey,
+    network::{
+        IpRange,
+        node::{Protocol, Rule, Source},
+        rule::{GroupRule, IpFamily, RuleDirection},
+        spec::{self, FloatingIp, Network, NewPort, NewPortId, Port, Public, SecurityGroup, VmNetwork},
+    },
+    resource::{Resource, Spec},
+};
+use scp_state::{State, resources::rules::all_rules};
+
+use super::{
+    Look, Made, Served, group_rules, network_settings as settings,
+    network_settings::{mac, mac_text},
+    reference, vm_reference,
+};
+use crate::{
+    invalid::Invalid,
+    v1::{self, NewResource},
+};
+
+fn everybody() -> [IpRange; 2] {
+    IpFamily::BOTH.map(IpFamily::everything)
+}
+
+/// One rule as people write it is two where it speaks of everybody: one of each family.
+pub(crate) fn rules(
+    look: &Look<'_>,
+    field: &str,
+    asked: &[v1::SecurityRule],
+    invalid: &mut Invalid,
+) -> Option<BTreeSet<Rule>> {
+    let mut rules = BTreeSet::new();
+    for rule in asked {
+        let protocol = invalid.take(field, spec::protocol(&rule.allow));
+        let sources = match rule.from.as_deref().map(str::trim) {
+            None | Some("" | "any" | "anywhere") => everybody().map(Source::Range).to_vec(),
+            // What has a colon, a point or a slash and no letters beyond f is meant as addresses.
+            Some(text) if text.contains(['/', ':']) || text.parse::<IpAddr>().is_ok() => {
+                vec![Source::Range(invalid.take(field, text.parse::<IpRange>())?)]
+            }
+            Some(text) => vec![Source::Group(invalid.take(field, look.find(Kind::SecurityGroup, text))?)],
+        };
+        rules.extend(sources.into_iter().filter_map(|from| Some(Rule { protocol: protocol?, from })));
+    }
+    Some(rules)
+}
+
+pub(super) fn protocol_text(protocol: Protocol) -> String {
+    let ports = |word: &str, first: u16, last: u16| match (first, last) {
+        (1, u16::MAX) => word.to_owned(),
+        (first, last) if first == last => format!("{word}:{first}"),
+        (first, last) => format!("{word}:{first}-{last}"),
+    };
+    match protocol {
+        Protocol::Any => "any".into(),
+        Protocol::Icmp => "icmp".into(),
+        Protocol::Tcp { first, last } => ports("tcp", first, last),
+        Protocol::Udp { first, last } => ports("udp", first, last),
+        Protocol::IcmpType { kind, code: None } => format!("icmp:{kind}"),
+        Protocol::IcmpType { kind, code: Some(code) } => format!("icmp:{kind}/{code}"),
+        Protocol::Number(number) => {
+            Protocol::name_of(number).map_or_else(|| format!("ip:{number}"), Into::into)
+        }
+    }
+}
+
+/// A rule as people write it.
+pub(super) fn rule_shown(state: &State, rule: &Rule) -> v1::SecurityRule {
+    let from = match rule.from {
+        Source::Range(range) => range.to_string(),
+        Source::Group(group) | Source::GroupIn(group, _) => reference(state, Kind::SecurityGroup, group).name,
+    };
+    v1::SecurityRule { allow: protocol_text(rule.protocol), from: Some(from) }
+}
+
+fn rules_shown(state: &State, rules: &BTreeSet<Rule>) -> Vec<v1::SecurityRule> {
+    let [v4, v6] = everybody();
+    let is_twin = |rule: &Rule| {
+        let of = |range| rules.contains(&Rule { from: Source::Range(range), ..*rule });
+        rule.from == Source::Range(v6) && of(v4)
+    };
+    let shown = rules.iter().filter(|rule| !is_twin(rule)).map(|rule| {
+        let is_pair = rules.contains(&Rule { from: Source::Range(v6), ..*rule });
+        let shown = rule_shown(state, rule);
+        if rule.from == Source::Range(v4) && is_pair {
+            v1::SecurityRule { from: None, ..shown }
+        } else {
+            shown
+        }
+    });
+    shown.collect()
+}
+
+/// A detailed ingress rule in the plain form, which names a group for both address families.
+fn plain(rule: &GroupRule) -> Option<Rule> {
+    let effect = rule.effect();
+    let from = effect.from.group().map_or(effect.from, Source::Group);
+    (rule.direction == RuleDirection::Ingress).then_some(Rule { from, ..effect })
+}
+
+fn ingress(group: &SecurityGroup) -> BTreeSet<Rule> {
+    group.rules.iter().copied().chain(group.rules_by_id.values().filter_map(plain)).collect()
+}
+
+impl Served for SecurityGroup {
+    type View = v1::SecurityGroup;
+    type Create = v1::SecurityGroupCreate;
+    type Change = v1::SecurityGroupChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let users = state.users_of(ResourceKey { kind: Kind::SecurityGroup, id: resource.id });
+        let all = all_rules(resource.id, self);
+        v1::SecurityGroup {
+            rules: rules_shown(state, &ingress(self)),
+            all_rules: all.iter().map(|(id, rule)| group_rules::rule_view(state, *id, rule)).collect(),
+            admits_members: self.admits_members,
+            ports: users.filter(|user| user.spec.kind() == Kind::Port).count() as u64,
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let (added, removed) =
+            (rules(look, "add", &body.add, invalid)?, rules(look, "remove", &body.remove, invalid)?);
+        let present = ingress(self);
+        if let Some(missing) = removed.difference(&present).next() {
+            let has_other = present.iter().any(|rule| rule.protocol == missing.protocol);
+            let but = if has_other { " from there, but one from elsewhere: say from where" } else { "" };
+            invalid.add("remove", format!("it has no rule {}{but}", protocol_text(missing.protocol)));
+        }
+        let rules = self.rules.difference(&removed).copied().chain(added).collect();
+        let admits_members = body.admits_members.unwrap_or(self.admits_members);
+        let mut group = Self { rules, admits_members, ..self.clone() };
+        group.rules_by_id.retain(|_, rule| plain(rule).is_none_or(|rule| !removed.contains(&rule)));
+        Some(Spec::SecurityGroup(group))
+    }
+
+    fn changed_by_id(
+        &self,
+        id: ResourceId,
+        look: &Look<'_>,
+        body: &Self::Change,
+        invalid: &mut Invalid,
+    ) -> Option<Spec> {
+        let Spec::SecurityGroup(group) = self.changed(look, body, invalid)? else { return None };
+        group_rules::changed(look, id, group, body, invalid).map(Spec::SecurityGroup)
+    }
+}
+
+impl Made for SecurityGroup {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let rules = rules(look, "rules", &body.rules, invalid)?;
+        Some(Spec::SecurityGroup(Self { rules, admits_members: body.admits_members, ..Self::default() }))
+    }
+}
+
+fn groups(
+    look: &Look<'_>,
+    field: &str,
+    names: &[String],
+    invalid: &mut Invalid,
+) -> Option<BTreeSet<ResourceId>> {
+    names.iter().map(|text| invalid.take(field, look.find(Kind::SecurityGroup, text))).collect()
+}
+
+fn addresses(field: &str, texts: &[String], invalid: &mut Invalid) -> Option<BTreeSet<IpAddr>> {
+    texts.iter().map(|text| invalid.take(field, settings::address(text))).collect()
+}
+
+impl Served for Port {
+    type View = v1::Port;
+    type Create = v1::PortCreate;
+    type Change = v1::PortChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let floating = state.derived.resources.floating_of.get(&resource.id);
+        let floating = floating.and_then(|id| state.spec_of::<FloatingIp>(*id)?.address);
+        let groups = self.groups.iter().map(|group| reference(state, Kind::SecurityGroup, *group));
+        v1::Port {
+            network: reference(state, Kind::Network, self.network),
+            vm: self.vm.map(|vm| vm_reference(state, vm)),
+            app: state.derived.instance_ports.get(&resource.id).map(|it| reference(state, Kind::App, it.app)),
+            mac: mac_text(self.mac.unwrap_or_default()),
+            settings: settings::of_port(self),
+            addresses: self.addresses.iter().map(ToString::to_string).collect(),
+            security_groups: groups.collect(),
+            floating_ip: floating.map(|address| address.to_string()),
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let vm = match body.vm.as_deref() {
+            None => self.vm,
+            Some("") => None,
+            Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
+        };
+        let groups = match &body.security_groups {
+            None => self.groups.clone(),
+            Some(names) => groups(look, "security_groups", names, invalid)?,
+        };
+        Some(Spec::Port(settings::port(Self { vm, groups, ..self.clone() }, look, &body.settings, invalid)))
+    }
+}
+
+impl Made for Port {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let network = invalid.take("network", look.find(Kind::Network, &body.network));
+        let vm = body.vm.as_deref().map(|text| invalid.take("vm", look.find_vm(text)));
+        let addresses = addresses("addresses", &body.addresses, invalid);
+        let groups = groups(look, "security_groups", &body.security_groups, invalid);
+        let mac = body.mac.as_deref().map(|text| invalid.take("mac", mac(text)));
+        let (vm, mac) = (vm.flatten(), mac.flatten());
+        let mut port = Self { vm, mac, addresses: addresses?, groups: groups?, ..Self::in_network(network?) };
+        let has_one_list = body.addresses.is_empty() || body.settings.fixed_ips.is_none();
+        invalid.check(has_one_list, "addresses", "give either these or fixed_ips");
+        let is_open = look.state.spec_of::<Network>(port.network).is_some_and(|it| it.has_no_port_security);
+        port.options.has_no_port_security = is_open && port.groups.is_empty();
+        Some(Spec::Port(settings::port(port, look, &body.settings, invalid)))
+    }
+}
+
+/// How a new VM is connected.
+pub(crate) fn vm_network(look: &Look<'_>, body: &v1::VmCreate, invalid: &mut Invalid) -> Option<VmNetwork> {
+    let ports = body.ports.iter().map(|port| {
+        if let Some(text) = &port.port {
+            let is_alone = *port == v1::VmPort { port: Some(text.clone()), ..v1::VmPort::default() };
+            invalid.check(is_alone, "ports", "an existing port has its own network, addresses and groups");
+            let id = NewPortId::Existing(invalid.take("ports", look.find(Kind::Port, text))?);
+            return Some(NewPort { id, ..NewPort::default() });
+        }
+        let network =
+            port.network.as_deref().map(|text| invalid.take("ports", look.find(Kind::Network, text)));
+        let addresses = addresses("ports", &port.addresses, invalid)?;
+        let groups = match &port.security_groups {
+            None => None,
+            Some(names) => Some(groups(look, "ports", names, invalid)?),
+        };
+        let chosen = port.id.as_deref().and_then(|text| invalid.take("ports", text.parse()));
+        let id = chosen.map_or(NewPortId::Derived, NewPortId::Chosen);
+        let mac = port.mac.as_deref().and_then(|text| invalid.take("ports", mac(text)));
+        Some(NewPort { network: network.flatten(), addresses, groups, id, mac })
+    });
+    let ports = ports.collect::<Option<Vec<_>>>()?;
+    let allow = rules(look, "allow", &body.allow, invalid)?;
+    let public = match (body.public, body.external_network.as_deref()) {
+        (false, None) => None,
+        (true, None) => Some(Public::Any),
+        (_, Some(text)) => {
+            Some(Public::Of(invalid.take("external_network", look.find(Kind::ExternalNetwork, text))?))
+        }
+    };
+    Some(VmNetwork { ports, allow, public })
+}

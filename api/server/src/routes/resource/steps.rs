@@ -1,0 +1,41 @@
+//! Requests that a route makes for its caller, as parts of its own work. The call continues with a state that shows their effect.
+
+use axum::extract::Path;
+use scp_cluster::Consistency;
+
+use super::{Made, Served, change, create};
+use crate::{
+    body::{Body, Params},
+    call::{Answer, Call},
+    labels::Labelled,
+    v1::{self, Problem},
+};
+
+pub(super) fn unlabelled<T>(rest: T) -> Body<Labelled<T>> {
+    Body(Labelled { labels: v1::LabelsSet::new(), is_alone: false, rest })
+}
+
+pub(super) async fn change_by<T: Served>(call: Call, id: &str, body: T::Change) -> Answer {
+    change::<T>(call, Path(id.to_owned()), Params(v1::OneQuery::default()), unlabelled(body)).await
+}
+
+/// A committed request has waited until this node has applied it, so a stale read shows it.
+pub(super) async fn after(call: &mut Call, answer: Answer) -> Result<(), Problem> {
+    answer?;
+    call.state = call.cluster().read(Consistency::Stale).await?.state;
+    Ok(())
+}
+
+pub(crate) async fn create_as_step<T: Made>(call: &mut Call, order: T::Create) -> Result<(), Problem> {
+    let answer = create::<T>(call.step(), unlabelled(order)).await;
+    after(call, answer).await
+}
+
+pub(crate) async fn change_as_step<T: Served>(
+    call: &mut Call,
+    id: &str,
+    body: T::Change,
+) -> Result<(), Problem> {
+    let answer = change_by::<T>(call.step(), id, body).await;
+    after(call, answer).await
+}

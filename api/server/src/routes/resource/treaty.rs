@@ -1,0 +1,178 @@
+//! Routes for treaties with other cities. A treaty is offered as text and stored once both cities have signed it.
+
+use std::collections::BTreeSet;
+
+use scp_cluster::{SignedTreaty, TreatyTerms};
+use scp_model::{
+    Command, Kind, Name, ResourceId, ResourceKey,
+    command::{ChangeResource, CreateResource},
+    residency::Day,
+    resource::{Resource, Spec},
+    treaty::{Question, Treaty},
+};
+use scp_state::{State, treaty::offered_at};
+
+use super::{Look, Served, shown_as};
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    v1::{self, Problem},
+};
+
+/// Enough for a person with a program that shows everything, and too few to copy a city by.
+const QUESTIONS_A_MINUTE: u32 = 600;
+
+fn asked(question: v1::Question) -> Question {
+    match question {
+        v1::Question::Status => Question::Status,
+        v1::Question::Nodes => Question::Nodes,
+        v1::Question::Images => Question::Images,
+        v1::Question::Projects => Question::Projects,
+        v1::Question::Apps => Question::Apps,
+        v1::Question::Backups => Question::Backups,
+    }
+}
+
+fn shown(question: Question) -> v1::Question {
+    match question {
+        Question::Status => v1::Question::Status,
+        Question::Nodes => v1::Question::Nodes,
+        Question::Images => v1::Question::Images,
+        Question::Projects => v1::Question::Projects,
+        Question::Apps => v1::Question::Apps,
+        Question::Backups => v1::Question::Backups,
+    }
+}
+
+impl Served for Treaty {
+    type View = v1::Treaty;
+    type Create = v1::TreatyAccept;
+    type Change = v1::TreatyChange;
+
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
+        v1::Treaty {
+            phase: match () {
+                () if self.is_suspended => v1::TreatyPhase::Suspended,
+                () if state.time >= self.until => v1::TreatyPhase::Ended,
+                () => v1::TreatyPhase::InForce,
+            },
+            country: self.country.to_string(),
+            controller: self.controller.clone(),
+            key: self.key.to_string(),
+            questions: self.questions.iter().copied().map(shown).collect(),
+            data: self.data.to_string(),
+            questions_a_minute: self.questions_a_minute,
+            until: self.until.into(),
+            document: self.document.clone(),
+        }
+    }
+
+    fn changed(&self, _: &Look<'_>, body: &Self::Change, _: &mut Invalid) -> Option<Spec> {
+        Some(Spec::Treaty(Self { is_suspended: body.suspended, ..self.clone() }))
+    }
+}
+
+/// A treaty for another city to accept: a text, signed by this one. Nothing is kept here before it comes back.
+#[utoipa::path(post, path = "/v1/treaties/offer", tag = "resources", request_body = v1::TreatyOffer,
+    responses(
+        (status = 200, body = v1::TreatyOffered),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let with = invalid.name("with", &body.with);
+    let controller = invalid.take("controller", controller(&body.controller));
+    let data = body.data.as_deref().unwrap_or("internal").trim().parse();
+    let data = invalid.take("data", data);
+    let questions: BTreeSet<Question> = body.questions.iter().copied().map(asked).collect();
+    if questions.is_empty() {
+        invalid.add("questions", "are needed: status, nodes, images, projects or apps");
+    }
+    let until = invalid.take("until", body.until.trim().parse::<Day>()).map(Day::begins);
+    if until.is_some_and(|until| until <= call.cluster().now()) {
+        invalid.add("until", "has passed");
+    }
+    invalid.finish()?;
+    let terms = TreatyTerms {
+        with: valid(with),
+        questions,
+        data: valid(data),
+        questions_a_minute: body.questions_a_minute.unwrap_or(QUESTIONS_A_MINUTE).max(1),
+        until: valid(until),
+    };
+    let document = call.cluster().offer_treaty(terms, &valid(controller), &call.who()).await?;
+    call.ok(&v1::TreatyOffered { document })
+}
+
+/// One line that people can read.
+pub(crate) fn controller(text: &str) -> Result<String, String> {
+    const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
+    let text = crate::input::text::plain(text).replace('\n', " ");
+    match text.chars().count() {
+        0 => {
+            Err("is needed: who answers for the data here, with address, as a contract would name them"
+                .into())
+        }
+        1..=CHARACTERS_MAX if !text.chars().any(char::is_control) => Ok(text),
+        _ => Err(format!("is one line of at most {CHARACTERS_MAX} characters")),
+    }
+}
+
+/// Keeps a treaty that the other city signed. Where this city has not signed yet, it does, and the answer's document goes
+/// back to the other one.
+pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let mut invalid = Invalid::default();
+    let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
+    let named = body.controller.as_deref().map(|text| invalid.take("controller", controller(text)));
+    invalid.finish()?;
+    let who = call.who();
+    let signed = call.cluster().sign_treaty(&body.document, named.flatten().as_deref(), &who).await?;
+    let key = keep(&mut call, valid(id), signed).await?;
+    let made = call.state.resources.get(&key);
+    call.created(&shown_as::<Treaty>(&call.state, call.made(made)?))
+}
+
+/// A new treaty with the same city takes the place of the old one. A suspension stays.
+async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
+    let SignedTreaty { name, treaty } = signed;
+    is_not_outdated(call, &name, &treaty)?;
+    let is_suspended = call.state.treaty_with(&name).is_some_and(|(_, before)| before.is_suspended);
+    let spec = Spec::Treaty(Treaty { is_suspended, ..treaty });
+    let known = call.state.treaty_with(&name).map(|(known, _)| (known.key(), known.generation));
+    if let Some((key, basis)) = known {
+        call.commit(Command::ChangeResource(Box::new(ChangeResource { id: key.id, basis, spec }))).await?;
+        return Ok(key);
+    }
+    let create = CreateResource { id, name, project: None, spec };
+    call.commit(Command::CreateResource(Box::new(create))).await?;
+    Ok(ResourceKey { kind: Kind::Treaty, id })
+}
+
+/// A file stays valid after its treaty was replaced or left, so treaties are ordered by the time of their offers.
+fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
+    /// The clocks of two cities differ by less. An offer from the future would outdate all that follow it.
+    const AHEAD_MS_MAX: u64 = 3_600_000;
+    let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
+    let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);
+    let Some(at) = offered(treaty) else { return Ok(()) };
+    let present =
+        call.state.treaty_with(city).filter(|(_, it)| it.city == treaty.city).and_then(|(_, it)| offered(it));
+    let left = call.state.residency.left_treaties.get(&treaty.city).and_then(|text| time(text));
+    let why = match () {
+        () if present.is_some_and(|present| at < present) => {
+            format!("is older than the present treaty with {city}")
+        }
+        () if left.is_some_and(|left| at <= left) => {
+            format!("is of a treaty with {city} that was left or replaced")
+        }
+        () if at > call.cluster().now().plus_ms(AHEAD_MS_MAX) => {
+            format!("is dated {}, in the future", v1::Time(at))
+        }
+        () => return Ok(()),
+    };
+    let remedy = format!("Sign a new one: scpctl federate invite {city} --controller TEXT --until DAY");
+    Err(Problem::invalid_field("document", why).remedy(remedy))
+}

@@ -1,0 +1,309 @@
+//! Routes for volumes, and the storage of a new VM's disk.
+
+use axum::extract::Path;
+use scp_cluster::{
+    ByteStream, ClusterError,
+    requests::{SLOW, ZeroDamagedBlocks},
+};
+use scp_model::{
+    Command, Kind, Subject,
+    command::{AcceptReplica, Access},
+    resource::{Resource, Spec},
+    vm_snapshot::SnapshotPart,
+    volume::{Defect, Flattening, IoLimits, REPLICAS, ReplicaFormat, Share, VmDisk, Volume},
+};
+use scp_state::State;
+
+use super::{Look, Made, Served, reference, scope, shown_again, vm_reference};
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable},
+    v1::{self, NewResource, Problem},
+    view::{encryption, node_reference},
+};
+
+impl Served for Volume {
+    type View = v1::Volume;
+    type Create = v1::VolumeCreate;
+    type Change = v1::VolumeChange;
+
+    fn view(&self, state: &State, resource: &Resource) -> Self::View {
+        let status = state.storage.volumes.get(&resource.id);
+        let replicas = status.into_iter().flat_map(|status| &status.replicas).map(|(node, replica)| {
+            let disk =
+                replica.disk.and_then(|disk| state.storage.disks.get(&(*node, disk))).map(|disk| &disk.seen);
+            v1::VolumeReplica {
+                node: node_reference(state, *node),
+                in_sync: status.is_some_and(|status| status.is_current(*node)),
+                up: state.is_there(*node, replica),
+                disk: disk.map(|disk| disk.name.clone()),
+                disk_fault: disk.and_then(|disk| disk.fault.clone()),
+                defect: replica.defect.map(|defect| defect.to_string()),
+                since: replica.since.into(),
+                format: replica.storage.format.map(|format| format_name(format).into()),
+                damaged_blocks: replica.storage.damaged_blocks,
+                repaired_blocks: replica.storage.repaired_blocks,
+                checked: replica.storage.checked,
+            }
+        });
+        // A flattened volume outlives its image.
+        let image = self.image.and_then(|id| state.compute.images.get(&id));
+        let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
+        v1::Volume {
+            size_mib: self.size_mib,
+            wanted_replicas: self.replicas,
+            replicas: replicas.collect(),
+            image,
+            vm: self.vm.map(|vm| vm_reference(state, vm)),
+            boots: self.is_root,
+            checks: self.checks,
+            iops_limit: Some(self.limits.iops).filter(|limit| *limit > 0),
+            mib_per_s_limit: Some(self.limits.mib_per_s).filter(|limit| *limit > 0),
+            written_on: status.and_then(|status| status.head).map(|head| node_reference(state, head.node)),
+            share: self.share.map(|share| share_view(state, resource, share)),
+            encryption: encryption::of_volume(state, resource.id, self),
+            flattened: self.flattening == Flattening::Done,
+        }
+    }
+
+    fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
+        let vm = match body.vm.as_deref() {
+            None => self.vm,
+            Some("") => None,
+            Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
+        };
+        let image = match body.image.as_deref() {
+            None => self.image,
+            Some(text) => {
+                let image = look.project.and_then(|project| look.state.find_image(project, text));
+                let image = image.ok_or_else(|| Unusable::missing("image", text));
+                invalid.take("image", image).map(|image| image.id)
+            }
+        };
+        let (size_mib, replicas) =
+            (body.size_mib.unwrap_or(self.size_mib), body.replicas.unwrap_or(self.replicas));
+        invalid.check(!body.revert || body.image.is_some(), "revert", "needs the image to revert to");
+        let reverts = self.reverts + u64::from(body.revert && image == self.image);
+        let share = self.share.or(body.share.then(Share::default));
+        let is_encrypted = self.is_encrypted || body.encrypt;
+        let checks = self.checks + u64::from(body.check);
+        let limits = IoLimits {
+            iops: body.iops_limit.unwrap_or(self.limits.iops),
+            mib_per_s: body.mib_per_s_limit.unwrap_or(self.limits.mib_per_s),
+        };
+        let mut changed =
+            Self { size_mib, replicas, vm, image, reverts, checks, limits, share, is_encrypted, ..*self };
+        if body.encrypt && self.flattening == Flattening::Off && self.image.is_some() {
+            changed.flattening = Flattening::InProgress;
+        }
+        Some(Spec::Volume(changed))
+    }
+
+    /// A revert discards the replicas first. The state does not check this, because release 0.2 applies the same command.
+    fn is_safe_change(&self, state: &State, resource: &Resource, after: &Self) -> Result<(), Problem> {
+        let image = after.image.filter(|_| after.is_reverted_from(self));
+        let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
+        let (name, volume) = (&image.name, &resource.name);
+        let is_own = |part: &SnapshotPart| {
+            let replacement = state.volume_to_revert(part.vm, &part.source);
+            part.source.id == resource.id
+                || self.image == after.image
+                || replacement.is_some_and(|(it, _)| it.id == resource.id)
+        };
+        if image.snapshot.as_ref().is_some_and(|part| !is_own(part)) {
+            let why = format!("{name} is a snapshot of another volume than {volume}");
+            let remedy = format!("For a new volume from it: scpctl volume create {name} --from-image {name}");
+            return Err(Problem::invalid_field("image", why).remedy(remedy));
+        }
+        if !image.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+            let why = format!("no server that is up has image {name}");
+            let remedy = format!("Bring back one of its servers: scpctl image show {name}");
+            return Err(Problem::invalid_field("image", why).remedy(remedy));
+        }
+        Ok(())
+    }
+
+    fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
+        if after.is_some_and(|after| after.limits != self.limits) {
+            let may = call.may(Action::CityResourceManage, Scope::City);
+            may.map_err(|problem| problem.remedy("Ask an operator: limits protect the other projects."))?;
+        }
+        let is_foreign =
+            |after: &Self| after.share.is_some() && (self.share.is_none() || after.is_reverted_from(self));
+        if after.is_some_and(is_foreign) { may_mount_foreign(call) } else { Ok(()) }
+    }
+}
+
+const fn format_name(format: ReplicaFormat) -> &'static str {
+    match format {
+        ReplicaFormat::Qcow2 => "qcow2",
+        ReplicaFormat::Plain => "plain",
+        ReplicaFormat::Encrypted => "encrypted",
+    }
+}
+
+/// A server's kernel mounts a share, and a crafted file system can attack a kernel.
+fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
+    call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
+        problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
+    })
+}
+
+fn share_view(state: &State, resource: &Resource, share: Share) -> v1::Share {
+    let project = resource.project.and_then(|project| state.tenancy.projects.get(&project));
+    let apps = state.users_of(resource.key()).filter(|user| user.spec.kind() == Kind::App);
+    v1::Share {
+        network: share.network.map(|network| reference(state, Kind::Network, network)),
+        address: share.address.map(|address| address.to_string()),
+        dns_name: format!("{}.share.{}.internal", resource.name, project.map_or("", |it| it.name.as_str())),
+        apps: apps.map(|app| reference(state, Kind::App, app.id)).collect(),
+    }
+}
+
+impl Made for Volume {
+    fn head(body: &Self::Create) -> NewResource<'_> {
+        body.head()
+    }
+
+    fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec> {
+        let project = look.project?;
+        let image = match body.image.as_deref() {
+            None => None,
+            Some(text) => {
+                let found = look.state.find_image(project, text);
+                Some(invalid.take("image", found.ok_or_else(|| Unusable::missing("image", text)))?)
+            }
+        };
+        let vm = match body.vm.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("vm", look.find_vm(text))?),
+        };
+        let network = match body.network.as_deref() {
+            None => None,
+            Some(text) => Some(invalid.take("network", look.find(Kind::Network, text))?),
+        };
+        invalid.check(network.is_none() || body.share, "network", "is for shares");
+        let has_server = !body.share || look.state.nodes.values().any(|node| node.app_support.serves_shares);
+        let why = "no server can serve one. On each that is to: apt-get install nfs-ganesha nfs-ganesha-vfs rpcbind";
+        invalid.check(has_server, "share", why);
+        let least = image.map(|image| image.content.virtual_size_bytes.div_ceil(1 << 20));
+        let size =
+            body.size_mib.or(least).ok_or("is needed: without an image nothing says how large it is to be");
+        let size_mib = invalid.take("size_mib", size.map_err(str::to_owned))?;
+        let replicas = body.replicas.unwrap_or(REPLICAS);
+        Some(Spec::Volume(Self {
+            size_mib,
+            replicas,
+            image: image.map(|image| image.id),
+            vm,
+            is_root: false,
+            reverts: 0,
+            checks: 0,
+            limits: Default::default(),
+            share: body.share.then_some(Share { network, address: None }),
+            is_encrypted: body.encrypted.unwrap_or(look.state.keys.is_enabled()),
+            flattening: Flattening::Off,
+        }))
+    }
+
+    fn may_be_made(&self, call: &Call) -> Result<(), Problem> {
+        if self.share.is_some() && self.image.is_some() { may_mount_foreign(call) } else { Ok(()) }
+    }
+}
+
+/// A volume's bytes as they are now, from the first to the last. Its guest goes on.
+#[utoipa::path(get, path = "/v1/volumes/{name}/content", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn content(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(volume.project))?;
+    call.export(Subject::Resource(volume.key())).await?;
+    let (length, bytes) = call.cluster().read_volume(volume.id).await?;
+    Ok(call.bytes(length, bytes))
+}
+
+/// What is in a volume is for those who may change it, as a VM's console is.
+pub(crate) async fn contents(
+    call: &Call,
+    name: &str,
+    project: Option<&str>,
+) -> Result<(u64, ByteStream), Problem> {
+    let volume = call.find_resource(Kind::Volume, name, project)?;
+    call.may(Action::ResourceManage, scope(volume.project))?;
+    call.look(Access::Content, Subject::Resource(volume.key())).await?;
+    Ok(call.cluster().read_volume(volume.id).await?)
+}
+
+/// Let a volume that has no usable replica continue with a damaged one. The writes that it lacks are lost.
+#[utoipa::path(post, path = "/v1/volumes/{name}/accept", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    request_body = v1::ReplicaAccept,
+    responses(
+        (status = 200, body = v1::Resource<v1::Volume>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn accept_replica(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::ReplicaAccept>,
+) -> Answer {
+    let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
+    // No role in a project suffices: only the city's administrators know whether a server will return.
+    call.may(Action::ResourceManage, Scope::City)?;
+    let node = crate::routes::node::find(&call, &body.node)?;
+    let replica = call.state.storage.volumes.get(&key.id).and_then(|status| status.replicas.get(&node));
+    if replica.is_some_and(|replica| replica.defect == Some(Defect::Corrupt)) {
+        let why = format!(
+            "the metadata of this replica is damaged beyond repair; for a backup to restore, see: scpctl backup list {name}"
+        );
+        return Err(ClusterError::refused(why).into());
+    }
+    call.commit(Command::AcceptReplica(AcceptReplica { volume: key.id, node })).await?;
+    shown_again::<Volume>(&call, key)
+}
+
+/// Replace up to 256 blocks that no replica has intact with zeros. Their data is lost. Repeat until none is returned.
+#[utoipa::path(post, path = "/v1/volumes/{name}/zero-damaged", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::ZeroedBlocks),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn zero_damaged_blocks(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let key = call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key();
+    call.may(Action::ResourceManage, Scope::City)?;
+    let status = call.state.storage.volumes.get(&key.id);
+    let Some(status) = status.filter(|status| status.with_damaged_blocks().next().is_some()) else {
+        return call.ok(&v1::ZeroedBlocks::default());
+    };
+    let closed = || ClusterError::refused(format!("volume {name} is not open; start a VM that has it"));
+    let node = status.head.ok_or_else(closed)?.node;
+    call.look(Access::ZeroDamagedBlocks, Subject::Resource(key)).await?;
+    let offsets = call.cluster().call(node, ZeroDamagedBlocks { volume: key.id }, SLOW).await?;
+    call.ok(&v1::ZeroedBlocks { offsets: offsets.map_err(ClusterError::refused)? })
+}
+
+/// How a new VM's disk is kept.
+pub(crate) fn vm_disk(body: &v1::VmCreate, invalid: &mut Invalid) -> VmDisk {
+    invalid.check(
+        !(body.ephemeral_disk && body.disk_replicas.is_some()),
+        "disk_replicas",
+        "an ephemeral disk has none",
+    );
+    match body.ephemeral_disk {
+        true => VmDisk::Ephemeral,
+        false => VmDisk::Volume { replicas: body.disk_replicas.unwrap_or(REPLICAS) },
+    }
+}

@@ -1,0 +1,85 @@
+//! Routes for browser sessions. All three work without a quorum.
+
+use axum::{
+    Json,
+    extract::{FromRequest, FromRequestParts, Request, State},
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::IntoResponse,
+};
+use scp_model::{Timestamp, command::EndSession};
+
+use super::access::{authenticate, client_address};
+use crate::{
+    Code, Server,
+    body::{self, Body},
+    call::{Answer, Call},
+    credential::Credential,
+    session,
+    token::Purpose,
+    v1::{self, Problem},
+};
+
+fn view(cookie: &str, expires_at: Timestamp) -> v1::Session {
+    v1::Session { csrf_token: session::csrf_token(cookie), expires_at: expires_at.into() }
+}
+
+/// Log in from a browser. The response sets the session's cookie.
+#[utoipa::path(post, path = "/v1/session", tag = "access", security(()),
+    request_body = v1::SessionCreate,
+    responses(
+        (status = 201, body = v1::Session),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn create_session(State(server): State<Server>, request: Request) -> Answer {
+    let (parts, body) = request.into_parts();
+    // Otherwise another site could log the browser in to an account of its own.
+    session::check_origin(&parts)?;
+    let request = body::of_stranger(Request::from_parts(parts, body));
+    let address = client_address(&request);
+    let Body(v1::SessionCreate { user, password, code }) = Body::from_request(request, &server).await?;
+    let login = v1::TokenRequestWithCode { user, password, code, lifetime_s: None };
+    let (cookie, claims) = authenticate(&server, login, address, Purpose::Session).await?;
+    let headers = [
+        (header::SET_COOKIE, session::set_cookie(&cookie)),
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ];
+    Ok((StatusCode::CREATED, headers, Json(view(&cookie, claims.expires_at))).into_response())
+}
+
+/// Authenticates a request by its cookie, against this node's own state.
+async fn of_cookie(server: &Server, parts: &mut Parts) -> Result<(Call, EndSession), Problem> {
+    let none = || {
+        Problem::new(Code::Unauthenticated, "the request has no session cookie")
+            .remedy("Log in: POST /v1/session")
+    };
+    session::cookie(&parts.headers).ok_or_else(none)?;
+    parts.headers.insert(v1::CONSISTENCY, HeaderValue::from_static("stale"));
+    let call = Call::from_request_parts(parts, server).await?;
+    let end = call.proof.token().and_then(Credential::session).ok_or_else(none)?;
+    Ok((call, end))
+}
+
+/// The session of the request's cookie.
+#[utoipa::path(get, path = "/v1/session", tag = "access",
+    responses(
+        (status = 200, body = v1::Session),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_session(State(server): State<Server>, mut parts: Parts) -> Answer {
+    let (call, end) = of_cookie(&server, &mut parts).await?;
+    call.ok(&view(session::cookie(&parts.headers).unwrap_or_default(), end.expires_at))
+}
+
+/// Log out: every node refuses the session, and ends its streams.
+#[utoipa::path(delete, path = "/v1/session", tag = "access",
+    responses(
+        (status = 204),
+        (status = 202, body = v1::LogoutPending, description = "ended on this node; the others follow when there is a quorum"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Parts) -> Answer {
+    let (call, end) = of_cookie(&server, &mut parts).await?;
+    let mut response = match session::log_out(&server, call.actor(), end).await? {
+        None => StatusCode::NO_CONTENT.into_response(),
+        Some(reason) => (StatusCode::ACCEPTED, Json(v1::LogoutPending { reason })).into_response(),
+    };
+    response.headers_mut().insert(header::SET_COOKIE, session::clear_cookie());
+    Ok(response)
+}

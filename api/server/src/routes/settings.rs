@@ -1,0 +1,67 @@
+//! Routes for the city's settings and its maintenance switch.
+
+use scp_model::{Command, Subject, command::SettingsChange};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, Problem},
+};
+
+/// The city's settings for failover, background work, maintenance, updates and logins.
+#[utoipa::path(get, path = "/v1/settings", tag = "city",
+    responses(
+        (status = 200, body = v1::CitySettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_city_settings(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    respond(&call)
+}
+
+/// Change the given settings, or start or end maintenance.
+#[utoipa::path(patch, path = "/v1/settings", tag = "city", request_body = v1::SettingsChange,
+    responses(
+        (status = 200, body = v1::CitySettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_city_settings(mut call: Call, Body(body): Body<v1::SettingsChange>) -> Answer {
+    call.may(Action::NodeManage, Scope::City)?;
+    if body.requires_second_factor.is_some() {
+        call.may(Action::UserManage, Scope::City)?;
+        call.has_fresh_proof()?;
+    }
+    let change = SettingsChange {
+        evacuation_delay_s: body.evacuation_delay_s,
+        rebuild_delay_s: body.rebuild_delay_s,
+        background_mib_s: body.background_mib_s,
+        shutdown_timeout_s: body.shutdown_timeout_s,
+        maintenance_s: body.maintenance_s,
+        requires_second_factor: body.requires_second_factor,
+        update_hour: body.update_hour,
+        update_window_h: body.update_window_h,
+        updates_now: body.updates_now,
+    };
+    let mut invalid = Invalid::default();
+    for (field, value, range) in change.values() {
+        invalid.within(field, value.into(), (*range.start()).into()..=(*range.end()).into());
+    }
+    invalid.finish()?;
+    call.commit(Command::ChangeSettings(change)).await?;
+    respond(&call)
+}
+
+fn respond(call: &Call) -> Answer {
+    let (settings, now) = (call.state.settings, call.cluster().now());
+    let view = v1::CitySettings {
+        evacuation_delay_s: settings.evacuation_delay_s,
+        rebuild_delay_s: settings.rebuild_delay_s,
+        background_mib_s: settings.background_mib_s,
+        shutdown_timeout_s: settings.shutdown_timeout_s,
+        maintenance_until: settings.maintenance_until.filter(|end| now < *end).map(Into::into),
+        requires_second_factor: settings.requires_second_factor,
+        update_hour: settings.update_hour,
+        update_window_h: settings.update_window_h,
+    };
+    call.one(Subject::City, &view)
+}

@@ -1,0 +1,73 @@
+//! The city's status route. The route also works without a quorum, when it is needed most.
+
+use axum::{
+    extract::{FromRequestParts, State},
+    http::request::Parts,
+};
+use scp_cluster::{Consistency, probe::Recency};
+
+use crate::{
+    Server,
+    authorize::{Action, Scope},
+    call::{Answer, Call, consistency},
+    city_status::{Audience, Reading, status},
+    exposure,
+    v1::{self, AGE_MS, CONSISTENCY, Problem},
+    view,
+};
+
+/// The city in one answer.
+#[utoipa::path(get, path = "/v1/status", tag = "city",
+    responses(
+        (status = 200, body = v1::Status),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answer {
+    let asked = consistency(&parts)?;
+    let (call, reading) = match Call::from_request_parts(&mut parts, &server).await {
+        Err(problem) if problem.status == 503 => {
+            parts.headers.insert(CONSISTENCY, "stale".parse().expect("it is a header value"));
+            parts.uri = axum::http::Uri::from_static("/v1/status");
+            (Call::from_request_parts(&mut parts, &server).await?, Reading::Unconfirmed)
+        }
+        call => {
+            let call = call?;
+            let reading = match asked {
+                Consistency::Linearizable => Reading::Confirmed,
+                Consistency::Stale => Reading::Old { age_ms: call.age_ms },
+            };
+            (call, reading)
+        }
+    };
+    call.may(Action::StatusRead, Scope::City)?;
+    let nodes_shown = call.allowed(Action::NodeRead, Scope::City);
+    let projects = (!nodes_shown).then(|| {
+        let all = call.state.tenancy.projects.keys().copied();
+        all.filter(|project| call.allowed(Action::VmRead, Scope::Project(*project))).collect()
+    });
+    let audience = Audience { projects, names: call.names(), recency: Recency::Seconds };
+    let (mut status, exposed) =
+        futures::join!(status(call.cluster(), &call.state, reading, audience), exposed(&call));
+    status.warnings.extend(exposed);
+    if !nodes_shown {
+        status.nodes.clear();
+        let is_own = |project: Option<_>| {
+            project.is_some_and(|it| call.allowed(Action::EventRead, Scope::Project(it)))
+        };
+        status.warnings.extend(view::approvals::project_warnings(&call.state, call.cluster().now(), is_own));
+        status.vms = v1::VmCounts::default();
+        status.offered = v1::Resources::default();
+        status.allocated = v1::Resources::default();
+        status.overcommit = None;
+    }
+    let answer = call.ok(&status)?;
+    debug_assert!(answer.headers().contains_key(AGE_MS), "an answer says how old it is");
+    Ok(answer)
+}
+
+/// Applications that serve private files: all of them for who sees nodes, and otherwise the caller's own.
+async fn exposed(call: &Call) -> Vec<v1::Warning> {
+    let sees_all = call.allowed(Action::NodeRead, Scope::City);
+    let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));
+    let apps = call.state.apps().filter(|app| sees_all || app.resource.project.is_some_and(is_own)).collect();
+    exposure::warnings(call, apps, if sees_all { call.names() } else { view::Names::Told }).await
+}

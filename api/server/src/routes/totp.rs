@@ -1,0 +1,97 @@
+//! Routes for a user's second factor. No response contains a stored secret.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use axum::extract::Path;
+use scp_model::{Command, Digest, Level, Subject, command::SetTotp, tenancy::User};
+
+use super::{
+    access::check_password,
+    user::{find, shown},
+};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::{Invalid, valid},
+    totp,
+    v1::{self, Problem},
+    view,
+};
+
+fn managed<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
+    let user = find(call, text)?;
+    call.may(Action::TotpManage, Scope::User(user.id))?;
+    call.repeated().map_or_else(|| call.has_fresh_proof(), |_| Ok(()))?;
+    Ok(user)
+}
+
+/// A new secret for an authenticator. Nothing changes until it is enabled.
+#[utoipa::path(post, path = "/v1/users/{user}/totp", tag = "users", params(("user", description = "id or name")),
+    responses(
+        (status = 200, body = v1::TotpOffer),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn offer_totp(call: Call, Path(user): Path<String>) -> Answer {
+    let (user, secret) = (&managed(&call, &user)?.name, totp::new_secret());
+    // Names have no characters that a URI must escape.
+    let city = call.state.city.as_ref().map_or("city", |city| city.name.as_str());
+    let uri = format!("otpauth://totp/{city}:{user}?secret={secret}&issuer={city}");
+    call.ok(&v1::TotpOffer { secret, uri })
+}
+
+/// Enable TOTP: every login of the user needs a code from now on. Only this response has the recovery codes.
+#[utoipa::path(put, path = "/v1/users/{user}/totp", tag = "users", request_body = v1::TotpEnable,
+    params(("user", description = "id or name")),
+    responses(
+        (status = 200, body = v1::User),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn enable_totp(
+    mut call: Call,
+    Path(user): Path<String>,
+    Body(body): Body<v1::TotpEnable>,
+) -> Answer {
+    let user = managed(&call, &user)?.clone();
+    // The code of a repeated request may have expired.
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| shown(&call, user.id));
+    }
+    let mut invalid = Invalid::default();
+    let secret = invalid.take("secret", totp::read_secret(&body.secret));
+    let now = call.cluster().now();
+    let step = secret.as_ref().and_then(|secret| totp::step_of(secret, &body.code, now));
+    let fits = secret.is_none() || step.is_some();
+    invalid.check(fits, "code", "is not the current code of this secret; check the authenticator's clock");
+    invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
+    invalid.finish()?;
+    // Not 401, at which clients would log in again.
+    let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
+        true => Problem::invalid_field("password", "is wrong"),
+        false => problem,
+    };
+    let (anywhere, hash) = (Ipv4Addr::UNSPECIFIED.into(), Some(user.password_hash));
+    check_password(&call.server, user.name.as_str(), anywhere, hash, body.password).await.map_err(wrong)?;
+    let (step, codes) = match call.state.level >= Level::FOURTH {
+        true => (valid(step), totp::new_recovery_codes()),
+        false => (0, Vec::new()),
+    };
+    let recovery_codes: BTreeSet<Digest> = codes.iter().map(|code| totp::recovery_hash(code)).collect();
+    let set =
+        SetTotp { user: user.id, secret: Some(valid(secret)), recovery_codes: recovery_codes.clone(), step };
+    call.commit(Command::SetTotp(set)).await?;
+    let user = call.made(call.state.tenancy.users.get(&user.id))?;
+    // Another attempt with the same Idempotency-Key may have been first.
+    let recovery_codes = if user.second_factor.recovery_codes == recovery_codes { codes } else { Vec::new() };
+    call.one(Subject::User(user.id), &v1::User { recovery_codes, ..view::user(&call.state, user) })
+}
+
+/// Disable TOTP: one's own, or as an administrator anybody's.
+#[utoipa::path(delete, path = "/v1/users/{user}/totp", tag = "users", params(("user", description = "id or name")),
+    responses(
+        (status = 200, body = v1::User),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn disable_totp(mut call: Call, Path(user): Path<String>) -> Answer {
+    let user = managed(&call, &user)?.id;
+    call.commit(Command::SetTotp(SetTotp::plain(user, None))).await?;
+    shown(&call, user)
+}

@@ -1,0 +1,315 @@
+//! The trash, and protection against deletion.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, Kind, Level, ProjectId, Subject,
+    command::{MoveToTrash, PurgeFromTrash, RestoreFromTrash, SetProtection, SetTrashRetention},
+    resource::{Resource, Spec},
+    trash::PurgeReason,
+    vm::Vm,
+};
+use scp_state::State;
+use utoipa_axum::{router::OpenApiRouter, routes};
+
+use crate::{
+    Server,
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::Invalid,
+    page::{ByProject, Filter, NoPhase},
+    problem::{Code, shown},
+    v1::{self, Problem},
+    view::project_reference,
+};
+
+pub(super) fn all() -> OpenApiRouter<Server> {
+    OpenApiRouter::new()
+        .routes(routes!(list_trash))
+        .routes(routes!(show_trash_entry, purge_trash_entry))
+        .routes(routes!(restore_trash_entry))
+        .routes(routes!(show_trash_settings, set_trash_settings))
+        .routes(routes!(protect_vm))
+        .routes(routes!(protect_volume))
+        .routes(routes!(protect_database))
+        .routes(routes!(protect_app))
+}
+
+/// The command for a deletion: `for_good`, unless the subject goes to the trash.
+pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command) -> Command {
+    let subject = scp_state::audit::subject_of(&for_good);
+    let has_trash = !matches!(subject, Subject::Resource(key) if !key.kind.has_trash());
+    match has_trash && state.level >= Level::THIRD && query.purge != Some(true) {
+        true => Command::MoveToTrash(MoveToTrash { subject }),
+        false => for_good,
+    }
+}
+
+/// What is needed to see a subject, and to change it.
+fn actions(subject: Subject) -> (Action, Action) {
+    match subject {
+        Subject::Vm(_) => (Action::VmRead, Action::VmManage),
+        _ => (Action::ResourceRead, Action::ResourceManage),
+    }
+}
+
+impl Call {
+    fn sees_entry(&self, entry: &Resource) -> bool {
+        let (read, _) = actions(entry.trash_subject());
+        entry.project.is_some_and(|project| self.allowed(read, Scope::Project(project)))
+    }
+
+    fn may_change(&self, subject: Subject) -> Result<(), Problem> {
+        self.may(actions(subject).1, self.state.project_of(subject).map_or(Scope::City, Scope::Project))
+    }
+
+    /// By id or name, among what the asker may see.
+    fn find_entry(&self, text: &str, query: &v1::TrashQuery) -> Result<&Resource, Problem> {
+        let project =
+            query.project.as_deref().map(|text| self.find_project(text)).transpose()?.map(|it| it.id);
+        let candidates = self.state.trash().filter(|entry| {
+            project.is_none_or(|project| entry.project == Some(project))
+                && query.kind.as_deref().is_none_or(|kind| kind == entry.trash_subject().kind())
+                && self.sees_entry(entry)
+        });
+        let is_meant = |it: &&Resource| it.trash_name().as_str() == text || it.trash_subject().id() == text;
+        let found: Vec<&Resource> = candidates.filter(is_meant).collect();
+        match found[..] {
+            [entry] => Ok(entry),
+            [] => Err(Problem::new(Code::NotFound, format!("there is no {} in the trash", shown(text)))
+                .remedy("See what there is: scpctl trash list")),
+            [..] => Err(Problem::new(
+                Code::Ambiguous,
+                format!("{} entries of the trash are called {}", found.len(), shown(text)),
+            )
+            .remedy("Give the id of one instead of the name. See them: scpctl trash list")),
+        }
+    }
+}
+
+/// The addresses in a spec: those outside, and those inside.
+fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
+    let (outside, inside) = match spec {
+        Spec::FloatingIp(floating) => (floating.address, None),
+        Spec::Port(port) => (None, Some(&port.addresses)),
+        Spec::Database(it) => (it.outside.as_ref().and_then(|outside| outside.address), Some(&it.addresses)),
+        _ => (None, None),
+    };
+    (outside.map(|it| it.to_string()), inside.into_iter().flatten().map(ToString::to_string).collect())
+}
+
+fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
+    let (trashed, subject) = (entry.trashed.as_ref()?, entry.trash_subject());
+    let parts = entry.deleted_vm().into_iter().flat_map(|vm| &vm.parts).map(|part| &part.spec);
+    let (outside, inside): (Vec<_>, Vec<_>) = parts.chain([&entry.spec]).map(addresses).unzip();
+    Some(v1::TrashEntry {
+        id: subject.id(),
+        kind: subject.kind().into(),
+        name: entry.trash_name().to_string(),
+        project: project_reference(state, entry.project?),
+        size_mib: match &entry.spec {
+            Spec::Volume(volume) => volume.size_mib,
+            Spec::Database(database) => database.resources.disk_mib,
+            _ => 0,
+        },
+        addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
+        deleted_at: trashed.deleted_at.into(),
+        expires_at: trashed.expires_at.into(),
+    })
+}
+
+/// The deleted VMs, volumes and databases that the asker may see.
+#[utoipa::path(get, path = "/v1/trash", tag = "trash", params(v1::ListQuery),
+    responses(
+        (status = 200, body = v1::List<v1::TrashEntry>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
+    let filter: Filter<String, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
+    let kept = call
+        .state
+        .trash()
+        .filter(|it| filter.keeps(it.trash_subject(), it.trash_name(), it.project) && call.sees_entry(it));
+    // With the kind, because two kinds may have the same id.
+    let key = |subject: Subject| format!("{}/{}", subject.id(), subject.kind());
+    let mut entries: Vec<(String, &Resource)> = kept.map(|it| (key(it.trash_subject()), it)).collect();
+    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
+    call.ok(&filter.page_over(entries.into_iter(), |entry| view(&call.state, entry)))
+}
+
+/// One entry of the trash.
+#[utoipa::path(get, path = "/v1/trash/{entry}", tag = "trash", params(("entry", description = "id or name"), v1::TrashQuery),
+    responses(
+        (status = 200, body = v1::TrashEntry),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_trash_entry(
+    call: Call,
+    Path(entry): Path<String>,
+    Params(query): Params<v1::TrashQuery>,
+) -> Answer {
+    call.ok(&view(&call.state, call.find_entry(&entry, &query)?))
+}
+
+/// Restore an entry in its project, with its id. It needs a free name, and quota.
+#[utoipa::path(post, path = "/v1/trash/{entry}/restore", tag = "trash", request_body = v1::TrashRestore,
+    params(("entry", description = "id or name"), v1::TrashQuery),
+    responses(
+        (status = 204, description = "it is in use again, under its id"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn restore_trash_entry(
+    mut call: Call,
+    Path(entry): Path<String>,
+    Params(query): Params<v1::TrashQuery>,
+    Body(body): Body<v1::TrashRestore>,
+) -> Answer {
+    if call.repeated().is_some_and(|answer| answer.is_ok()) {
+        return call.no_content();
+    }
+    let entry = call.find_entry(&entry, &query)?;
+    let subject = entry.trash_subject();
+    call.may_change(subject)?;
+    let mut invalid = Invalid::default();
+    let name = body.name.as_deref().and_then(|name| invalid.name("name", name));
+    invalid.finish()?;
+    let wanted = name.as_ref().unwrap_or(entry.trash_name()).to_string();
+    let restored = call.commit(Command::RestoreFromTrash(RestoreFromTrash { subject, name })).await;
+    restored.map_err(|problem| with_remedy(problem, subject, &wanted))?;
+    call.no_content()
+}
+
+/// The general remedies are about creating something.
+fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
+    let id = subject.id();
+    if problem.code == Code::NameTaken.text() {
+        problem.remedy(format!(
+            "Restore it under another name: scpctl trash restore {id} --name {name}-restored"
+        ))
+    } else if problem.code == Code::NoRoom.text() {
+        problem.remedy(format!("Delete or shrink something on that server, then: scpctl trash restore {id}"))
+    } else {
+        problem
+    }
+}
+
+/// Delete an entry for good.
+#[utoipa::path(delete, path = "/v1/trash/{entry}", tag = "trash", params(("entry", description = "id or name"), v1::TrashQuery),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn purge_trash_entry(
+    mut call: Call,
+    Path(entry): Path<String>,
+    Params(query): Params<v1::TrashQuery>,
+) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let subject = call.find_entry(&entry, &query)?.trash_subject();
+    call.may_change(subject)?;
+    let purge = PurgeFromTrash { subject, reason: PurgeReason::Requested, basis: None };
+    call.commit(Command::PurgeFromTrash(purge)).await?;
+    call.no_content()
+}
+
+fn settings(call: &Call, project: ProjectId) -> Answer {
+    let (retention_s, available) = (call.state.trash_retention_s(project), call.state.level >= Level::THIRD);
+    call.ok(&v1::TrashSettings { retention_s, available })
+}
+
+/// For how long deletions in a project can be undone.
+#[utoipa::path(get, path = "/v1/projects/{project}/trash-settings", tag = "trash",
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::TrashSettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_trash_settings(call: Call, Path(project): Path<String>) -> Answer {
+    settings(&call, call.find_project(&project)?.id)
+}
+
+/// Set the retention for later deletions. It is for the project's managers.
+#[utoipa::path(put, path = "/v1/projects/{project}/trash-settings", tag = "trash", request_body = v1::TrashSettingsSet,
+    params(("project", description = "id, name or department/name")),
+    responses(
+        (status = 200, body = v1::TrashSettings),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_trash_settings(
+    mut call: Call,
+    Path(project): Path<String>,
+    Body(body): Body<v1::TrashSettingsSet>,
+) -> Answer {
+    let project = call.find_project(&project)?.id;
+    call.may(Action::DataClassManage, Scope::Project(project))?;
+    call.commit(Command::SetTrashRetention(SetTrashRetention { project, retention_s: body.retention_s }))
+        .await?;
+    settings(&call, project)
+}
+
+async fn protect(mut call: Call, subject: Subject, body: v1::Protection) -> Answer {
+    call.may_change(subject)?;
+    call.commit(Command::SetProtection(SetProtection { subject, is_protected: body.protected })).await?;
+    call.one(subject, &body)
+}
+
+/// Protect a VM against deletion, or remove the protection.
+#[utoipa::path(put, path = "/v1/vms/{vm}/protection", tag = "trash", request_body = v1::Protection,
+    params(("vm", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Protection),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn protect_vm(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::Protection>,
+) -> Answer {
+    let subject = Subject::Vm(call.find::<Vm>(Action::VmRead, &name, query.project.as_deref())?.id);
+    protect(call, subject, body).await
+}
+
+/// Protect a volume against deletion, or remove the protection.
+#[utoipa::path(put, path = "/v1/volumes/{name}/protection", tag = "trash", request_body = v1::Protection,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Protection),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn protect_volume(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::Protection>,
+) -> Answer {
+    let subject = Subject::Resource(call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key());
+    protect(call, subject, body).await
+}
+
+/// Protect a database against deletion, or remove the protection.
+#[utoipa::path(put, path = "/v1/databases/{name}/protection", tag = "trash", request_body = v1::Protection,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Protection),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn protect_database(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::Protection>,
+) -> Answer {
+    let subject =
+        Subject::Resource(call.find_resource(Kind::Database, &name, query.project.as_deref())?.key());
+    protect(call, subject, body).await
+}
+
+/// Protect an application against deletion, or remove the protection.
+#[utoipa::path(put, path = "/v1/apps/{name}/protection", tag = "trash", request_body = v1::Protection,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = v1::Protection),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn protect_app(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::Protection>,
+) -> Answer {
+    let subject = Subject::Resource(call.find_resource(Kind::App, &name, query.project.as_deref())?.key());
+    protect(call, subject, body).await
+}

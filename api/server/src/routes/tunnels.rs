@@ -1,0 +1,41 @@
+//! Routes for the tunnels between nodes and their encryption.
+
+use scp_model::{Command, Level, command::SetTunnelEncryption, network::tunnel::TunnelEncryption};
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view,
+};
+
+/// Whether tenant traffic between nodes is encrypted, and each node's network driver.
+#[utoipa::path(get, path = "/v1/tunnels", tag = "city",
+    responses(
+        (status = 200, body = v1::Tunnels),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_tunnels(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    call.ok(&view::tunnels::of_city(&call.state))
+}
+
+/// Switch the encryption of tenant traffic on or off. That changes the MTU of tenant networks.
+#[utoipa::path(put, path = "/v1/tunnels", tag = "city", request_body = v1::TunnelsChange,
+    responses(
+        (status = 200, body = v1::Tunnels),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_tunnels(mut call: Call, Body(body): Body<v1::TunnelsChange>) -> Answer {
+    call.may(Action::EncryptionManage, Scope::City)?;
+    // Below that level no node reports a key, and the commit says that the upgrade comes first.
+    let is_switched_on = body.encrypted
+        && call.state.level >= Level::THIRD
+        && call.state.tunnel_encryption() != TunnelEncryption::On;
+    if is_switched_on && let Some(nodes) = view::tunnels::without_wireguard(&call.state) {
+        let detail = format!("tunnels cannot be encrypted: there is no WireGuard on {nodes}");
+        return Err(Problem::new(Code::WrongState, detail).remedy(view::tunnels::INSTALL));
+    }
+    call.commit(Command::SetTunnelEncryption(SetTunnelEncryption { is_on: body.encrypted })).await?;
+    call.ok(&view::tunnels::of_city(&call.state))
+}

@@ -1,0 +1,276 @@
+//! Routes for backups in partner cities: this city's vaults there, and theirs here.
+
+use axum::extract::Path;
+use bytes::Bytes;
+use futures::stream;
+use scp_cluster::{
+    ClusterError,
+    requests::{AskPartnerVault, SLOW, UseHostedVault},
+    vault::{Listing, STATE, VaultReply, VaultRequest},
+};
+use scp_model::{
+    Command, Name, NodeId,
+    residency::DataClass,
+    vault::{ChangeVault, VaultChange, VaultSettings},
+};
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view::vaults as view,
+};
+
+const DAY_S: u64 = 24 * 3600;
+const KEEP_S: u64 = 30 * DAY_S;
+/// As long as the audit log is kept.
+const KEEP_S_MAX: u64 = 400 * DAY_S;
+
+fn own(call: &Call, text: &str) -> Result<Name, Problem> {
+    let name = Name::new(text).ok().filter(|name| call.state.residency.vaults.contains_key(name));
+    name.ok_or_else(|| Problem::not_found("vault", text).remedy("List them: scpctl backup vault list"))
+}
+
+fn hosted(call: &Call, text: &str) -> Result<(Name, NodeId), Problem> {
+    let known = Name::new(text)
+        .ok()
+        .and_then(|name| Some((call.state.residency.hosted_vaults.get(&name)?.node, name)));
+    let missing = || Problem::not_found("vault", text).remedy("List them: scpctl backup vault list");
+    known.map(|(node, name)| (name, node)).ok_or_else(missing)
+}
+
+/// The city's name and the most sensitive class of its treaty, if that allows backups.
+fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Problem> {
+    let name = Name::new(text).map_err(|error| Problem::invalid_field("city", error.to_string()))?;
+    let remedy = format!(
+        "See the treaties: scpctl federate list. For a new one: scpctl federate invite {name} --controller TEXT --until DAY \
+         --allow status,backups"
+    );
+    let treaty = call.state.vault_treaty(&name, call.cluster().now());
+    let data = treaty.map_err(|why| Problem::new(Code::NoTreaty, why).remedy(remedy))?.1.data;
+    Ok((name, data))
+}
+
+async fn change(mut call: Call, city: Name, change: VaultChange) -> Answer {
+    call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
+    let vault = call.made(call.state.residency.vaults.get(&city))?;
+    call.ok(&view::vault(&call.state, &city, vault, call.cluster().now()))
+}
+
+/// This city's backups in partner cities, and theirs here.
+#[utoipa::path(get, path = "/v1/vaults", tag = "resources",
+    responses(
+        (status = 200, body = v1::VaultList),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_vaults(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let (state, now) = (&call.state, call.cluster().now());
+    call.ok(&v1::VaultList {
+        vaults: state.residency.vaults.iter().map(|(city, it)| view::vault(state, city, it, now)).collect(),
+        hosted: state
+            .residency
+            .hosted_vaults
+            .iter()
+            .map(|(city, it)| view::hosted(state, city, it, now))
+            .collect(),
+    })
+}
+
+/// Start backups in a partner city, or change their settings. A backup starts immediately.
+#[utoipa::path(put, path = "/v1/vaults/{city}", tag = "resources", request_body = v1::VaultSet,
+    params(("city", description = "the partner's name")),
+    responses(
+        (status = 200, body = v1::Vault),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn set_vault(
+    call: Call,
+    Path(city): Path<String>,
+    Body(body): Body<v1::VaultSet>,
+) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let (city, covered) = partner(&call, &city)?;
+    let before = call.state.residency.vaults.get(&city).map(|it| it.settings.clone()).unwrap_or_else(|| {
+        let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
+        VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
+    });
+    let class = |text: &String| match text.parse::<DataClass>() {
+        Ok(class) if class > covered => {
+            Err(format!("the treaty with {city} covers no more than {covered} data"))
+        }
+        parsed => parsed.map_err(|error| error.to_string()),
+    };
+    let classes = body.classes.map_or(Ok(before.classes), |texts| texts.iter().map(class).collect());
+    let settings = VaultSettings {
+        every_s: body.every_s.unwrap_or(before.every_s),
+        keep_s: body.keep_s.unwrap_or(before.keep_s),
+        classes: classes.map_err(|why| Problem::invalid_field("classes", why))?,
+    };
+    if !call.state.keys.is_enabled() {
+        return Err(Problem::new(
+            Code::WrongState,
+            "the city has no recovery code, which alone could open these backups",
+        )
+        .remedy("Create one: scpctl encryption enable"));
+    }
+    change(call, city, VaultChange::Set(settings)).await
+}
+
+/// Stop the backups in a partner city. The stored ones stay until their retention ends.
+#[utoipa::path(delete, path = "/v1/vaults/{city}", tag = "resources",
+    params(("city", description = "the partner's name")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn remove_vault(mut call: Call, Path(city): Path<String>) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let city = own(&call, &city)?;
+    call.commit(Command::ChangeVault(Box::new(ChangeVault { city, change: VaultChange::Remove }))).await?;
+    call.no_content()
+}
+
+/// Make a backup in a partner city now.
+#[utoipa::path(post, path = "/v1/vaults/{city}/run", tag = "resources",
+    params(("city", description = "the partner's name")),
+    responses(
+        (status = 200, body = v1::Vault),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn run_vault(call: Call, Path(city): Path<String>) -> Answer {
+    call.may(Action::CityResourceManage, Scope::City)?;
+    let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
+    change(call, city, VaultChange::BackUp).await
+}
+
+/// Restore every lost volume, share and database from a partner city. Others are not touched.
+#[utoipa::path(post, path = "/v1/vaults/{city}/restore", tag = "resources", request_body = v1::VaultMoment,
+    params(("city", description = "the partner's name")),
+    responses(
+        (status = 200, body = v1::Vault),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn restore_from_vault(
+    call: Call,
+    Path(city): Path<String>,
+    Body(body): Body<v1::VaultMoment>,
+) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let city = own(&call, &city).and_then(|_| partner(&call, &city))?.0;
+    change(call, city, VaultChange::Restore { to: body.to.map(|it| it.0) }).await
+}
+
+fn listing(reply: VaultReply) -> Result<Listing, Problem> {
+    match reply {
+        VaultReply::Listing(listing) => Ok(listing),
+        VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
+    }
+}
+
+fn unexpected() -> Problem {
+    Problem::new(Code::Internal, "the vault answered another request")
+}
+
+/// What a partner city stores of this one: the newest backup of each object.
+#[utoipa::path(get, path = "/v1/vaults/{city}/backups", tag = "resources",
+    params(("city", description = "the partner's name"), v1::VaultMoment),
+    responses(
+        (status = 200, body = v1::VaultContents),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_vault_backups(
+    call: Call,
+    Path(city): Path<String>,
+    Params(moment): Params<v1::VaultMoment>,
+) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let (city, _) = partner(&call, &city)?;
+    let request = VaultRequest::List { to: moment.to.map(|it| it.0) };
+    let asked =
+        call.cluster().call(call.cluster().node(), AskPartnerVault { partner: city.clone(), request }, SLOW);
+    let late = |_| ClusterError::CityUnreachable { city, why: "no answer in time".into() };
+    let reply = tokio::time::timeout(SLOW, asked).await.map_err(late)??;
+    let reply = reply.map_err(|why| Problem::new(Code::CityUnreachable, why))?;
+    call.ok(&view::contents(Some(&call.state), &listing(reply)?))
+}
+
+/// Accept the backups of a partner city, or change their limits. A city that was restored gets access to the old one's this way.
+#[utoipa::path(put, path = "/v1/hosted-vaults/{city}", tag = "resources", request_body = v1::HostedVaultSet,
+    params(("city", description = "the partner's name")),
+    responses(
+        (status = 200, body = v1::HostedVault),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn host_vault(
+    mut call: Call,
+    Path(city): Path<String>,
+    Body(body): Body<v1::HostedVaultSet>,
+) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let (city, _) = partner(&call, &city)?;
+    let before = call.state.residency.hosted_vaults.get(&city).copied();
+    let present = before.map(|it| it.node).filter(|node| call.state.nodes.contains_key(node));
+    let node = body.node.as_deref().map(|text| super::node::find(&call, text)).transpose()?;
+    let change = VaultChange::Host {
+        node: node.or(present).unwrap_or(call.cluster().node()),
+        quota_bytes: body.quota_bytes,
+        keep_s_max: body.max_keep_s.or(before.map(|it| it.keep_s_max)).unwrap_or(KEEP_S_MAX),
+    };
+    call.commit(Command::ChangeVault(Box::new(ChangeVault { city: city.clone(), change }))).await?;
+    let vault = call.made(call.state.residency.hosted_vaults.get(&city))?;
+    call.ok(&view::hosted(&call.state, &city, vault, call.cluster().now()))
+}
+
+async fn ask_host(call: &Call, city: &str, request: VaultRequest) -> Result<VaultReply, Problem> {
+    let (city, node) = hosted(call, city)?;
+    Ok(call
+        .cluster()
+        .call(node, UseHostedVault { city, request }, SLOW)
+        .await?
+        .map_err(ClusterError::refused)?)
+}
+
+/// What this city stores of a partner city: the newest backup of each object.
+#[utoipa::path(get, path = "/v1/hosted-vaults/{city}/backups", tag = "resources",
+    params(("city", description = "the partner's name"), v1::VaultMoment),
+    responses(
+        (status = 200, body = v1::VaultContents),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_hosted_backups(
+    call: Call,
+    Path(city): Path<String>,
+    Params(moment): Params<v1::VaultMoment>,
+) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let reply = ask_host(&call, &city, VaultRequest::List { to: moment.to.map(|it| it.0) }).await?;
+    call.ok(&view::contents(None, &listing(reply)?))
+}
+
+/// The backup of a partner city's state, which only its recovery code opens. It needs no treaty.
+#[utoipa::path(get, path = "/v1/hosted-vaults/{city}/state", tag = "resources",
+    params(("city", description = "the partner's name"), v1::VaultMoment),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn export_hosted_state(
+    call: Call,
+    Path(city): Path<String>,
+    Params(moment): Params<v1::VaultMoment>,
+) -> Answer {
+    call.may(Action::TreatyManage, Scope::City)?;
+    let stored = listing(ask_host(&call, &city, VaultRequest::List { to: moment.to.map(|it| it.0) }).await?)?;
+    let remedy = format!(
+        "See what is stored, and choose an earlier one with --to: scpctl backup vault show {city} --hosted"
+    );
+    let missing = || Problem::new(Code::NotFound, format!("there is no such backup of the state of {city}"));
+    let record = stored.newest.iter().find(|it| it.record.object == STATE).ok_or_else(missing)?.record;
+    let mut pieces: Vec<Bytes> = Vec::new();
+    for number in 0..record.pieces {
+        let reply = ask_host(&call, &city, VaultRequest::Get(record.piece(number))).await;
+        let VaultReply::Piece(piece) = reply.map_err(|problem| problem.remedy(remedy.clone()))? else {
+            return Err(unexpected());
+        };
+        pieces.push(piece);
+    }
+    let length = pieces.iter().map(|piece| piece.len() as u64).sum();
+    Ok(call.bytes(length, Box::pin(stream::iter(pieces.into_iter().map(Ok)))))
+}

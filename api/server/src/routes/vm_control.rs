@@ -1,0 +1,131 @@
+//! Actions on VMs: pause, hard reboot, lock, rebuild, and resize with confirmation.
+
+use axum::extract::Path;
+use scp_model::{
+    Command, Resources, Subject, VmId,
+    command::{ControlVm, VmSize},
+    flavor::Flavor,
+    vm::Vm,
+    vm_control::VmAction,
+};
+use scp_state::State;
+use sha_crypt::{Sha512Params, sha512_crypt_b64};
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    v1::{self, Problem, VmActionKind},
+    view,
+};
+
+/// Pause, power off, hard reboot, lock, rebuild or resize it. The action is done when `observed_generation` has reached `generation`.
+#[utoipa::path(post, path = "/v1/vms/{vm}/actions", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
+    request_body = v1::VmAction,
+    responses(
+        (status = 200, body = v1::Vm),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn control_vm(
+    mut call: Call,
+    Path(vm): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::VmAction>,
+) -> Answer {
+    let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
+    let id = vm.id;
+    call.may(Action::VmManage, Scope::Project(vm.spec.project))?;
+    let command = command(id, action(&call.state, vm, &body)?);
+    call.commit(command).await?;
+    call.one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
+}
+
+pub fn command(vm: VmId, action: VmAction) -> Command {
+    Command::ControlVm(Box::new(ControlVm { vm, action }))
+}
+
+fn action(state: &State, vm: &Vm, body: &v1::VmAction) -> Result<VmAction, Problem> {
+    let mut invalid = Invalid::default();
+    invalid.check(
+        body.image.is_none() || body.action == VmActionKind::Rebuild,
+        "image",
+        "is only for rebuild",
+    );
+    invalid.check(
+        body.flavor.is_none() || body.action == VmActionKind::Resize,
+        "flavor",
+        "is only for resize",
+    );
+    invalid.check(
+        body.shutdown_timeout_s.is_none() || body.action == VmActionKind::SetShutdownTimeout,
+        "shutdown_timeout_s",
+        "is only for set_shutdown_timeout",
+    );
+    let action = match body.action {
+        VmActionKind::PowerOff => Some(VmAction::PowerOff),
+        VmActionKind::SetShutdownTimeout => Some(VmAction::SetShutdownTimeout(body.shutdown_timeout_s)),
+        VmActionKind::Pause => Some(VmAction::Pause),
+        VmActionKind::Unpause => Some(VmAction::Unpause),
+        VmActionKind::HardReboot => Some(VmAction::HardReboot),
+        VmActionKind::Lock => Some(VmAction::Lock),
+        VmActionKind::Unlock => Some(VmAction::Unlock),
+        VmActionKind::ConfirmResize => Some(VmAction::ConfirmResize),
+        VmActionKind::RevertResize => Some(VmAction::RevertResize),
+        VmActionKind::Rebuild => {
+            let own =
+                vm.spec.base_image().ok_or_else(|| Unusable::from("is needed: the VM's disk began blank"));
+            let image = body.image.as_deref().map_or(own, |text| {
+                let image = state.find_image(vm.spec.project, text).map(|image| image.id);
+                image.ok_or_else(|| Unusable::missing("image", text))
+            });
+            invalid.take("image", image).map(|image| VmAction::Rebuild(image, vm.spec.setup.clone()))
+        }
+        VmActionKind::Resize => size(state, vm, body.flavor.as_deref(), &mut invalid).map(VmAction::Resize),
+    };
+    invalid.finish()?;
+    Ok(valid(action))
+}
+
+fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> Option<VmSize> {
+    let text = invalid.take("flavor", flavor.ok_or_else(|| Unusable::from("is needed")))?;
+    let flavor =
+        invalid.take("flavor", state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text)))?;
+    super::vm::starts_with(Some(flavor), invalid);
+    Some(size_with(state, vm, flavor))
+}
+
+/// A disk never shrinks, and a boot volume has its own size.
+pub(super) fn size_with(state: &State, vm: &Vm, flavor: &Flavor) -> VmSize {
+    let least = if state.boot_volume_of(vm.id).is_some() { 0 } else { flavor.resources.disk_mib };
+    let disk_mib = vm.spec.resources.disk_mib.max(least);
+    VmSize { flavor: flavor.name.clone(), resources: Resources { disk_mib, ..flavor.resources } }
+}
+
+/// The time of a hash grows with the square of the password's length.
+const PASSWORD_BYTES_MAX: usize = 255;
+
+/// The salt follows from the VM's id, so a repeated request has the same hash.
+pub fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) -> Option<String> {
+    let password = password?;
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
+        invalid
+            .add("root_password", format!("has 1 to {PASSWORD_BYTES_MAX} bytes, and no control characters"));
+        return None;
+    }
+    let salt = data_encoding::HEXLOWER.encode(&Sha256::digest(vm.0.as_bytes())[..8]);
+    let hash = sha512_crypt_b64(password.as_bytes(), salt.as_bytes(), &Sha512Params::default());
+    Some(format!("$6${salt}${}", hash.expect("the default number of rounds is valid")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_password_is_hashed_as_by_the_c_library() {
+        let hash = |password| password_hash(VmId::from_u128(1), Some(password), &mut Invalid::default());
+        let expected = "$6$7c3ccd10bb7ec37b$IuCwpdEHLSZYf1dyZpwt9OK6cYnfasp3g5TlaoSBJvAGUS8Lokier2ZBzLVThgEBpu6j4/vV/ya72fia66Eps1";
+        assert_eq!([hash("secret"), hash("two\nlines")], [Some(expected.to_owned()), None]);
+    }
+}

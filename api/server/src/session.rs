@@ -1,0 +1,169 @@
+//! Browser sessions: a signed token in a cookie, and the checks that keep other sites from using it.
+//!
+//! ```text
+//! Authorization header? ── yes ─▶ bearer token
+//!        └─ no ─▶ cookie ─▶ same origin? ─▶ GET or HEAD, or X-CSRF-Token? ─▶ verified like an access token
+//! ```
+//! Browsers send a cookie to every port of its host, and count all those ports as one site. `SameSite` therefore does not
+//! exclude tenants' applications on a server's address. The origin checks do, and the router removes the cookie.
+//!
+//! A logout is a command. Until that is committed, [`Logouts`] refuses the session on the node that received the logout.
+//!
+//! # Caveats
+//! A logout that is not committed is lost when its node restarts.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::http::{HeaderMap, HeaderValue, header, request::Parts};
+use data_encoding::BASE64URL_NOPAD;
+use scp_cluster::Consistency;
+use scp_model::{
+    Actor, Command, Proposal, RequestId, SessionId, command::EndSession, routing::SESSION_COOKIE,
+};
+use sha2::{Digest, Sha256};
+use tokio::time::{sleep, timeout};
+use uuid::Uuid;
+
+use super::{
+    Server,
+    credential::Credential,
+    frame::overloaded,
+    problem::Code,
+    token::{self, Purpose, TokenError},
+};
+use crate::v1::{self, Problem};
+
+const COOKIE_ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
+/// Logouts that wait for a quorum on one node; each has a task.
+const PENDING_MAX: usize = 10_000;
+/// Longer than an election, and short enough for a user to wait.
+const COMMIT_WITHIN: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Without `Max-Age`: the browser also drops the cookie when it is closed.
+pub(crate) fn set_cookie(token: &str) -> HeaderValue {
+    format!("{SESSION_COOKIE}={token}; {COOKIE_ATTRIBUTES}").try_into().expect("a token is base64url")
+}
+
+pub(crate) fn clear_cookie() -> HeaderValue {
+    format!("{SESSION_COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0").try_into().expect("it is plain text")
+}
+
+/// Only a holder of the cookie's value can compute it, and it does not reveal that value.
+pub(crate) fn csrf_token(token: &str) -> String {
+    BASE64URL_NOPAD.encode(&Sha256::new().chain_update("scp csrf token 1\0").chain_update(token).finalize())
+}
+
+/// The session cookie's value, unless the request has a bearer token. Other cookies of the host may hold any bytes.
+pub(crate) fn cookie(headers: &HeaderMap) -> Option<&str> {
+    if headers.contains_key(header::AUTHORIZATION) {
+        return None;
+    }
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let value =
+        pairs.find_map(|it| it.trim_ascii().strip_prefix(SESSION_COOKIE.as_bytes())?.strip_prefix(b"="));
+    str::from_utf8(value?).ok()
+}
+
+/// The host and port that the client has connected to.
+pub fn authority(parts: &Parts) -> Option<&str> {
+    parts.uri.authority().map(|it| it.as_str()).or_else(|| parts.headers.get(header::HOST)?.to_str().ok())
+}
+
+/// Refuses a request that a page of another origin has caused.
+pub(crate) fn check_origin(parts: &Parts) -> Result<(), Problem> {
+    let is_own = |origin: &HeaderValue| {
+        let origin = origin.to_str().ok().and_then(|it| it.strip_prefix("https://"));
+        origin.zip(authority(parts)).is_some_and(|(origin, own)| origin.eq_ignore_ascii_case(own))
+    };
+    // Browsers send no `Origin` with a GET of the same origin, but always with a WebSocket's handshake.
+    let has_own_origin = match parts.headers.get(header::ORIGIN) {
+        Some(origin) => is_own(origin),
+        None => !parts.headers.contains_key(header::UPGRADE),
+    };
+    let site = parts.headers.get("sec-fetch-site");
+    match has_own_origin && site.is_none_or(|site| site == "same-origin" || site == "none") {
+        true => Ok(()),
+        false => Err(cross_origin("the request does not come from a page of this node's console")),
+    }
+}
+
+/// The credential in a request's cookie, if the request may use it.
+pub fn credential(parts: &Parts, cookie: &str) -> Result<Credential, Problem> {
+    check_origin(parts)?;
+    // As digests, so that the time of the comparison reveals nothing.
+    let is_right = |sent: &HeaderValue| Sha256::digest(sent) == Sha256::digest(csrf_token(cookie));
+    if !parts.method.is_safe() && !parts.headers.get(v1::CSRF_TOKEN).is_some_and(is_right) {
+        return Err(cross_origin("the request lacks the session's X-CSRF-Token"));
+    }
+    Ok(Credential::Access(token::parse(cookie, Purpose::Session)?))
+}
+
+fn cross_origin(detail: &str) -> Problem {
+    Problem::new(Code::CrossOrigin, detail)
+        .remedy("Reload the console. Programs send Authorization: Bearer TOKEN instead of a cookie.")
+}
+
+/// The sessions whose logout this node has received, and the city has not committed yet.
+#[derive(Default)]
+pub struct Logouts {
+    pending: Mutex<BTreeSet<SessionId>>,
+    /// Held during a logout by an API token, so that the next one counts it against their limit.
+    pub of_programs: tokio::sync::Mutex<()>,
+}
+
+impl Logouts {
+    fn pending(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn check(&self, credential: &Credential) -> Result<(), TokenError> {
+        let is_ended = credential.session().is_some_and(|end| self.pending().contains(&end.session));
+        if is_ended { Err(TokenError::LoggedOut) } else { Ok(()) }
+    }
+}
+
+/// Ends a session on this node immediately, and on all nodes as soon as possible. Returns the reason if that takes longer.
+pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<Option<String>, Problem> {
+    {
+        let mut pending = server.shared.logouts.pending();
+        if pending.len() >= PENDING_MAX {
+            return Err(overloaded());
+        }
+        pending.insert(end.session);
+    }
+    let (report, first_attempt) = tokio::sync::oneshot::channel();
+    let server = server.clone();
+    // A task, so that a browser that is closed meanwhile does not cancel the logout.
+    tokio::spawn(async move {
+        let request = RequestId(Uuid::now_v7());
+        let mut outcome = commit(&server, request, actor, &end).await;
+        let _ = report.send(outcome.clone());
+        while outcome.is_err() && server.shared.cluster.now() < end.expires_at {
+            sleep(RETRY_PAUSE).await;
+            outcome = commit(&server, request, actor, &end).await;
+        }
+        server.shared.logouts.pending().remove(&end.session);
+    });
+    Ok(first_attempt.await.unwrap_or_else(|_| Err("the node is stopping".into())).err())
+}
+
+/// Succeeds when this node has applied the logout. The only rejection is that the user is gone, which ends the session too.
+async fn commit(server: &Server, request: RequestId, actor: Actor, end: &EndSession) -> Result<(), String> {
+    let cluster = &server.shared.cluster;
+    let proposal =
+        Proposal { request, actor, time: cluster.now(), command: Command::EndSession(end.clone()) };
+    let applied = async {
+        cluster.propose(proposal).await?;
+        cluster.read(Consistency::Linearizable).await
+    };
+    match timeout(COMMIT_WITHIN, applied).await {
+        Ok(applied) => applied.map(drop).map_err(|error| error.to_string()),
+        Err(_) => Err("the city did not answer in time".into()),
+    }
+}

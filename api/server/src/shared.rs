@@ -1,0 +1,127 @@
+//! What all requests to one node's API share: its limits, caches and counters.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use scp_cluster::Cluster;
+use tokio::sync::Semaphore;
+
+use crate::{
+    Translation, attempts, cities,
+    event_cache::EventCache,
+    exposure,
+    meter::Meter,
+    password::{PasswordCost, Passwords},
+    reader, session,
+    signature_cache::SignatureCache,
+    staging,
+    throttle::Throttle,
+    totp,
+};
+
+/// Bounds of one node's API.
+#[derive(Debug, Clone)]
+pub struct Options {
+    pub password_cost: PasswordCost,
+    /// Requests at once; beyond it they are turned away with 503. Each holds at most a body.
+    pub requests_max: usize,
+    /// Event streams at once.
+    pub watches_max: usize,
+    /// Uploads at once: each writes to disk as fast as it can.
+    pub uploads_max: usize,
+    /// Consoles at once.
+    pub consoles_max: usize,
+    /// Any request but uploads and streams is answered by then.
+    pub request_timeout: Duration,
+    /// An upload or console may be silent for this long.
+    pub idle_timeout: Duration,
+    /// Serve `/metrics` to anybody: for a scraper within the operators' own network.
+    pub open_metrics: bool,
+    /// Raw packages are kept and unpacked here, in files without names.
+    pub staging_dir: PathBuf,
+    /// Starts the process that reads tenants' files. None: a thread of this process reads them.
+    pub reader: Option<reader::Program>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            password_cost: PasswordCost::default(),
+            requests_max: 1024,
+            watches_max: 4096,
+            uploads_max: 8,
+            consoles_max: 256,
+            request_timeout: Duration::from_secs(30),
+            idle_timeout: Duration::from_secs(60),
+            open_metrics: false,
+            staging_dir: std::env::temp_dir(),
+            reader: None,
+        }
+    }
+}
+
+pub struct Shared {
+    pub cluster: Arc<dyn Cluster>,
+    pub(crate) translation: Box<dyn Translation>,
+    pub options: Options,
+    pub(crate) passwords: Passwords,
+    pub(crate) signatures: SignatureCache,
+    pub(crate) throttle: Throttle,
+    pub(crate) budgets: attempts::Budgets,
+    pub(crate) codes: totp::Codes,
+    pub logouts: session::Logouts,
+    pub(crate) visits: cities::Visits,
+    pub(crate) event_cache: EventCache,
+    pub(crate) meter: Meter,
+    pub(crate) staging: staging::Staging,
+    pub(crate) exposure: exposure::Exposure,
+    pub(crate) requests: Arc<Semaphore>,
+    pub(crate) watches: Arc<Semaphore>,
+    pub(crate) uploads: Arc<Semaphore>,
+    pub(crate) consoles: Arc<Semaphore>,
+}
+
+/// Through which door a request came.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Door {
+    Network,
+    /// The unix socket, which only root can open.
+    Local,
+    /// A link with another city.
+    City,
+}
+
+/// What every route works with.
+#[derive(Clone)]
+pub struct Server {
+    pub shared: Arc<Shared>,
+    pub(crate) door: Door,
+}
+
+impl Shared {
+    pub fn new(cluster: Arc<dyn Cluster>, options: Options, translation: Box<dyn Translation>) -> Self {
+        let places = |count| Arc::new(Semaphore::new(count));
+        Self {
+            cluster,
+            translation,
+            passwords: Passwords::new(options.password_cost),
+            signatures: SignatureCache::default(),
+            throttle: Throttle::default(),
+            budgets: attempts::Budgets::default(),
+            codes: totp::Codes::default(),
+            logouts: session::Logouts::default(),
+            visits: cities::Visits::default(),
+            event_cache: EventCache::default(),
+            meter: Meter::new(),
+            staging: staging::Staging::new(reader::Reader {
+                program: options.reader,
+                directory: options.staging_dir.clone(),
+            }),
+            exposure: exposure::Exposure::default(),
+            requests: places(options.requests_max),
+            watches: places(options.watches_max),
+            uploads: places(options.uploads_max),
+            consoles: places(options.consoles_max),
+            options,
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! What a Keystone token adds to an [access token](super::token): its scope, and how its user authenticated.
+//!
+//! ```text
+//! methods 1 | kind of scope 1 | project 16 | API token 16             zeros where there is no project or API token
+//! ```
+//! A scope only removes permissions. A city administrator keeps all of theirs in every token that has a scope.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    ApiTokenId, ProjectId, Timestamp, UserId,
+    tenancy::{CityRole, User},
+};
+use scp_state::State;
+use uuid::Uuid;
+
+use super::{
+    authorize::{Identity, WithToken},
+    token::TokenError,
+};
+
+pub(crate) const SCOPED_BYTES: usize = 1 + 1 + 16 + 16;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenScope {
+    /// The user's own account only.
+    None,
+    /// The user's role in this project.
+    Project(ProjectId),
+    /// The user's city roles.
+    Domain,
+    /// As `Domain`, which is always the default domain.
+    System,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scoped {
+    /// One bit for each of Keystone's authentication methods.
+    pub methods: u8,
+    pub scope: TokenScope,
+    /// The application credential. The token has its limits, and ends with it.
+    pub api_token: Option<ApiTokenId>,
+}
+
+impl Scoped {
+    pub fn to_bytes(self) -> [u8; SCOPED_BYTES] {
+        let (kind, project) = match self.scope {
+            TokenScope::None => (0, Uuid::nil()),
+            TokenScope::Project(project) => (1, project.0),
+            TokenScope::Domain => (2, Uuid::nil()),
+            TokenScope::System => (3, Uuid::nil()),
+        };
+        let mut bytes = [0; SCOPED_BYTES];
+        // The highest bit marks an API token, whose id may be all zeros.
+        (bytes[0], bytes[1]) = (self.methods, kind | u8::from(self.api_token.is_some()) << 7);
+        bytes[2..18].copy_from_slice(project.as_bytes());
+        bytes[18..].copy_from_slice(self.api_token.unwrap_or_default().0.as_bytes());
+        bytes
+    }
+
+    /// Accepts only what [`Self::to_bytes`] writes.
+    pub(super) fn from_bytes(bytes: [u8; SCOPED_BYTES]) -> Option<Self> {
+        let uuid = |at: usize| Uuid::from_bytes(*bytes[at..].first_chunk().expect("16 bytes are left"));
+        let scope = match bytes[1] & 0x7f {
+            0 => TokenScope::None,
+            1 => TokenScope::Project(ProjectId(uuid(2))),
+            2 => TokenScope::Domain,
+            3 => TokenScope::System,
+            _ => return None,
+        };
+        let api_token = (bytes[1] & 0x80 != 0).then(|| ApiTokenId(uuid(18)));
+        Some(Self { methods: bytes[0], scope, api_token }).filter(|scoped| scoped.to_bytes() == bytes)
+    }
+
+    /// The ids of the directory's roles in the scope. An API token that is limited to a role or to reading carries none.
+    pub fn extra_roles(self, user: UserId, state: &State) -> BTreeSet<&str> {
+        let token = self.api_token.and_then(|id| state.tenancy.api_tokens.get(&id));
+        let is_limited = token.is_some_and(|token| token.limits.role.is_some() || token.limits.is_read_only);
+        match self.scope {
+            TokenScope::Project(project) if !is_limited => state.extra_roles(user, project),
+            _ => BTreeSet::new(),
+        }
+    }
+
+    /// The user's current permissions within the scope. Fails if the user has no role there.
+    pub fn identity(self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
+        let token = self.api_token.map(|id| match state.tenancy.api_tokens.get(&id) {
+            Some(token) if token.user != user.id => Err(TokenError::ApiUnknown),
+            Some(token) if token.has_expired(now) => Err(TokenError::ApiExpired),
+            Some(token) => Ok(WithToken { id, limits: token.limits }),
+            None => Err(TokenError::ApiUnknown),
+        });
+        let token = token.transpose()?;
+        let (mut city_roles, mut grants) = Default::default();
+        let has_role = match self.scope {
+            TokenScope::None => true,
+            TokenScope::Project(project) => {
+                let is_admin = user.city_roles.contains(&CityRole::Admin);
+                let role = user.grants.get(&project);
+                city_roles = is_admin.then_some(CityRole::Admin).into_iter().collect();
+                grants = role.map(|role| (project, *role)).into_iter().collect();
+                let only = token.and_then(|token| token.limits.project);
+                (is_admin || role.is_some() || !self.extra_roles(user.id, state).is_empty())
+                    && state.tenancy.projects.contains_key(&project)
+                    && only.is_none_or(|only| only == project)
+            }
+            TokenScope::Domain | TokenScope::System => {
+                city_roles = user.city_roles.clone();
+                !user.city_roles.is_empty() && !token.is_some_and(|token| token.is_for_projects())
+            }
+        };
+        has_role
+            .then_some(Identity::User { id: user.id, city_roles, grants, token })
+            .ok_or(TokenError::NoRole)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_scope_is_read_as_it_was_written(methods: u8, project: u128, api_token: Option<u128>) {
+            let project = TokenScope::Project(ProjectId::from_u128(project));
+            for scope in [TokenScope::None, project, TokenScope::Domain, TokenScope::System] {
+                let scoped = Scoped { methods, scope, api_token: api_token.map(ApiTokenId::from_u128) };
+                prop_assert_eq!(Scoped::from_bytes(scoped.to_bytes()), Some(scoped));
+            }
+        }
+    }
+}

@@ -1,0 +1,21 @@
+//! The interface of a second API on the HTTPS listener, whose handlers call the routes of `/v1`.
+
+use async_trait::async_trait;
+use axum::{Router, http::Method, response::Response};
+
+use crate::Server;
+
+/// Its requests pass the same middleware as those of `/v1`: limits, metrics and the audit of refusals.
+#[async_trait]
+pub trait Translation: Send + Sync + 'static {
+    /// `v1` has the routes of `/v1`, without the middleware around them.
+    fn routes(&self, server: Server, v1: Router) -> Router;
+    /// Whether the path is one of this API's, with or without a route.
+    fn serves(&self, path: &str) -> bool;
+    /// Whether the route may copy a whole disk. Such a request has no time limit, and ends with its permission.
+    fn is_transfer(&self, method: &Method, route: &str) -> bool;
+    /// The message of an error response that is not finished yet.
+    fn error_message<'a>(&self, response: &'a Response) -> Option<&'a str>;
+    /// Gives the response for a path that it [serves](Self::serves) this API's error body and headers.
+    async fn finish(&self, path: &str, response: Response, request_id: &str) -> Response;
+}

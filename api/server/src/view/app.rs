@@ -1,0 +1,285 @@
+//! Applications, and the city's settings for them.
+
+use scp_model::{
+    Epoch, Kind, Level, ResourceId, ResourceKey, Subject,
+    app::{
+        HealthKind, Template,
+        order::{InstanceRun, Load},
+        status::{Instance, Release, ReleasePhase, Task, TaskPhase},
+    },
+    sandbox::Power,
+    site::Issued,
+};
+use scp_state::{State, apps::AppRecord};
+
+use super::node_reference;
+use crate::{exposure, input::alert::without_password, v1};
+
+fn reference(state: &State, kind: Kind, id: ResourceId) -> v1::Reference {
+    let name = state.name_of(Subject::Resource(ResourceKey { kind, id }));
+    v1::Reference { id: id.to_string(), name: name.map_or_else(|| id.to_string(), ToString::to_string) }
+}
+
+/// The floating IP, or else the addresses of the servers that run a router.
+pub fn router_addresses(state: &State) -> Vec<String> {
+    match state.app_settings().address {
+        Some((_, address)) => vec![address.to_string()],
+        None => {
+            let nodes = state.nodes_up().filter(|node| node.profile.compute.runs_vms());
+            nodes.map(|node| node.profile.api_address.ip().to_string()).collect()
+        }
+    }
+}
+
+fn warnings(state: &State, record: AppRecord<'_>) -> Vec<String> {
+    let root = record.spec.template.program.root_spec();
+    root.filter(|root| super::runtimes::is_end_of_life(state, root))
+        .map(|root| format!("{root} gets no security updates any more"))
+        .into_iter()
+        .chain(exposure::unprotected(record).map(|(release, ..)| unprotected(state, record, release)))
+        .collect()
+}
+
+pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
+    let AppRecord { spec, status, .. } = record;
+    let (template, program) = (&spec.template, &spec.template.program);
+    let routes =
+        if program.health.kind == HealthKind::Process { Vec::new() } else { state.routes_of(&spec.site) };
+    let (phase, message) = standing(state, record);
+    let databases = template.databases.iter().map(|(engine, it)| v1::AppDatabase {
+        database: reference(state, Kind::Database, it.database),
+        engine: engine.word().into(),
+        user: it.user.to_string(),
+        schema: it.schema.to_string(),
+        any_login: it.accepts_any_login,
+        scheme: it.scheme.clone(),
+    });
+    let mounts = template.mounts.iter().map(|it| v1::AppMount {
+        path: it.path.clone(),
+        share: reference(state, Kind::Volume, it.share).name,
+        directory: it.directory.clone(),
+    });
+    let befores = std::iter::once(None).chain(status.releases.values().map(Some));
+    let releases =
+        status.releases.iter().zip(befores).map(|((number, it), before)| release(state, *number, it, before));
+    let path =
+        |own: &str| if own.len() > program.prefix.len() { own.to_owned() } else { program.prefix.clone() };
+    v1::App {
+        phase,
+        message,
+        url: routes.first().map(|route| state.app_settings().url(&route.host, &path(&route.path))),
+        routes: routes.iter().map(ToString::to_string).collect(),
+        default_route: !spec.site.omits_default_route,
+        router_addresses: router_addresses(state),
+        allow_http: spec.site.allows_http,
+        release: status.live,
+        next_release: status.next,
+        runtime: program.root.as_ref().map_or_else(|| program.runtime.to_string(), ToString::to_string),
+        runtime_version: program.root_spec().map(|root| root.name.to_string()),
+        packages: program.packages.iter().cloned().collect(),
+        awaited_runtime: state.awaited_root(record).map(|root| root.to_string()),
+        warnings: warnings(state, record),
+        package: template.package.to_string(),
+        origin: template.origin.as_deref().map(origin),
+        published_release: spec.publication.as_ref().map(|it| it.release),
+        program: program.into(),
+        serving: program.serving.clone().map(Into::into),
+        stated: program.stated.clone(),
+        env: template.env.keys().cloned().collect(),
+        memory_mib: template.memory_mib,
+        vcpus: template.vcpus,
+        min_instances: spec.scale.min,
+        max_instances: spec.scale.max,
+        wanted_instances: if spec.power == Power::Running { status.wanted } else { 0 },
+        instances: status.instances.iter().map(|(epoch, it)| instance(state, *epoch, it)).collect(),
+        databases: databases.collect(),
+        mounts: mounts.collect(),
+        persistent_share: template
+            .persistence
+            .as_ref()
+            .map(|it| reference(state, Kind::Volume, it.share).name),
+        inherited_directories: template.persistence.iter().flat_map(|it| it.inherited.clone()).collect(),
+        network: spec.network.map(|network| reference(state, Kind::Network, network)),
+        security_groups: spec
+            .groups
+            .iter()
+            .flatten()
+            .map(|id| reference(state, Kind::SecurityGroup, *id))
+            .collect(),
+        cron: spec.cron.iter().map(|(name, job)| (name.to_string(), cron_job(job))).collect(),
+        releases: releases.collect(),
+        tasks: status.tasks.iter().map(|(number, it)| task(*number, it)).collect(),
+    }
+}
+
+fn cron_job(job: &scp_model::app::CronJob) -> v1::CronJob {
+    v1::CronJob { schedule: job.schedule.clone(), command: job.command.clone() }
+}
+
+fn unprotected(state: &State, app: AppRecord<'_>, release: u64) -> String {
+    let when = if state.level < Level::FOURTH { "When all servers are upgraded, a" } else { "A" };
+    format!(
+        "release {release} does not deny private files such as dumps, keys and backups. {when} new push denies them: \
+         scpctl app push PATH --name {}",
+        app.resource.name
+    )
+}
+
+fn origin(it: &scp_model::app::publication::SignedOrigin) -> v1::AppOrigin {
+    let (city, name) = (it.city.to_string(), it.name.to_string());
+    v1::AppOrigin { city, name, release: it.release, document: it.document.clone() }
+}
+
+fn is_up(state: &State, instance: &Instance) -> bool {
+    state.nodes.get(&instance.node).is_some_and(|node| node.is_up())
+}
+
+/// How many instances of the live release are healthy, on nodes that are up.
+pub(super) fn healthy(state: &State, app: AppRecord<'_>) -> usize {
+    let live = app.status.live.into_iter().flat_map(|live| app.status.web_of(live));
+    live.filter(|(_, it)| it.is_healthy() && is_up(state, it)).count()
+}
+
+/// Its phase, and why.
+pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<String>) {
+    let (status, healthy) = (app.status, healthy(state, app));
+    let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
+        ReleasePhase::Failed(why) => Some(format!("release {number} failed: {why}")),
+        _ => None,
+    });
+    let trouble = unhealthy(app)
+        .or_else(|| status.failures.as_ref().map(|it| format!("an instance did not start: {}", it.why)));
+    match (app.spec.power, status.next.zip(status.newest())) {
+        (Power::Stopped, _) if status.instances.values().any(Instance::is_web) => {
+            (v1::AppPhase::Stopping, None)
+        }
+        (Power::Stopped, _) => (v1::AppPhase::Stopped, None),
+        (Power::Running, Some((number, next))) => {
+            let awaited =
+                state.awaited_root(app).map(|root| format!("waits until the city has built {root}"));
+            let doing = awaited.unwrap_or_else(|| format!("is {}", next.phase.word()));
+            (v1::AppPhase::Deploying, Some(format!("release {number} {doing}")))
+        }
+        (Power::Running, None) if status.live.is_none() => (v1::AppPhase::Failed, failed),
+        (Power::Running, None) if healthy == 0 => (v1::AppPhase::Unavailable, trouble),
+        (Power::Running, None) if healthy < usize::from(status.wanted) => (v1::AppPhase::Degraded, trouble),
+        (Power::Running, None) => (v1::AppPhase::Running, failed),
+    }
+}
+
+/// Why an instance is unhealthy, if one is.
+pub(super) fn unhealthy(app: AppRecord<'_>) -> Option<String> {
+    app.status.instances.values().find_map(|it| match &it.run {
+        InstanceRun::Unhealthy(why) => Some(format!("{} is unhealthy: {why}", it.job.label())),
+        _ => None,
+    })
+}
+
+fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance {
+    let (phase, load, message) = match &instance.run {
+        _ if !is_up(state, instance) => ("unreachable", None, None),
+        _ if instance.draining_since.is_some() => ("draining", None, None),
+        InstanceRun::Starting if instance.is_web() => ("starting", None, None),
+        InstanceRun::Starting | InstanceRun::Succeeded => ("running", None, None),
+        InstanceRun::Healthy(Load::Low) => ("healthy", Some("low"), None),
+        InstanceRun::Healthy(Load::Normal) => ("healthy", Some("normal"), None),
+        InstanceRun::Healthy(Load::High) => ("healthy", Some("high"), None),
+        InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.clone())),
+        InstanceRun::Failed { why, .. } => ("failed", None, Some(why.clone())),
+    };
+    let addresses = state.port_of_instance(instance).into_iter().flat_map(|(_, port)| &port.addresses);
+    v1::AppInstance {
+        name: instance.job.label(),
+        epoch: epoch.0,
+        release: instance.release,
+        node: node_reference(state, instance.node),
+        phase: phase.into(),
+        load: load.map(Into::into),
+        message,
+        since: instance.placed_at.into(),
+        addresses: addresses.map(ToString::to_string).collect(),
+    }
+}
+
+fn release(state: &State, number: u64, release: &Release, before: Option<&Release>) -> v1::AppRelease {
+    let mode = |it: &Template| it.persistence.as_ref().map(|it| (it.share, it.access));
+    let changes = |a: &Template, b: &Template| {
+        let parts = [
+            ("package", a.package != b.package),
+            ("settings", a.program != b.program),
+            ("env", a.env != b.env),
+            ("size", (a.memory_mib, a.vcpus) != (b.memory_mib, b.vcpus)),
+            ("databases", a.databases != b.databases),
+            ("shares", a.mounts != b.mounts),
+            ("mode", mode(a) != mode(b)),
+            ("restart", a.restarts != b.restarts),
+        ];
+        parts.into_iter().filter(|(_, differs)| *differs).map(|(word, _)| word.to_owned()).collect()
+    };
+    let package = state.compute.images.get(&release.template.package);
+    v1::AppRelease {
+        number,
+        phase: release.phase.word().into(),
+        message: if let ReleasePhase::Failed(why) = &release.phase { Some(why.clone()) } else { None },
+        changes: before.map(|before| changes(&before.template, &release.template)).unwrap_or_default(),
+        digest: package.map(|package| package.content.digest.to_string()).unwrap_or_default(),
+        created_at: release.created_at.into(),
+    }
+}
+
+pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
+    let (phase, message, exit_code) = match &task.phase {
+        TaskPhase::Pending => ("pending", None, None),
+        TaskPhase::Running => ("running", None, None),
+        TaskPhase::Succeeded => ("succeeded", None, Some(0)),
+        TaskPhase::Failed { why, exit_code } => ("failed", Some(why.clone()), *exit_code),
+    };
+    v1::AppTask {
+        number,
+        command: task.command.clone(),
+        cron: task.cron.as_ref().map(ToString::to_string),
+        terminal: task.is_terminal,
+        phase: phase.into(),
+        message,
+        exit_code,
+        epoch: task.epoch.map(|epoch| epoch.0),
+        created_at: task.created_at.into(),
+    }
+}
+
+pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
+    v1::IssuedCertificate { issuer: issued.issuer.clone(), expires_at: issued.not_after.into() }
+}
+
+/// Registries take a token in place of the user name, too.
+fn without_login(url: &str) -> String {
+    match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
+        // Not the scope of an npm package in the path.
+        Some((scheme, (login, rest))) if !login.ends_with('/') => format!("{scheme}://***@{rest}"),
+        _ => url.to_owned(),
+    }
+}
+
+pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
+    let settings = state.app_settings();
+    let from = &settings.registries;
+    let registries =
+        [("pypi", &from.pypi), ("npm", &from.npm), ("composer", &from.composer), ("debian", &from.debian)];
+    let registries =
+        registries.into_iter().filter_map(|(name, url)| Some((name.into(), without_login(url.as_ref()?))));
+    v1::AppSettings {
+        domain: settings.domain.clone(),
+        wildcard: settings.wildcard.as_ref().map(issued),
+        http_port: settings.http_port,
+        https_port: settings.https_port,
+        address: settings.address.map(|(_, address)| address.to_string()),
+        address_on: settings.address.and(state.apps.router_node).map(|node| node_reference(state, node)),
+        router_addresses: router_addresses(state),
+        mail_relay: settings.mail.as_ref().map(|mail| without_password(&mail.url)),
+        mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
+        acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
+        acme_contact: settings.acme.as_ref().and_then(|acme| acme.contact.clone()),
+        registries: registries.collect(),
+        runtimes: super::runtimes::list(state),
+    }
+}

@@ -1,0 +1,366 @@
+//! Formats audit log entries as text.
+
+use std::collections::BTreeMap;
+
+use scp_cluster::{
+    ClusterError, ServiceHealth,
+    audit::{self, AuditEntry},
+};
+use scp_model::{
+    Actor, Command, Rejection, Subject,
+    command::{Access, Attempt, AuditConflict, RecordAccess, RecordAttempt},
+    sandbox::Power,
+    vault::{VaultChange, VaultReport},
+};
+use scp_state::State;
+
+use super::{audit_changes::changes, project_reference, warnings::Warnings};
+use crate::{
+    countersign::shown,
+    v1::{self, AuditOutcome},
+};
+
+/// Entries in their order. A failed access gets the outcome that a later one of them records.
+pub(crate) fn entries(
+    state: &State,
+    newest_first: &[AuditEntry],
+    concealed: impl Fn(Rejection) -> Rejection,
+) -> Vec<v1::AuditEntry> {
+    let mut failures = BTreeMap::new();
+    let mut items = Vec::with_capacity(newest_first.len());
+    for entry in newest_first {
+        let mut item = audit_entry(state, entry);
+        (item.outcome, item.refused) = failures.remove(&entry.index).unwrap_or_else(|| {
+            let (outcome, why) = outcome(entry, &concealed);
+            (Some(outcome), why)
+        });
+        if let Command::RecordAttempt(it) = &entry.proposal.command
+            && let Attempt::Access { index, .. } = it.attempt
+        {
+            failures.insert(index, (item.outcome, item.refused.clone()));
+        }
+        items.push(item);
+    }
+    items.reverse();
+    items
+}
+
+fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (AuditOutcome, Option<String>) {
+    match (&entry.proposal.command, &entry.note.result) {
+        (Command::RecordAttempt(it), _) if it.failure.is_some() => match it.attempt {
+            Attempt::Access { is_refused: false, .. } => (AuditOutcome::Failed, it.failure.clone()),
+            Attempt::Access { .. } | Attempt::Login | Attempt::Request(_) => {
+                (AuditOutcome::Refused, it.failure.clone())
+            }
+        },
+        (_, Err(rejection)) => (AuditOutcome::Refused, Some(concealed(rejection.clone()).to_string())),
+        (Command::RecordAccess(_), Ok(())) => (AuditOutcome::Allowed, None),
+        (_, Ok(())) => (AuditOutcome::Done, None),
+    }
+}
+
+/// Without its outcome.
+fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
+    let AuditEntry { index, proposal, note, hash } = entry;
+    let (subject, command) = (note.subject, &proposal.command);
+    let name = note.name.as_ref().map_or_else(|| subject.id(), ToString::to_string);
+    let on = match subject {
+        Subject::City => "the city".to_owned(),
+        _ => format!("{} {name}", subject.kind().replace('_', " ")),
+    };
+    let address = match proposal.actor {
+        Actor::User(_, address) | Actor::Program { address, .. } => {
+            address.map(|address| address.to_string())
+        }
+        Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
+    };
+    v1::AuditEntry {
+        index: *index,
+        time: proposal.time.into(),
+        who: who(entry),
+        api_token: note.token.as_ref().map(ToString::to_string),
+        address,
+        what: match command {
+            Command::RecordAccess(access) => looked(access, &on),
+            Command::ChangeDirectory(change) => {
+                let name = change.entry.as_ref().and_then(|entry| entry.unique_name());
+                let name = name.map(|name| format!(" ({})", name.escape_debug())).unwrap_or_default();
+                format!("{} Keystone {}{name}", verb(command), change.key)
+            }
+            Command::RecordAttempt(attempt) => attempted(attempt),
+            _ => match changes(state, command, note.previous.as_ref()).join(", ") {
+                changes if changes.is_empty() => format!("{} {on}", verb(command)),
+                changes => format!("{} {on}: {changes}", verb(command)),
+            },
+        },
+        subject: v1::Subject { kind: subject.kind().to_owned(), id: subject.id() },
+        project: note.project.map(|project| match &note.name {
+            Some(name) if subject == Subject::Project(project) => {
+                v1::Reference { id: project.to_string(), name: name.to_string() }
+            }
+            _ => project_reference(state, project),
+        }),
+        refused: None,
+        outcome: None,
+        hash: Some(hash.to_string()),
+    }
+}
+
+fn attempted(record: &RecordAttempt) -> String {
+    let what = match &record.attempt {
+        Attempt::Login => "log in".to_owned(),
+        Attempt::Request(request) => request.clone(),
+        Attempt::Access { index, .. } => format!("end the access of entry {index}"),
+    };
+    match record.omitted {
+        0 => what,
+        omitted => format!("{what} (the last of {omitted} more that have no entry of their own)"),
+    }
+}
+
+fn who(entry: &AuditEntry) -> String {
+    if let Command::RecordAttempt(attempt) = &entry.proposal.command
+        && let Some(who) = &attempt.who
+    {
+        return who.clone();
+    }
+    if let Command::RecordAccess(access) = &entry.proposal.command
+        && let Some(abroad) = &access.abroad
+        && let Some(user) = &abroad.user
+    {
+        return format!("{user} of {}", abroad.city);
+    }
+    let name = |id: String| entry.note.who.as_ref().map_or(id, ToString::to_string);
+    match entry.proposal.actor {
+        Actor::User(id, _) | Actor::Program { user: id, .. } => name(id.to_string()),
+        Actor::Node(id) | Actor::Leader(id) => format!("node {}", name(id.to_string())),
+        Actor::Local(id) => format!("root on {}", name(id.to_string())),
+    }
+}
+
+fn looked(access: &RecordAccess, on: &str) -> String {
+    let question = access.abroad.as_ref().map(|abroad| (abroad.question.as_str(), &abroad.city));
+    match (access.access, question) {
+        (Access::Question, Some((question, _))) => format!("ask {question}"),
+        (Access::QuestionAbroad, Some((question, city))) => format!("ask {city} {question}"),
+        (Access::Question | Access::QuestionAbroad, None) => format!("ask about {on}"),
+        (Access::Console, _) => format!("open console of {on}"),
+        (Access::Screen, _) => format!("open screen of {on}"),
+        (Access::ConsoleLog, _) => format!("read console log of {on}"),
+        (Access::Connection { port }, _) => format!("connect to port {port} of {on}"),
+        (Access::Content | Access::Export, _) => format!("read content of {on}"),
+        (Access::ZeroDamagedBlocks, _) => format!("zero damaged blocks of {on}"),
+        (Access::Environment, _) => format!("read variables of {on}"),
+        (Access::DatabaseLog | Access::AppLog, _) => format!("read log of {on}"),
+        (Access::DatabaseConnection, _) => format!("connect to {on}"),
+        (Access::DatabaseImport, _) => format!("import into {on}"),
+    }
+}
+
+/// Before what it is done to.
+#[rustfmt::skip] // It would give each alternative of a pattern its own line.
+fn verb(command: &Command) -> &'static str {
+    match command {
+        Command::InitCity(_) => "found",
+        Command::CreateImage(it) if it.origin.is_some() => "copy from another city",
+        Command::CreateJoinToken(_) | Command::CreateDepartment(_) | Command::CreateProject(_)
+        | Command::CreateUser(_) | Command::CreateKeypair(_) | Command::CreateFlavor(_) | Command::CreateImage(_) | Command::CreateVm(_)
+        | Command::CreateResource(_) | Command::CreateApiToken(_) | Command::RegisterImage(_) => "create",
+        Command::DeleteDepartment(_) | Command::DeleteProject(_) | Command::DeleteUser(_)
+        | Command::DeleteKeypair(_) | Command::DeleteFlavor(_) | Command::DeleteImage(_) | Command::RetireImage(_)
+        | Command::DeleteVm(_) | Command::MoveToTrash(_) | Command::DeleteResource(_) => "delete",
+        Command::UpdateNode(_) | Command::UpdateUser(_) | Command::ChangeResource(_) | Command::ChangeVm(_) | Command::ChangeImage(_) => "change",
+        Command::RevokeJoinToken(_) | Command::RevokeApiToken(_) => "revoke",
+        Command::RecordApiTokenUse(_) => "begin to use",
+        Command::EndSession(_) => "log out",
+        Command::SetTotp(it) => if it.secret.is_some() { "enable TOTP of" } else { "disable TOTP of" },
+        Command::AdmitNode(_) => "admit",
+        Command::RequestJoin(_) => "request admission of",
+        Command::ApproveJoin(_) => "approve",
+        Command::AllowDatabaseExtension(_) => "change the allowed database extensions of",
+        Command::SetJoinApproval(_) => "set join approval of",
+        Command::ChangeEgress(_) => "change egress of",
+        Command::RecordVmSnapshot(_) => "take snapshot of",
+        Command::RevertVm(_) => "revert",
+        Command::MigrateVm(it) => super::vm_control::migration_verb(&it.step),
+        Command::AcceptReplica(_) => "accept damaged replica of",
+        Command::SetNodeSchedulable(it) => if it.schedulable { "uncordon" } else { "cordon" },
+        Command::DrainNode(_) => "drain",
+        Command::MarkNodeDown(_) => "declare dead",
+        Command::MarkNodeUp(_) => "declare alive",
+        Command::RemoveNode(_) => "remove",
+        Command::ChangeVault(_) | Command::ReportVault(_) | Command::SetLegalBasis(_) | Command::ConfirmErasure(_)
+        | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
+        | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
+        | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
+        | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_)
+        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::AddProjectKey(_) => protection_verb(command),
+        Command::ChangeSettings(_) => "change settings of",
+        Command::HoldEvacuation(_) => "hold evacuation of",
+        Command::SetOvercommit(_) => "set overcommit of",
+        Command::CorrectTime(_) => "correct time of",
+        Command::SetQuota(_) | Command::SetResourceQuota(_) => "set quota of",
+        Command::AssignImage(_) | Command::AssignReplica(_) => "place copy of",
+        Command::AssignMember(_) => "place member of",
+        Command::ReplacePrimary(_) => "replace primary of",
+        Command::BindVm(_) => "place",
+        Command::EvacuateVm(_) => "evacuate",
+        Command::SetVmPower(it) => if it.power == Power::Running { "start" } else { "stop" },
+        Command::RestoreFromTrash(_) => "restore",
+        Command::PurgeFromTrash(_) => "purge",
+        Command::SetTrashRetention(_) => "set trash retention of",
+        Command::SetProtection(it) => if it.is_protected { "protect" } else { "unprotect" },
+        Command::StepDatabase(it) => super::databases::step_verb(&it.step),
+        Command::SetDormant(it) => if it.is_dormant { "stop engines of" } else { "start engines of" },
+        Command::CreateArchive(_) => "upload package as",
+        Command::DeleteArchive(_) => "delete unused package",
+        Command::StepApp(_) => "roll out",
+        Command::RunTask(_) => "run task of",
+        Command::CancelTask(_) => "cancel task of",
+        Command::ServeShare(_) => "place server of",
+        Command::MoveRouterAddress(_) => "move router address of",
+        Command::ChangeDirectory(it) => if it.entry.is_none() { "delete" } else { it.version.map_or("create", |_| "change") },
+        Command::RebootVm(_) => "reboot",
+        Command::FillImage(_) => "upload",
+        Command::ControlVm(it) => super::vm_control::verb(&it.action),
+        Command::Report(_) => "report from",
+        Command::RecordAccess(_) => "look at",
+        Command::RecordAttempt(_) => "attempt",
+        Command::AddDisk(_) => "add disk to",
+        Command::RemoveDisk(_) => "remove disk of",
+        Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
+    }
+}
+
+/// Of the commands that serve data protection.
+fn protection_verb(command: &Command) -> &'static str {
+    match command {
+        Command::ChangeVault(it) => match it.change {
+            VaultChange::Set(_) => "set up partner backups of",
+            VaultChange::Remove => "stop partner backups of",
+            VaultChange::BackUp => "request a partner backup of",
+            VaultChange::Restore { .. } => "request a restore from partner backups of",
+            VaultChange::Host { .. } => "accept a partner's backups in",
+        },
+        Command::ReportVault(it) => match it.report {
+            VaultReport::Sending { .. } => "send partner backups of",
+            VaultReport::BackedUp { .. } => "end a partner backup of",
+            VaultReport::Removed { .. } => "confirm removal of partner backups of",
+            VaultReport::VolumeRestored { .. } | VaultReport::DatabaseRestored { .. } => {
+                "restore from a partner backup"
+            }
+            VaultReport::Restored { .. } => "end a restore from partner backups of",
+        },
+        Command::SetTunnelEncryption(_) => "set tunnel encryption of",
+        Command::SetRecoveryKey(_) => "set recovery code of",
+        Command::DealSecret(_) => "deal secret of",
+        Command::UseSecondFactor(_) => "use second factor of",
+        Command::SealSecrets(_) => "encrypt secrets of",
+        Command::ReplaceAuthority(_) => "replace CA of",
+        Command::AddProjectKey(_) => "create encryption key of",
+        Command::SetLegalBasis(_) => "set legal basis in",
+        Command::ConfirmErasure(_) => "confirm erasure of copies outside",
+        Command::SetController(_) => "set controller of",
+        Command::SetTwoPersonRule(it) => {
+            if it.approvers.is_empty() {
+                "switch off two-person rule of"
+            } else {
+                "set two-person rule of"
+            }
+        }
+        Command::RequestApproval(_) => "request approval in",
+        Command::DecideApproval(it) => {
+            if it.agrees {
+                "approve in"
+            } else {
+                "close in"
+            }
+        }
+        Command::OpenEmergencyAccess(_) => "open emergency access to",
+        Command::EraseProject(_) => "erase",
+        Command::ConfirmFolderErasure(_) => "confirm erasure of the backups of",
+        Command::SetDataRules(_) => "set data rules of",
+        Command::SetDataClass(_) => "set data class of",
+        _ => "countersign under",
+    }
+}
+
+pub(crate) fn audit_check(
+    node: v1::Reference,
+    checked: Result<audit::AuditCheck, ClusterError>,
+    oldest: Option<scp_model::Timestamp>,
+) -> v1::AuditCheck {
+    let checked = checked.unwrap_or_else(|error| audit::AuditCheck {
+        trouble: Some(error.to_string()),
+        ..audit::AuditCheck::default()
+    });
+    let audit::AuditCheck { files, entries, from, to, changed, missing, trouble } = checked;
+    let fault = |it: audit::AuditFault| v1::AuditFault {
+        entry: it.entry,
+        after: it.after,
+        file: it.file,
+        why: it.why,
+    };
+    v1::AuditCheck {
+        node,
+        is_unchanged: changed.is_empty() && files > 0,
+        oldest_at: oldest.map(Into::into),
+        entries,
+        from,
+        to,
+        changed: changed.into_iter().map(fault).collect(),
+        missing: gaps(&missing),
+        trouble,
+    }
+}
+
+pub(crate) fn gaps(gaps: &[(u64, u64)]) -> Vec<String> {
+    let texts = gaps.iter().map(|(after, before)| match after {
+        0 => format!("entries before {before}"),
+        after => format!("entries after {after} and before {before}"),
+    });
+    texts.collect()
+}
+
+pub(crate) fn countersignatures(state: &State) -> Vec<v1::AuditCountersignature> {
+    let all = state.audit_witnesses().map(|(treaty, witness)| v1::AuditCountersignature {
+        city: treaty.name.to_string(),
+        signed_at: witness.signed_at.into(),
+        ours: witness.ours.map(shown),
+        theirs: shown(witness.theirs),
+        conflict: witness.conflict.map(|it| conflict(treaty.name.as_str(), it)),
+        document: witness.document.clone(),
+    });
+    all.collect()
+}
+
+fn conflict(city: &str, conflict: AuditConflict) -> String {
+    match conflict {
+        AuditConflict::Ours(it) => {
+            format!("this city's audit log lacks entry {} as {city} countersigned it", it.index)
+        }
+        AuditConflict::Theirs(it) => {
+            format!("the audit log of {city} lacks entry {} as this city countersigned it", it.index)
+        }
+    }
+}
+
+pub(super) fn warn(state: &State, out: &mut Warnings) {
+    for (treaty, witness) in state.audit_witnesses() {
+        let Some(found) = witness.conflict else { continue };
+        let message = format!("{}: it was rewritten or rolled back", conflict(treaty.name.as_str(), found));
+        let remedy = "Save the evidence in both cities: scpctl audit verify --output json";
+        out.add("audit_log_conflict", message, remedy).about(&treaty.name);
+    }
+}
+
+pub(super) fn warn_of_files(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+    let message =
+        format!("the audit log on {node} fails its check: {}", service.error.as_deref().unwrap_or_default());
+    out.add(
+        "audit_log_changed",
+        message,
+        "See which servers have it intact: scpctl audit verify --all-nodes",
+    )
+    .about(node);
+}

@@ -1,0 +1,61 @@
+//! Clock warnings: a server's clock is wrong, or the city's time is ahead of all servers' clocks.
+
+use scp_cluster::{Contact, Standing};
+use scp_model::Level;
+use scp_state::State;
+
+use super::{
+    status::Seen,
+    warnings::{WARNINGS_EACH, Warnings},
+};
+use crate::health;
+
+/// The city's time is the latest that anybody proposed, and clocks differ a little.
+const AHEAD_MS_MAX: u64 = 600_000;
+/// Clocks that are further apart are not both good.
+const APART_MS_MAX: u64 = 30_000;
+
+pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
+    let off = state.nodes.values().filter_map(|node| {
+        let ahead_s = seen.live.get(&node.id)?.clock_ahead_s.filter(|ahead_s| *ahead_s != 0)?;
+        Some((&node.profile.name, ahead_s))
+    });
+    let off: Vec<_> = off.take(WARNINGS_EACH).collect();
+    if off.is_empty() {
+        apart(state, seen, out);
+    }
+    for (name, ahead_s) in off {
+        let by = health::duration_ms(ahead_s.unsigned_abs() * 1000);
+        let way = if ahead_s > 0 { "ahead of" } else { "behind" };
+        let message = format!("the clock of {name} is {by} {way} the city's time, and is not followed");
+        out.add("clock_off", message, format!("On {name}: timedatectl set-ntp true")).about(name);
+    }
+    let ahead_ms = state.time.since_ms(seen.at);
+    if ahead_ms > AHEAD_MS_MAX {
+        let by = health::duration_ms(ahead_ms);
+        let message = format!("the city's time is {by} ahead of its servers' clocks: one of them was wrong");
+        let remedy = match state.level >= Level::RESOURCES {
+            true => "Wait a minute: it is corrected automatically",
+            false => "Upgrade all servers: then it is corrected automatically",
+        };
+        out.add("time_ahead", message, remedy);
+    }
+}
+
+/// Before most clocks were compared nobody knows which one is wrong, but that one is.
+fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
+    let clock = |id| match seen.contacts.get(id)? {
+        Contact::Answers(Some(Standing { clock, .. })) => Some(*clock),
+        Contact::Answers(None) | Contact::Silent(_) => None,
+    };
+    let own = state.nodes.get(&seen.by).and_then(|node| Some((&node.profile.name, clock(&node.id)?)));
+    let Some((me, here)) = own else { return };
+    for node in state.nodes.values() {
+        let Some(there) = clock(&node.id).filter(|there| there.0.abs_diff(here.0) > APART_MS_MAX) else {
+            continue;
+        };
+        let (name, by) = (&node.profile.name, health::duration_ms(there.0.abs_diff(here.0)));
+        let message = format!("the clocks of {me} and {name} are {by} apart");
+        out.add("clock_off", message, "On the one that is wrong: timedatectl set-ntp true").about(name);
+    }
+}

@@ -1,0 +1,145 @@
+//! Warnings about nodes that count as up but do not respond, do not follow the leader, or fail at their work.
+
+use scp_cluster::{Contact, ServiceHealth, Standing, UNLOCK_SERVICE};
+use scp_model::{
+    Kind, ResourceKey, Timestamp, Unit,
+    node::Node,
+    op::{Failing, OpSubject},
+    volume::Volume,
+};
+use scp_state::State;
+
+use super::{
+    Names,
+    status::{Quorum, Seen},
+    warnings::{WARNINGS_EACH, Warnings, plural},
+};
+use crate::health;
+
+/// Whoever is up asks every second whether it has everything; so long it may have been busy.
+const CURRENT_MS_MAX: u64 = 15_000;
+/// The services that fail on a locked node because no volume opens.
+const NEED_KEYS: [&str; 2] = ["iscsi", "shares"];
+
+pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warnings) {
+    let up = state.nodes_up().filter_map(|node| Some((node, seen.contacts.get(&node.id)?)));
+    for (node, contact) in up.take(WARNINGS_EACH) {
+        let name = node.profile.name.as_str();
+        match contact {
+            Contact::Silent(since) => silent(name, *since, out),
+            Contact::Answers(None) => {}
+            Contact::Answers(Some(standing)) => {
+                if quorum == Quorum::Reached {
+                    follows(node, standing, seen, out);
+                }
+                if standing.starts_guests {
+                    starts_guests(name, out);
+                }
+                undelivered(state, standing, out);
+                super::encryption::warn(state, seen, name, standing, out);
+                failures(state, name, standing, seen.names, out);
+            }
+        }
+    }
+}
+
+/// What keeps failing on a node, without the consequences of its being locked.
+fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &mut Warnings) {
+    let is_locked = standing.keys.is_locked;
+    for service in &standing.failing_services {
+        let needs_key = NEED_KEYS.contains(&service.name.as_str());
+        if service.name == scp_cluster::audit::CHECK_SERVICE {
+            super::audit::warn_of_files(node, service, out);
+        } else if service.name == scp_cluster::audit::RETENTION_SERVICE {
+            let why = service.error.as_deref().unwrap_or_default();
+            let message = format!("the audit log on {node} will lose entries before they expire: {why}");
+            let remedy =
+                format!("Copy /var/lib/scp/audit from {node}. See what fills it: scpctl audit list --nodes");
+            out.add("audit_log_full", message, remedy).about(node.to_owned());
+        } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
+            service_fails(node, service, out);
+        }
+    }
+    for failing in &standing.failing {
+        let needs_key = matches!(failing.subject, OpSubject::Unit(Unit::Replica(id) | Unit::Head(id))
+            if state.spec_of::<Volume>(id).is_some_and(|volume| volume.is_encrypted));
+        if !(is_locked && needs_key) {
+            fails(state, node, failing, names, out);
+        }
+    }
+}
+
+fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
+    let message = format!("{name} does not answer");
+    let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
+    // The city declares it down a moment later, if it can: that is no further warning.
+    out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
+}
+
+fn service_fails(node: &str, service: &ServiceHealth, out: &mut Warnings) {
+    let (name, why) = (&service.name, service.error.as_deref().unwrap_or_default());
+    let times = plural(service.failures_in_a_row, "time");
+    let message = format!("the service {name} on {node} failed {times} in a row: {why}");
+    let remedy = format!("It is retried. On {node}, read its log: journalctl -u scpd --grep {name}");
+    out.add("service_failing", message, remedy).about(format!("{node}:{name}"));
+}
+
+fn starts_guests(name: &str, out: &mut Warnings) {
+    let message =
+        format!("libvirt-guests on {name} would start VMs by itself, also those that run elsewhere by then");
+    let remedy = format!("On {name}: echo ON_BOOT=ignore >> /etc/default/libvirt-guests");
+    out.add("libvirt_starts_guests", message, remedy).about(name);
+}
+
+fn follows(node: &Node, standing: &Standing, seen: &Seen, out: &mut Warnings) {
+    let name = &node.profile.name;
+    let uptime_ms = || Some(seen.live.get(&node.id)?.uptime_s? * 1000);
+    if let Some(why) = &standing.read_only {
+        let remedy = format!("Free space on its disk, or replace the disk. On {name}: df -h /var/lib/scp");
+        let message = format!("{name} is read-only: {why}");
+        out.add("read_only", message, remedy).about(name).failure(format!("{name} is read-only"));
+    } else if let Some(ms) = standing.current_ms_ago.or_else(uptime_ms).filter(|ms| *ms > CURRENT_MS_MAX) {
+        let lasting = health::duration_ms(ms);
+        let message = format!("{name} answers, but has not replicated the Raft log for {lasting}");
+        let remedy = format!("On {name}, read its log and start it again: systemctl restart scpd");
+        let since = Timestamp(seen.at.0.saturating_sub(ms));
+        let added = out.add("agreement_stands_still", message, remedy).about(name).since(Some(since));
+        added.failure(format!("{name} does not replicate the Raft log"));
+    }
+}
+
+fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
+    for (id, why) in &standing.undelivered {
+        let key = ResourceKey { kind: Kind::Alert, id: *id };
+        let Some(alert) = state.resources.get(&key) else { continue };
+        let message = format!("alerts are not delivered to {}: {why}", alert.name);
+        let remedy = format!("Fix it, then try: scpctl alert test {}", alert.name);
+        out.add("alert_undelivered", message, remedy).about(id);
+    }
+}
+
+/// VMs and databases say for themselves what they fail at.
+fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut Warnings) {
+    let Failing { subject, tries, why } = failing;
+    let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });
+    let (id, what, remedy) = match subject {
+        OpSubject::Image(id) => {
+            let Some(image) = state.compute.images.get(id) else { return };
+            (id.to_string(), format!("image {}", image.name), format!("scpctl image show {}", image.name))
+        }
+        OpSubject::Unit(Unit::Replica(id) | Unit::Head(id)) => {
+            let Some(volume) = volume(*id) else { return };
+            let name = names.of(&volume.name, volume.id);
+            (id.to_string(), format!("volume {name}"), format!("scpctl volume show {name}"))
+        }
+        OpSubject::Unit(Unit::Vm(_) | Unit::Member(_) | Unit::Instance(_)) => return,
+        OpSubject::Disk(id) => {
+            let disk = state.storage.disks.iter().find(|((_, known), _)| known == id);
+            let Some((_, disk)) = disk else { return };
+            (id.to_string(), format!("disk {}", disk.seen.name), "scpctl storage list".to_owned())
+        }
+    };
+    let message =
+        format!("{node} failed {} in a row with {what}; last error: {why}", plural((*tries).into(), "time"));
+    out.add("keeps_failing", message, format!("See it: {remedy}")).about(format!("{node}:{id}"));
+}

@@ -1,0 +1,170 @@
+//! Views of encryption at rest.
+
+use std::collections::BTreeMap;
+
+use scp_cluster::{Contact, KeyStanding, Standing, UNLOCK_SERVICE};
+use scp_model::{
+    Kind, NodeId, ResourceId,
+    database::{Database, Encryption},
+    image::Visibility,
+    resource::Of,
+    volume::{Flattening, ReplicaFormat, Volume},
+};
+use scp_state::State;
+
+use super::{
+    node_reference,
+    status::Seen,
+    warnings::{Warnings, named},
+};
+use crate::{
+    input::recovery_code::key_text,
+    v1::{self, EncryptionState},
+};
+
+pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> EncryptionState {
+    let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| status.replicas.values());
+    match volume.is_encrypted {
+        false => EncryptionState::Unencrypted,
+        true if volume.flattening == Flattening::InProgress => EncryptionState::Converting,
+        true if replicas.all(|it| it.storage.format == Some(ReplicaFormat::Encrypted)) => {
+            EncryptionState::Encrypted
+        }
+        true => EncryptionState::Converting,
+    }
+}
+
+pub(crate) fn of_database(state: &State, id: ResourceId, database: &Database) -> EncryptionState {
+    let mut members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.values());
+    match database.encryption.is_on() {
+        false => EncryptionState::Unencrypted,
+        // Its secret is not wrapped yet.
+        true if database.encryption == Encryption::Converted => EncryptionState::Converting,
+        true if members.all(|member| member.is_encrypted) => EncryptionState::Encrypted,
+        true => EncryptionState::Converting,
+    }
+}
+
+fn counts<T: Of>(state: &State, of: fn(&State, ResourceId, &T) -> EncryptionState) -> v1::EncryptionCounts {
+    let mut counts = v1::EncryptionCounts::default();
+    for resource in state.resources_and_trash_of(T::KIND) {
+        match T::of(&resource.spec).map(|spec| of(state, resource.id, spec)) {
+            Some(EncryptionState::Encrypted) => counts.encrypted += 1,
+            Some(EncryptionState::Converting) => counts.converting += 1,
+            Some(EncryptionState::Unencrypted) | None => counts.unencrypted += 1,
+        }
+    }
+    counts
+}
+
+/// Encrypted volumes that read what they have not overwritten from a private image.
+fn on_private_images(state: &State) -> usize {
+    let volumes = state.resources_and_trash_of(Kind::Volume).filter_map(|it| Volume::of(&it.spec));
+    let images =
+        volumes.filter(|it| it.is_encrypted).filter_map(|it| state.compute.images.get(&it.base_image()?));
+    images.filter(|image| image.visibility == Visibility::Private).count()
+}
+
+pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) -> v1::Encryption {
+    let dealing = state.keys.dealing.as_ref();
+    let in_force = dealing.map(|dealing| dealing.recovery_key);
+    let holders = dealing.into_iter().flat_map(|dealing| dealing.holders.keys());
+    let servers = state.nodes.keys().map(|node| v1::EncryptionServer {
+        node: node_reference(state, *node),
+        holds_share: dealing.is_some_and(|dealing| dealing.holders.contains_key(node)),
+        share_fault: answers.get(node).and_then(|it| it.share_fault.clone()),
+        unlocked: answers.get(node).map(|it| dealing.is_some() && !it.is_locked),
+    });
+    v1::Encryption {
+        enabled: state.keys.is_enabled(),
+        recovery_key: in_force.map(key_text),
+        pending_recovery_key: state.keys.recovery_key.filter(|key| Some(*key) != in_force).map(key_text),
+        generation: dealing.map_or(0, |dealing| dealing.generation),
+        threshold: dealing.map_or(0, |dealing| dealing.threshold),
+        shares_outside: holders.filter(|node| !state.nodes.contains_key(*node)).count() as u64,
+        servers: servers.collect(),
+        volumes: counts(state, of_volume),
+        volumes_on_private_images: on_private_images(state) as u64,
+        databases: counts(state, of_database),
+    }
+}
+
+/// What `status` says about a city with data whose disks are not safe to lose.
+pub(super) fn note(state: &State) -> Option<&'static str> {
+    [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
+    let Some(dealing) = &state.keys.dealing else {
+        return Some(
+            "data is not encrypted at rest until the city has a recovery code: scpctl encryption enable",
+        );
+    };
+    let is_plain = state.each::<Volume>().any(|(_, volume)| !volume.is_encrypted)
+        || state.each::<Database>().any(|(_, database)| !database.encryption.is_on());
+    let holders_up = state.nodes_up().filter(|node| dealing.holders.contains_key(&node.id)).count();
+    if holders_up < usize::from(dealing.threshold) {
+        Some(
+            "after a restart the city would need its recovery code, because too few servers with a share are up. Start or remove the others: scpctl encryption show",
+        )
+    } else if dealing.threshold == 1 {
+        Some(
+            "with fewer than three servers, encryption does not protect a stolen system disk: scpctl encryption show",
+        )
+    } else if dealing.holders.keys().any(|node| !state.nodes.contains_key(node)) {
+        Some("a removed server still has a valid share of the city's secret: scpctl encryption show")
+    } else if is_plain {
+        Some("some volumes or databases are not encrypted: scpctl encryption show")
+    } else {
+        (on_private_images(state) > 0).then_some(
+            "some volumes began as private images, such as snapshots or restored backups, which are not encrypted: scpctl encryption show",
+        )
+    }
+}
+
+/// A node that is locked, or cannot use its share.
+pub(super) fn warn(state: &State, seen: &Seen, node: &str, standing: &Standing, out: &mut Warnings) {
+    let service = standing.failing_services.iter().find(|service| service.name == UNLOCK_SERVICE);
+    // Until a project has a key, nothing waits for a node that is about to unlock.
+    if service.is_some() || (standing.keys.is_locked && !state.keys.projects.is_empty()) {
+        let why =
+            service.and_then(|it| it.error.as_deref()).unwrap_or("it is asking the others for their shares");
+        let message = format!(
+            "{node} is locked, so encrypted volumes, shares and databases, and iSCSI exports, do not start there: {why}"
+        );
+        let added = out.add("locked", message, how_to_unlock(state, seen, node)).about(node);
+        if service.is_some() {
+            added.failure(format!("{node} is locked"));
+        }
+    }
+    if let Some(fault) = &standing.keys.share_fault {
+        let message = format!(
+            "the share of the city's secret on {node} is {fault}, and does not count after a restart"
+        );
+        let remedy = format!(
+            "Check the system disk of {node}. It gets a new share when it is unlocked and enough servers are up: scpctl encryption show"
+        );
+        out.add("key_share_unusable", message, remedy).about(node);
+    }
+}
+
+fn how_to_unlock(state: &State, seen: &Seen, node: &str) -> String {
+    let with_code = format!("enter the recovery code on {node}, as root: scpctl encryption unlock");
+    let Some(dealing) = &state.keys.dealing else { return format!("If this persists, {with_code}") };
+    let holders = dealing.holders.keys().filter_map(|holder| state.nodes.get(holder));
+    let (mut absent, mut intact) = (Vec::new(), 0);
+    for holder in holders {
+        match seen.contacts.get(&holder.id) {
+            Some(Contact::Answers(Some(standing))) if standing.keys.share_fault.is_some() => {}
+            Some(Contact::Answers(_)) => intact += 1,
+            Some(Contact::Silent(_)) | None => absent.push(holder.profile.name.to_string()),
+        }
+    }
+    let is_unlocked = |it: &Contact| matches!(it, Contact::Answers(Some(it)) if !it.keys.is_locked);
+    let needed = usize::from(dealing.threshold);
+    absent.sort();
+    if intact >= needed || seen.contacts.values().any(is_unlocked) {
+        format!("Wait: it unlocks as soon as it reaches the others. If this persists, {with_code}")
+    } else if intact + absent.len() >= needed {
+        format!("Start {}. If that is not possible, {with_code}", named(&absent))
+    } else {
+        format!("Too few intact shares are left, so {with_code}")
+    }
+}

@@ -1,0 +1,85 @@
+//! Warnings about other cities, and about stored country codes that name no country.
+
+use std::collections::BTreeSet;
+
+use scp_cluster::{Contact, CutLink, NO_TREATY_HERE};
+use scp_model::{
+    Country, Kind, ResourceKey,
+    residency::{DataRules, Place},
+    treaty::Treaty,
+};
+use scp_state::State;
+
+use super::{
+    status::Seen,
+    warnings::{WARNINGS_EACH, Warnings},
+};
+
+/// The leader keeps the links, and reports those that are cut.
+pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
+    for (city, _) in state.each::<Treaty>().filter(|(_, it)| it.has_new_authority).take(WARNINGS_EACH) {
+        let city = &city.name;
+        out.add(
+            "partner_replaced_ca",
+            format!("{city} has replaced its CA, as after a theft, and the treaty still trusts the old one"),
+            format!("Telephone its administrator, and accept a new treaty: scpctl federate accept FILE. Until then: scpctl federate suspend {city}"),
+        )
+        .about(city);
+    }
+    let standings = seen.contacts.values().filter_map(|contact| match contact {
+        Contact::Answers(standing) => standing.as_ref(),
+        Contact::Silent(_) => None,
+    });
+    for (id, CutLink { since, why }) in standings.flat_map(|it| &it.cut_links).take(WARNINGS_EACH) {
+        let is_in_force = state.spec_of::<Treaty>(*id).is_some_and(|treaty| treaty.is_in_force(seen.at));
+        let treaty = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: *id });
+        let Some(city) = treaty.filter(|_| is_in_force).map(|it| &it.name) else { continue };
+        let added = match why.contains(NO_TREATY_HERE) {
+            true => out.add(
+                "partner_left",
+                format!("{city} has left the treaty, or has not accepted it yet"),
+                format!("Ask its administrator. To end the treaty here too: scpctl federate leave {city}"),
+            ),
+            false => out.add(
+                "partner_unreachable",
+                format!("there is no link to {city}: {why}"),
+                format!("Ask its administrator, and check UDP 7600 between the cities. To test: scpctl --city {city} status"),
+            ),
+        };
+        added.about(city).since(Some(*since));
+    }
+}
+
+/// Earlier releases took `UK`, `EL` and `EU` for countries without a legal basis.
+pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
+    for country in state.countries().into_iter().filter(|it| !state.residency.legal_bases.contains_key(it)) {
+        let Some(meant) = country.misnomer() else { continue };
+        let message = format!(
+            "this city, a server or a partner city is in {country}, which has no legal basis: {meant}"
+        );
+        let remedy = format!(
+            "Correct --country on the server, or set the legal basis: scpctl node law {country} BASIS"
+        );
+        out.add("country_unknown", message, remedy).about(country);
+    }
+    for (id, residency) in &state.residency.projects {
+        let Some(project) = state.tenancy.projects.get(id) else { continue };
+        let named: BTreeSet<Country> = residency.all().flat_map(countries_in).collect();
+        for (country, meant) in named.into_iter().filter_map(|it| Some((it, state.misnomer(it)?))) {
+            let message = format!(
+                "the policy of project {} names {country}, which matches no server: {meant}",
+                project.name
+            );
+            let remedy = format!("Set its clauses again. To see them: scpctl project policy {id}");
+            out.add("country_unknown", message, remedy).about(format!("{country}:{id}"));
+        }
+    }
+}
+
+/// The countries that the clauses name.
+pub(crate) fn countries_in(rules: &DataRules) -> impl Iterator<Item = Country> {
+    rules.policy.clauses.iter().flat_map(|clause| &clause.places).filter_map(|place| match place {
+        Place::Country(country) => Some(*country),
+        Place::Home | Place::Eea | Place::Adequacy => None,
+    })
+}

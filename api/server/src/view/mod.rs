@@ -1,0 +1,107 @@
+//! Views: pure functions that convert an object of the state to its API representation.
+
+mod access;
+mod app;
+mod app_notices;
+pub(crate) mod approvals;
+pub(crate) mod audit;
+mod audit_changes;
+mod backups;
+mod clocks;
+mod contacts;
+mod databases;
+mod disks;
+mod drain;
+pub(crate) mod encryption;
+pub(crate) mod erasure;
+mod event;
+mod federation;
+mod hardware;
+mod maintenance;
+mod node;
+mod outside;
+mod redundancy;
+mod release;
+mod residency;
+mod runtimes;
+mod safeguards;
+mod server_health;
+pub(crate) mod services;
+mod status;
+mod storage;
+mod tenancy;
+pub(crate) mod theft;
+mod trash;
+pub mod tunnels;
+pub(crate) mod vaults;
+mod vm;
+mod vm_control;
+mod warnings;
+
+use std::collections::BTreeMap;
+
+use scp_model::{NodeId, ProjectId, Subject};
+use scp_state::State;
+
+pub use self::{app::router_addresses, tenancy::grants};
+pub(crate) use self::{
+    app::{app, app_settings, issued, task},
+    drain::drain_preview,
+    event::event,
+    federation::countries_in,
+    node::{applicant, join_token, node, phase as node_phase},
+    outside::ending_transfers,
+    residency::{Period, holdings, legal_basis, project_data, warnings},
+    safeguards::without_outside_backup,
+    status::{Quorum, Seen, counts, in_grace, status},
+    storage::{added as added_disk, device, disks, iscsi_server},
+    tenancy::{
+        api_token, department, flavor, image, image_phase, keypair, project, project_role, quota_usage, user,
+    },
+    vm::{Names, explanation, stats, verdicts, vm, vm_phase},
+};
+use crate::v1;
+
+pub(crate) fn overcommit(from: scp_model::units::Overcommit) -> v1::Overcommit {
+    let scp_model::units::Overcommit { vcpus_percent, memory_percent, disk_percent } = from;
+    v1::Overcommit { vcpus_percent, memory_percent, disk_percent }
+}
+
+pub(crate) fn resources(from: scp_model::Resources) -> v1::Resources {
+    let scp_model::Resources { vcpus, memory_mib, disk_mib } = from;
+    v1::Resources { vcpus, memory_mib, disk_mib }
+}
+
+/// A node by its present name; by its id when it is gone.
+pub(crate) fn node_reference(state: &State, id: NodeId) -> v1::Reference {
+    let name = state.nodes.get(&id).map_or_else(|| id.to_string(), |node| node.profile.name.to_string());
+    v1::Reference { id: id.to_string(), name }
+}
+
+pub(crate) fn labels_of(state: &State, subject: Subject) -> BTreeMap<String, String> {
+    let labels = state.tenancy.labels.get(&subject).into_iter().flat_map(|labels| labels.iter());
+    labels.map(|(key, value)| (key.to_string(), value.to_string())).collect()
+}
+
+pub(crate) fn annotations_of(state: &State, subject: Subject) -> Option<v1::Annotations> {
+    let annotations = state.tenancy.annotations.get(&subject)?;
+    let user = |id| {
+        let name = state.name_of(Subject::User(id)).map_or_else(|| id.to_string(), ToString::to_string);
+        v1::Reference { id: id.to_string(), name }
+    };
+    Some(v1::Annotations {
+        display_name: annotations.display_name.as_ref().map(|name| name.text.clone()),
+        description: Some(annotations.description.clone()).filter(|text| !text.is_empty()),
+        metadata: annotations.metadata.clone(),
+        tags: annotations.tags.iter().cloned().collect(),
+        attributes: annotations.attributes.clone(),
+        creator: annotations.creator.map(user),
+        changed_at: Some(annotations.changed_at.into()),
+    })
+}
+
+pub(crate) fn project_reference(state: &State, id: ProjectId) -> v1::Reference {
+    let name =
+        state.tenancy.projects.get(&id).map_or_else(|| id.to_string(), |project| project.name.to_string());
+    v1::Reference { id: id.to_string(), name }
+}

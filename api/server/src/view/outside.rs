@@ -1,0 +1,137 @@
+//! API views of the copies that the city no longer manages, and the warnings about them.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Country, Name, ProjectId, Timestamp,
+    outside::{CopyPlace, OutsideCopy},
+    residency::{DataClass, Day, LegalBasis},
+};
+use scp_state::{State, residency::WARNING_MS};
+
+use super::{
+    Period,
+    warnings::{Warnings, plural},
+};
+use crate::v1;
+
+fn owner(copy: &OutsideCopy) -> Option<ProjectId> {
+    copy.project.as_ref().map(|(project, _)| *project)
+}
+
+/// The copies of a period that `shows` lets through by their owner.
+pub(super) fn entries(
+    state: &State,
+    period: &Period,
+    shows: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<v1::Holding> {
+    let from = period.since.unwrap_or(period.at);
+    let listed = state.residency.outside.iter().filter(|(_, copy)| {
+        copy.since <= period.at && copy.end.as_ref().is_none_or(|end| end.at > from) && shows(owner(copy))
+    });
+    listed.map(|(number, copy)| entry(state, *number, copy, period)).collect()
+}
+
+fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1::Holding {
+    let project = copy.project.as_ref().map(|(id, then)| {
+        let name = state.tenancy.projects.get(id).map_or(then, |project| &project.name);
+        v1::Reference { id: id.to_string(), name: name.to_string() }
+    });
+    let (id, name) =
+        copy.place.server().map(|(id, name)| (id.to_string(), name.to_string())).unwrap_or_default();
+    let basis = copy.country.map_or(LegalBasis::None, |country| state.law_in(country).basis.at(period.at));
+    let forbidden = state.forbids_outside(copy, period.now).filter(|_| copy.end.is_none());
+    let outside = v1::OutsideCopy {
+        number,
+        reason: match copy.place {
+            CopyPlace::FormerServer { .. } | CopyPlace::Server { .. } | CopyPlace::Folder { .. } => {
+                v1::OutsideReason::LeftBehind
+            }
+            CopyPlace::City { .. } => v1::OutsideReason::Transferred,
+            CopyPlace::Export { .. } => v1::OutsideReason::Exported,
+            CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
+        },
+        place: copy.place.to_string(),
+        on_former_server: matches!(copy.place, CopyPlace::FormerServer { .. }),
+        data_class: state.class_of_outside(copy).map(|class| class.to_string()),
+        erasure_confirmed_by: copy.end.as_ref().and_then(|end| end.confirmed_by.clone()),
+        retained_until: if let CopyPlace::Vault { until, .. } = copy.place {
+            Some(until.into())
+        } else {
+            None
+        },
+    };
+    v1::Holding {
+        kind: copy.content.word().into(),
+        name: copy.name.to_string(),
+        project,
+        node: v1::Reference { id, name },
+        zone: None,
+        country: copy.country.map_or_else(|| v1::COUNTRY_UNKNOWN.into(), |country| country.to_string()),
+        legal_basis: basis.to_string(),
+        since: copy.since.into(),
+        until: copy.end.as_ref().map(|end| end.at.into()),
+        forbidden: forbidden.map(|forbidden| forbidden.to_string()),
+        in_trash: false,
+        outside: Some(outside),
+    }
+}
+
+/// A sentence for each treaty and adequacy decision that transferred copies rely on, and that ends soon or has ended.
+pub(crate) fn ending_transfers(
+    state: &State,
+    now: Timestamp,
+    shows: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<String> {
+    let mut affected = BTreeMap::<(&Name, String), u64>::new();
+    for (_, copy) in state.outside_copies().filter(|(_, copy)| shows(owner(copy))) {
+        let (CopyPlace::City { name } | CopyPlace::Vault { name, .. }, Some(country)) =
+            (&copy.place, copy.country)
+        else {
+            continue;
+        };
+        for cause in [treaty_ends(state, copy, name, now), decision_ends(state, copy, country, now)] {
+            cause.into_iter().for_each(|cause| *affected.entry((name, cause)).or_default() += 1);
+        }
+    }
+    let sentence = |((city, cause), count): ((&Name, String), u64)| {
+        format!("{cause}, and {city} has data under it: {}", plural(count, "transfer"))
+    };
+    affected.into_iter().map(sentence).collect()
+}
+
+fn ends(what: &str, at: Timestamp, now: Timestamp) -> Option<String> {
+    let verb = if at > now { "ends" } else { "ended" };
+    (at.since_ms(now) <= WARNING_MS).then(|| format!("{what} {verb} on {}", Day::of(at)))
+}
+
+/// Public data needs no treaty.
+fn treaty_ends(state: &State, copy: &OutsideCopy, city: &Name, now: Timestamp) -> Option<String> {
+    state.class_of_outside(copy).filter(|class| *class > DataClass::Public)?;
+    match state.treaty_with(city) {
+        Some((_, treaty)) => ends(&format!("the treaty with {city}"), treaty.until, now),
+        None => Some(format!("this city has left the treaty with {city}")),
+    }
+}
+
+fn decision_ends(state: &State, copy: &OutsideCopy, country: Country, now: Timestamp) -> Option<String> {
+    let LegalBasis::Adequacy { ends: Some(day) } = state.law_in(country).basis else { return None };
+    let relies_on_it = state.class_of_outside(copy) >= Some(DataClass::Personal)
+        || state.forbids_outside(copy, day.begins()).is_some();
+    ends(&format!("the adequacy decision for {country}"), day.begins(), now).filter(|_| relies_on_it)
+}
+
+pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
+    let remedy = "Have it erased there, and confirm that. For the list and its numbers: scpctl where";
+    let forbidden = state.outside_copies().filter(|(_, copy)| state.forbids_outside(copy, now).is_some());
+    if let count @ 1.. = forbidden.count() as u64 {
+        let message = format!(
+            "{} where a policy forbids it, and the city cannot move it",
+            plural(count, "outside holding")
+        );
+        out.add("outside_copy_forbidden", message, remedy);
+    }
+    for (place, message) in ending_transfers(state, now, |_| true).into_iter().enumerate() {
+        out.add("transfer_basis_ends", message, remedy).about(place);
+    }
+}

@@ -1,0 +1,73 @@
+//! Standing notes about data without a backup outside the servers, and about a city without an alert address.
+
+use std::collections::BTreeSet;
+
+use scp_cluster::probe::{FolderPlace, Outcome};
+use scp_model::{
+    Kind, ProjectId, ResourceId, Subject, Timestamp, backup::BackupSchedule, resource::Resource,
+};
+use scp_state::State;
+
+use super::{
+    status::Seen,
+    warnings::{named, plural},
+};
+use crate::probes::{Evidence, plan};
+
+/// The volumes, shares and databases that would be lost with the city's servers.
+pub(crate) fn without_outside_backup(
+    state: &State,
+    folders: &Evidence,
+    now: Timestamp,
+    is_visible: impl Fn(Option<ProjectId>) -> bool,
+) -> Vec<scp_model::ResourceKey> {
+    let mut saved: BTreeSet<ResourceId> = BTreeSet::new();
+    for (_, schedule) in state.each::<BackupSchedule>().filter(|(_, it)| is_outside(state, it, folders)) {
+        saved.extend(schedule.volumes.iter().filter(|(_, backups)| backups.last.is_some()).map(|(id, _)| id));
+    }
+    let volumes =
+        state.resources_of(Kind::Volume).filter(|it| state.is_written(it.id) && !saved.contains(&it.id));
+    let data = volumes.chain(state.resources_of(Kind::Database));
+    data.filter(|it| is_visible(it.project) && !is_in_vault(state, it, now)).map(Resource::key).collect()
+}
+
+/// A repository in an empty mount point is on that server's disk, even if other servers have mounted a NAS there.
+fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> bool {
+    let probes = plan::folder(state, schedule);
+    let is_found = |place| probes.iter().any(|probe| folders.get(probe) == Some(&Outcome::Folder(place)));
+    is_found(FolderPlace::Outside) && !is_found(FolderPlace::OwnDisk)
+}
+
+fn is_in_vault(state: &State, resource: &Resource, now: Timestamp) -> bool {
+    state.residency.vaults.iter().any(|(partner, vault)| {
+        vault.complete_at.is_some_and(|at| at >= resource.created_at)
+            && state.bars_from_vault(partner, Subject::Resource(resource.key()), now).is_none()
+    })
+}
+
+pub(super) fn has_alert_address(state: &State) -> bool {
+    state.resources_of(Kind::Alert).next().is_some()
+}
+
+pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
+    let backup_note = |kind: Kind, remedy: &str| {
+        let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
+        let names: Vec<String> = keys
+            .filter_map(|key| Some(seen.service_names().of(&state.resources.get(key)?.name, key.id)))
+            .collect();
+        let count = plural(names.len() as u64, kind.word());
+        (!names.is_empty()).then(|| {
+            format!("no backup outside the servers is known for {count}: {}. {remedy}", named(&names))
+        })
+    };
+    let alerts = "no alert address is set, so nobody is notified of a failure: scpctl alert add --help";
+    let notes = [
+        backup_note(Kind::Volume, "Use a folder on a NAS or a USB disk: scpctl backup schedule --help"),
+        backup_note(
+            Kind::Database,
+            "Store dumps elsewhere, or use a partner city: scpctl backup vault --help",
+        ),
+        (seen.nodes_shown && !has_alert_address(state)).then(|| alerts.to_owned()),
+    ];
+    notes.into_iter().flatten().collect()
+}

@@ -1,0 +1,210 @@
+//! API view of the city's status: a summary sentence, supporting facts and warnings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_cluster::{Agreement, Contact, LiveNode, ServerCopy};
+use scp_model::{
+    Kind, NodeId, ResourceKey, Resources, Timestamp, VmId,
+    explain::Staying,
+    node::{GRACE_MS, Liveness, Node},
+    vm::{Vm, VmPhase},
+};
+use scp_state::State;
+
+use super::{
+    Names, access, node, overcommit, redundancy, resources, safeguards, services,
+    warnings::{Warnings, warnings},
+};
+use crate::{
+    health::{self, Facts, NodeFacts},
+    probes::Checked,
+    v1,
+};
+
+/// Before that it is just being placed.
+const WAITING_MS_MIN: u64 = 2_000;
+
+/// Whether the answering node could agree with the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Quorum {
+    Reached,
+    Missed,
+}
+
+/// By whom, when and how the city is seen.
+#[derive(Debug, Clone)]
+pub(crate) struct Seen {
+    /// The node that answers.
+    pub by: NodeId,
+    /// Its clock.
+    pub at: Timestamp,
+    /// Whether the asker may see nodes.
+    pub nodes_shown: bool,
+    /// Whether the asker may see what tenants have.
+    pub names: Names,
+    /// The services that the caller may see, with the results of their probes.
+    pub services: Vec<Checked>,
+    /// The caller's volumes and databases that have no backup outside the servers.
+    pub without_outside_backup: Vec<ResourceKey>,
+    /// Nodes that are down while their servers answer.
+    pub servers_there: BTreeSet<NodeId>,
+    /// Servers that came as a copy.
+    pub copies: Vec<ServerCopy>,
+    /// What nodes say of themselves.
+    pub live: BTreeMap<NodeId, LiveNode>,
+    /// Who answers the node that answers.
+    pub contacts: BTreeMap<NodeId, Contact>,
+    /// Nodes that are to become empty, with what finds no place elsewhere.
+    pub stuck_drains: Vec<(NodeId, Vec<Staying>)>,
+    /// A node, and a VM that would stay off if that node were lost.
+    pub without_spare_room: Option<(NodeId, VmId)>,
+}
+
+impl Seen {
+    /// A tenant gets only the tenant's own services, and so their names.
+    pub(super) fn service_names(&self) -> Names {
+        if self.nodes_shown { self.names } else { Names::Told }
+    }
+
+    /// Whoever was not asked is not taken for silent.
+    pub(super) fn answers(&self, node: NodeId) -> bool {
+        !matches!(self.contacts.get(&node), Some(Contact::Silent(_)))
+    }
+}
+
+/// Nodes that have been down for so short a time that they keep their VMs if their servers are there.
+pub(crate) fn in_grace(state: &State, now: Timestamp) -> Vec<NodeId> {
+    let is_recent = |node: &&Node| grace_left_ms(node, now).is_some();
+    state.nodes.values().filter(is_recent).map(|node| node.id).collect()
+}
+
+/// How long a node that is down still keeps its VMs if its server is there.
+pub(super) fn grace_left_ms(node: &Node, now: Timestamp) -> Option<u64> {
+    match node.liveness {
+        Liveness::Up => None,
+        Liveness::Down { since, .. } => GRACE_MS.checked_sub(now.since_ms(since)),
+    }
+}
+
+pub(crate) fn status(state: &State, agreement: &Agreement, quorum: Quorum, seen: Seen) -> v1::Status {
+    let warnings = warnings(state, agreement, quorum, &seen);
+    let facts = facts(state, agreement, quorum, &seen, &warnings);
+    let sum = |of: &dyn Fn(&Node) -> Resources| {
+        state.nodes.values().map(of).fold(Resources::default(), Resources::plus)
+    };
+    let city = state.city.as_ref();
+    v1::Status {
+        sentence: health::sentence(&facts),
+        health: facts.health().into(),
+        services: Some(services::summary(&seen.services, seen.service_names())),
+        without_outside_backup: Some(seen.without_outside_backup.len() as u64),
+        has_alert_address: seen.nodes_shown.then(|| safeguards::has_alert_address(state)),
+        city: city.map(|city| city.name.to_string()).unwrap_or_default(),
+        country: city.map(|city| city.country.to_string()).unwrap_or_default(),
+        answered_by: seen.by.to_string(),
+        software: env!("CARGO_PKG_VERSION").to_owned(),
+        leader: agreement.leader.map(|leader| leader.to_string()),
+        term: agreement.term,
+        applied_index: state.index,
+        voters: agreement.voters.len() as u64,
+        survives: facts.survives() as u64,
+        nodes_total: state.nodes.len() as u64,
+        nodes_up: state.nodes_up().count() as u64,
+        nodes: state.nodes.values().map(|node| brief(state, agreement, node, &seen)).collect(),
+        warnings: if seen.nodes_shown { warnings.list } else { services::own_warnings(&seen.services) },
+        notes: notes(state, &seen),
+        vms: counts(state),
+        offered: resources(sum(&|node| {
+            if node.profile.compute.runs_vms() { state.offered(node) } else { Resources::default() }
+        })),
+        allocated: resources(sum(&|node| state.allocated_on(node.id))),
+        overcommit: Some(overcommit(state.overcommit)),
+        tunnel_encryption: Some(super::tunnels::encryption(state)),
+        level: state.level.0,
+        time: state.time.into(),
+    }
+}
+
+fn notes(state: &State, seen: &Seen) -> Vec<String> {
+    let is_alone = state.nodes.len() == 1 && state.resources_of(Kind::Volume).next().is_some();
+    let alone = "disks of VMs are on this server only, until another one joins: scpctl token create";
+    let notes = [super::tunnels::note(state), is_alone.then_some(alone), access::join_approval_note(state)];
+    notes
+        .into_iter()
+        .chain([super::encryption::note(state)])
+        .flatten()
+        .map(str::to_owned)
+        .chain(super::theft::note(state))
+        .chain(redundancy::note(state, seen))
+        .chain(super::runtimes::notes(state, seen))
+        .chain(safeguards::notes(state, seen))
+        .collect()
+}
+
+/// What the sentence is made of.
+fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warnings: &Warnings) -> Facts {
+    let fact = |node: &Node| NodeFacts {
+        name: node.profile.name.to_string(),
+        voter: agreement.voters.contains(&node.id),
+        down_ms: match &node.liveness {
+            Liveness::Up => None,
+            Liveness::Down { since, .. } => Some(seen.at.since_ms(*since)),
+        },
+        answers: seen.answers(node.id),
+    };
+    let waits =
+        |vm: &&Vm| vm.status.phase == VmPhase::Pending && seen.at.since_ms(vm.status.since) >= WAITING_MS_MIN;
+    Facts {
+        services: services::facts(&seen.services),
+        nodes: state.nodes.values().map(fact).collect(),
+        has_leader: quorum == Quorum::Reached,
+        vms_waiting: state.compute.vms.values().filter(waits).count(),
+        vms_crashed: state.compute.vms.values().filter(|vm| vm.status.phase == VmPhase::Crashed).count(),
+        failures: warnings.failures.clone(),
+        warnings: warnings.list.len(),
+        lacks_spare_room: seen.without_spare_room.is_some(),
+        depends_on_san: state.on_one_san().next().is_some(),
+        fewest_replicas: redundancy::fewest_replicas(state),
+        names_shown: seen.nodes_shown,
+    }
+}
+
+fn brief(state: &State, agreement: &Agreement, node: &Node, seen: &Seen) -> v1::NodeBrief {
+    v1::NodeBrief {
+        id: node.id.to_string(),
+        name: node.profile.name.to_string(),
+        zone: node.profile.zone.to_string(),
+        phase: node::phase(node),
+        role: node::role(agreement, node.id),
+        vms: state.vms_on(node.id).count() as u64,
+        offered: resources(state.offered(node)),
+        allocated: resources(state.allocated_on(node.id)),
+        api_address: node.profile.api_address.to_string(),
+        live: seen.live.get(&node.id).map(node::live),
+        answers: seen.contacts.get(&node.id).map(|contact| matches!(contact, Contact::Answers(_))),
+        silent_since: match seen.contacts.get(&node.id) {
+            Some(Contact::Silent(since)) => since.map(Into::into),
+            Some(Contact::Answers(_)) | None => None,
+        },
+    }
+}
+
+pub(crate) fn counts(state: &State) -> v1::VmCounts {
+    let mut counts = v1::VmCounts::default();
+    for vm in state.compute.vms.values() {
+        let is_down = vm.node().and_then(|node| state.nodes.get(&node)).is_some_and(|node| !node.is_up());
+        let count = match vm.status.phase {
+            VmPhase::Starting | VmPhase::Running | VmPhase::Stopping if is_down => &mut counts.unknown,
+            VmPhase::Pending => &mut counts.pending,
+            VmPhase::Bound => &mut counts.bound,
+            VmPhase::Starting => &mut counts.starting,
+            VmPhase::Running => &mut counts.running,
+            VmPhase::Stopping => &mut counts.stopping,
+            VmPhase::Stopped => &mut counts.stopped,
+            VmPhase::Crashed => &mut counts.crashed,
+            VmPhase::Deleting => &mut counts.deleting,
+        };
+        *count += 1;
+    }
+    counts
+}

@@ -1,0 +1,153 @@
+//! What a stolen system disk discloses, and what people must change afterwards.
+
+use scp_model::{
+    Kind, NodeId, ProjectId, Subject, app::settings::without_login, backup::BackupSchedule,
+    database::Database, resource::Resource, tenancy::City, treaty::Treaty, volume::Volume,
+};
+use scp_state::State;
+
+use super::{node_reference, warnings::named};
+use crate::{signed, v1};
+
+/// `status` reminds of a replacement for this long.
+const NOTED_FOR_MS: u64 = 14 * 24 * 3_600_000;
+
+pub fn authority(state: &State) -> v1::Authority {
+    let city = state.city.as_ref();
+    v1::Authority {
+        certificates: city.map(signed::trusted_text).unwrap_or_default(),
+        replaced_at: city.and_then(|city| city.former_authorities.first()).map(|it| it.replaced_at.into()),
+    }
+}
+
+pub(super) fn note(state: &State) -> Option<String> {
+    let at = state.city.as_ref()?.former_authorities.first()?.replaced_at;
+    (state.time.since_ms(at) < NOTED_FOR_MS).then(|| {
+        format!(
+            "the city's CA was replaced on {}, and clients need the new one: scpctl encryption exposure",
+            v1::Time(at)
+        )
+    })
+}
+
+/// `current`: the nodes whose certificates are all from the present CA.
+pub(crate) fn exposure(state: &State, current: &[NodeId]) -> v1::Exposure {
+    let is_replaced = state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty());
+    let behind = state.nodes.keys().filter(|node| is_replaced && !current.contains(node));
+    let steps = [trust(state), logins(state), state.city.iter().flat_map(|city| data(state, city)).collect()];
+    v1::Exposure {
+        servers_with_former_authority: behind.map(|node| node_reference(state, *node)).collect(),
+        steps: steps.concat(),
+    }
+}
+
+fn step(code: &str, what: impl Into<String>, remedy: impl Into<String>) -> v1::ExposureStep {
+    v1::ExposureStep { code: code.into(), what: what.into(), remedy: remedy.into() }
+}
+
+/// "a, b and 3 more", or none.
+fn listed(names: impl Iterator<Item = String>) -> Option<String> {
+    let names: Vec<String> = names.collect();
+    (!names.is_empty()).then(|| named(&names))
+}
+
+fn name(state: &State, resource: &Resource) -> String {
+    let project = resource.project.and_then(|it: ProjectId| state.name_of(Subject::Project(it)));
+    project.map_or_else(|| resource.name.to_string(), |project| format!("{project}/{}", resource.name))
+}
+
+/// The steps for clients and partners that still trust the former CA.
+fn trust(state: &State) -> Vec<v1::ExposureStep> {
+    let mut steps = vec![
+        step(
+            "clients",
+            "scpctl, OpenStack clients and database clients trust the CA that they were given",
+            "On a server: scpctl context show --ca > city.pem; on each client: scpctl login --ca city.pem; also: scpctl openstack config, scpctl db ca NAME",
+        ),
+        step(
+            "browsers",
+            "browsers trust the CA that was imported; Firefox and Go programs refuse the city until they have the new one",
+            "Remove the old CA from every browser, and import: scpctl app ca --browsers",
+        ),
+    ];
+    if state.apps().next().is_some() {
+        steps.push(step(
+            "instances",
+            "running applications trust the CA that they started with",
+            "scpctl app restart NAME",
+        ));
+    }
+    let partners = listed(state.each::<Treaty>().map(|(it, _)| it.name.to_string()));
+    steps.extend(partners.map(|partners| {
+        step(
+            "partners",
+            format!("partner cities trust the CA in their treaty: {partners}"),
+            "Telephone them, and sign a new treaty, which replaces the old one: scpctl federate invite CITY --controller TEXT --until DAY",
+        )
+    }));
+    steps
+}
+
+/// Secrets that the state has in the clear.
+fn logins(state: &State) -> Vec<v1::ExposureStep> {
+    let mut steps = vec![step(
+        "password_hashes",
+        "the hashes of the passwords of users, database users and guests; weak passwords can be guessed",
+        "scpctl user password NAME; scpctl db user --help",
+    )];
+    let settings = state.app_settings();
+    let mirrors = [&settings.registries.pypi, &settings.registries.npm, &settings.registries.composer];
+    let urls = settings.mail.iter().map(|relay| &relay.url).chain(mirrors.into_iter().flatten());
+    let with_login = listed(urls.filter(|url| url.contains('@')).map(|url| without_login(url)));
+    steps.extend(with_login.map(|urls| {
+        step(
+            "relay_and_mirrors",
+            format!("the logins of {urls}"),
+            "Change them there, then: scpctl app settings --help",
+        )
+    }));
+    let alerts = listed(state.resources_of(Kind::Alert).map(|it| name(state, it)));
+    steps.extend(alerts.map(|alerts| {
+        step(
+            "alerts",
+            format!("the addresses and relays of the alerts {alerts}"),
+            "Replace webhooks and passwords: scpctl alert --help",
+        )
+    }));
+    steps
+}
+
+fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
+    let mut steps = Vec::new();
+    let secrets =
+        "variables and database passwords of applications, user data, TOTP secrets and keys of certificates";
+    let change = "Tell the projects to change them, and users to run: scpctl user totp enable";
+    if !state.seals_secrets() || state.holders_of_clear_secrets().next().is_some() {
+        steps.push(step("secrets", format!("all {secrets}, because they are not encrypted"), change));
+    } else if let Some(until) = city.had_clear_secrets_until {
+        let what = format!("{secrets} from before {}, in old log entries and backups", v1::Time(until));
+        steps.push(step("secrets", what, change));
+    }
+    let volumes = state.each::<Volume>().filter(|(_, it)| !it.is_encrypted).map(|(it, _)| it);
+    let databases = state.each::<Database>().filter(|(_, it)| !it.encryption.is_on()).map(|(it, _)| it);
+    let schedules =
+        state.each::<BackupSchedule>().filter(|(_, it)| it.wrapped_key.is_none()).map(|(it, _)| it);
+    let plain = listed(volumes.chain(databases).chain(schedules).map(|it| name(state, it)));
+    let report = "Assess what the server held, and whether to report a breach: scpctl where";
+    steps.extend(
+        plain.map(|names| step("unencrypted", format!("unencrypted data and backups: {names}"), report)),
+    );
+    steps.push(step(
+        "files",
+        "images, snapshots, ephemeral disks, packages, commands, logs of applications and consoles, and the audit log",
+        report,
+    ));
+    if state.keys.dealing.as_ref().is_some_and(|dealing| dealing.threshold == 1) {
+        steps.push(step(
+            "too_few_servers",
+            "while the city has fewer than three servers, each system disk opens all encrypted data and secrets",
+            "Add a server: scpctl token create",
+        ));
+    }
+    steps
+}

@@ -1,0 +1,107 @@
+//! API view of the tunnels between nodes, with their warnings and notes.
+
+use std::net::Ipv4Addr;
+
+use data_encoding::BASE64;
+use scp_model::{
+    Kind,
+    network::tunnel::{TunnelBackEnd, TunnelEncryption},
+    node::Node,
+};
+use scp_state::State;
+
+use super::{
+    node_reference,
+    warnings::{Warnings, named},
+};
+use crate::v1;
+
+pub(crate) const INSTALL: &str = "There, as root: apt-get install wireguard-tools && modprobe wireguard";
+
+fn names<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
+    let mut names: Vec<String> = nodes.map(|node| node.profile.name.to_string()).collect();
+    names.sort();
+    (!names.is_empty()).then(|| named(&names))
+}
+
+pub(crate) fn without_wireguard(state: &State) -> Option<String> {
+    names(state.nodes_without_wireguard())
+}
+
+/// The nodes that may still send clear text. One that is down counts: its server may run on without `scpd`.
+fn unconfirmed(state: &State) -> Option<String> {
+    names(state.tunnel_nodes().filter(|node| !node.tunnels.as_ref().is_some_and(|it| it.blocks_clear_text)))
+}
+
+pub(super) fn encryption(state: &State) -> v1::TunnelEncryption {
+    match state.tunnel_encryption() {
+        TunnelEncryption::Off | TunnelEncryption::Undecided => v1::TunnelEncryption::Off,
+        TunnelEncryption::On if unconfirmed(state).is_some() => v1::TunnelEncryption::Switching,
+        TunnelEncryption::On => v1::TunnelEncryption::On,
+    }
+}
+
+/// The smallest that any node announces.
+pub fn mtu(state: &State) -> u32 {
+    let mtu = |address| state.tunnel_encryption().guest_mtu(address);
+    let each = state.nodes.values().map(|node| mtu(node.profile.mesh_address.ip()));
+    each.min().unwrap_or_else(|| mtu(Ipv4Addr::UNSPECIFIED.into()))
+}
+
+pub(crate) fn of_city(state: &State) -> v1::Tunnels {
+    let of_node = |node: &Node| {
+        let reported = node.tunnels.clone().unwrap_or_default();
+        v1::NodeTunnels {
+            node: node_reference(state, node.id),
+            driver: node.tunnels.as_ref().map(|it| match it.back_end {
+                TunnelBackEnd::Kernel => v1::NetworkDriver::Kernel,
+                TunnelBackEnd::Ovs => v1::NetworkDriver::Ovs,
+                TunnelBackEnd::OvsUserspace => v1::NetworkDriver::OvsUserspace,
+            }),
+            wireguard_key: reported.key.map(|key| BASE64.encode(&key.0)),
+            blocks_clear_text: reported.blocks_clear_text,
+            mirror: reported.mirror,
+            sflow: reported.sflow.map(|collector| collector.to_string()),
+        }
+    };
+    let mut nodes: Vec<_> = state.tunnel_nodes().map(of_node).collect();
+    nodes.sort_by(|a, b| a.node.name.cmp(&b.node.name));
+    v1::Tunnels { encryption: encryption(state), mtu: mtu(state), nodes }
+}
+
+pub(super) fn warn(state: &State, out: &mut Warnings) {
+    if state.tunnel_encryption() != TunnelEncryption::On {
+        return;
+    }
+    if let Some(nodes) = names(state.nodes_without_wireguard().filter(|node| node.tunnels.is_some())) {
+        let message = format!(
+            "tunnels are encrypted, and there is no WireGuard on {nodes}: VMs there reach no other server's"
+        );
+        let remedy =
+            format!("{INSTALL}. Or switch the whole city to clear text: scpctl network encryption off");
+        out.add("no_wireguard", message, remedy).critical();
+    }
+    if let Some(nodes) = unconfirmed(state) {
+        let message = format!("the encryption of tunnels is not confirmed by {nodes}");
+        out.add("tunnels_unconfirmed", message, "Wait a few seconds. If it stays: scpctl node list");
+    }
+}
+
+pub(super) fn note(state: &State) -> Option<&'static str> {
+    let has_tunnels = state.nodes.len() > 1 && state.resources_of(Kind::Port).next().is_some();
+    let can_encrypt = state.tunnel_nodes().next().is_some() && without_wireguard(state).is_none();
+    let is_copied =
+        |node: &Node| node.tunnels.as_ref().is_some_and(|it| it.mirror.is_some() || it.sflow.is_some());
+    match state.tunnel_encryption() {
+        TunnelEncryption::On => state.nodes.values().any(is_copied).then_some(
+            "some servers copy the traffic of VMs in clear text to a mirror port or by sFlow: scpctl network encryption",
+        ),
+        _ if !has_tunnels => None,
+        TunnelEncryption::Off | TunnelEncryption::Undecided if can_encrypt => {
+            Some("traffic between VMs on different servers is not encrypted: scpctl network encryption on")
+        }
+        TunnelEncryption::Off | TunnelEncryption::Undecided => {
+            Some("traffic between VMs on different servers is not encrypted: restrict access to the servers' network")
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! API views of backups in partner cities, and the warnings about them.
+
+use std::collections::BTreeSet;
+
+use scp_cluster::vault::{Listing, STATE, StoredBackup};
+use scp_model::{
+    Kind, Name, ResourceKey, Subject, Timestamp,
+    outside::{CopyContent, CopyPlace},
+    resource::Spec,
+    vault::{HostedVault, Vault, VaultFailure, VaultRun},
+};
+use scp_state::State;
+
+use super::{
+    Names, node_reference, project_reference,
+    warnings::{Warnings, named, plural},
+};
+use crate::v1;
+
+pub(crate) fn vault(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> v1::Vault {
+    let left_out = state.left_out_of_vault(partner, now).into_iter();
+    v1::Vault {
+        partner: partner.to_string(),
+        every_s: vault.settings.every_s,
+        keep_s: vault.settings.keep_s,
+        classes: vault.settings.classes.iter().map(ToString::to_string).collect(),
+        backup_due: vault.is_backup_due(now),
+        backup_requested: vault.backup_request.is_some(),
+        restore_due: vault.restore_request.is_some(),
+        complete_at: vault.complete_at.map(Into::into),
+        left_out: left_out
+            .map(|(project, why)| v1::LeftOutProject { project: project_reference(state, project), why })
+            .collect(),
+        last_backup: vault.last_backup.as_ref().map(|it| run(state, it)),
+        last_restore: vault.last_restore.as_ref().map(|it| run(state, it)),
+    }
+}
+
+fn run(state: &State, run: &VaultRun) -> v1::VaultRun {
+    v1::VaultRun {
+        started_at: run.started_at.into(),
+        ended_at: run.ended_at.into(),
+        objects: run.objects,
+        bytes: run.bytes,
+        failed: run.failed,
+        failures: run.failures.iter().map(|it| failure(state, it)).collect(),
+    }
+}
+
+fn failure(state: &State, VaultFailure { subject, why }: &VaultFailure) -> String {
+    match subject {
+        None => why.clone(),
+        Some(Subject::City) => format!("the city's state: {why}"),
+        Some(subject) => {
+            let project = state.project_of(*subject).map(|it| project_reference(state, it).name);
+            format!(
+                "{}{}: {why}",
+                state.title(*subject),
+                project.map(|it| format!(" of {it}")).unwrap_or_default()
+            )
+        }
+    }
+}
+
+pub(crate) fn hosted(state: &State, city: &Name, vault: &HostedVault, now: Timestamp) -> v1::HostedVault {
+    v1::HostedVault {
+        city: city.to_string(),
+        node: node_reference(state, vault.node),
+        quota_bytes: vault.quota_bytes,
+        max_keep_s: vault.keep_s_max,
+        in_force: state.vault_treaty(city, now).is_ok_and(|(_, treaty)| treaty.city == vault.city),
+    }
+}
+
+/// `owner`: the state of the city whose backups they are, if that is this one.
+pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultContents {
+    let backup = |&StoredBackup { record, stored_at, count }: &StoredBackup| {
+        let find = |kind| owner?.resources.get(&ResourceKey { kind, id: record.object });
+        let resource = find(Kind::Volume).or_else(|| find(Kind::Database));
+        let kind = match resource.map(|it| &it.spec) {
+            None if record.object == STATE => "state",
+            None => "data",
+            Some(Spec::Volume(volume)) if volume.share.is_some() => "share",
+            Some(spec) => spec.kind().word(),
+        };
+        v1::VaultBackup {
+            kind: kind.into(),
+            id: record.object.to_string(),
+            name: resource.map(|it| it.name.to_string()),
+            project: owner
+                .zip(resource.and_then(|it| it.project))
+                .map(|(state, id)| project_reference(state, id)),
+            at: record.at.into(),
+            stored_at: stored_at.into(),
+            until: record.until.into(),
+            count,
+        }
+    };
+    let backups = listing.newest.iter().map(backup).collect();
+    v1::VaultContents { used_bytes: listing.used_bytes, quota_bytes: listing.quota_bytes, backups }
+}
+
+pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
+    for (partner, vault) in &state.residency.vaults {
+        let since = vault.complete_at.map_or("there is no complete one yet".into(), |at| {
+            format!("the last complete one is from {}", v1::Time(at))
+        });
+        let remedy = format!("Fix that, then: scpctl backup vault run {partner} --wait");
+        let last = vault.last_backup.as_ref();
+        if let Some((last, first)) = last.and_then(|it| Some((it, it.failures.first()?))) {
+            let why = match names {
+                Names::Told => failure(state, first),
+                Names::Withheld => plural(last.failed, "failure"),
+            };
+            let message = format!("the backup in {partner} failed, and {since}: {why}");
+            out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
+        } else if vault.is_overdue(now) {
+            let message = format!("the backup in {partner} is overdue: {since}");
+            out.add("partner_backup_overdue", message, "See its progress: scpctl backup vault list")
+                .about(partner);
+        }
+        warn_of_dropped(state, partner, now, names, out);
+    }
+    for (city, vault) in &state.residency.hosted_vaults {
+        if !state.nodes.contains_key(&vault.node) && state.vault_treaty(city, now).is_ok() {
+            let message = format!("the backups of {city} were on a server that was removed");
+            let remedy = format!(
+                "Inform that city, and start a new vault: scpctl backup vault host {city} --quota SIZE"
+            );
+            out.add("hosted_vault_lost", message, remedy).about(city);
+        }
+    }
+}
+
+/// Projects that were sent before and no longer may be, for example because a legal basis has ended.
+fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, out: &mut Warnings) {
+    if state.vault_treaty(partner, now).is_err() {
+        return;
+    }
+    let sent = state.outside_copies().filter_map(|(_, copy)| match (copy.content, &copy.place) {
+        (CopyContent::Object(Subject::Project(id)), CopyPlace::Vault { name, .. }) if name == partner => {
+            Some(id)
+        }
+        _ => None,
+    });
+    let dropped: BTreeSet<_> = sent
+        .filter(|id| {
+            !state.is_being_erased(*id)
+                && state.bars_from_vault(partner, Subject::Project(*id), now).is_some()
+        })
+        .filter_map(|id| state.tenancy.projects.get(&id))
+        .map(|project| names.of(&project.name, project.id))
+        .collect();
+    if !dropped.is_empty() {
+        let projects = named(&Vec::from_iter(dropped));
+        let message = format!("these projects are no longer backed up in {partner}: {projects}");
+        out.add("partner_backup_stopped", message, "See why: scpctl backup vault list").about(partner);
+    }
+}

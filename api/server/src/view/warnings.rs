@@ -1,0 +1,338 @@
+//! Collects warnings from the state, from the nodes' own reports and from their reachability. `status` shows the warnings,
+//! and alerts send them to the configured destinations (`scpctl alert list`).
+
+use std::fmt::Display;
+
+use scp_cluster::{Agreement, ServerCopy};
+use scp_model::{
+    Kind, NodeId, Timestamp,
+    image::Image,
+    node::{Compute, Liveness, Node},
+    vm::{Vm, VmPhase},
+};
+use scp_state::State;
+
+use super::{
+    Names, access, app_notices, backups, clocks, contacts, databases, disks, drain, redundancy, release,
+    residency,
+    status::{Quorum, Seen, grace_left_ms},
+};
+use crate::{health, v1};
+
+/// A VM that has waited this long for a node is worth a warning.
+const PENDING_MS_MAX: u64 = 30_000;
+/// Starts that failed in a row; a server that was just started may need several.
+const FAILURES_MIN: u32 = 3;
+/// A server with much memory needs many minutes to boot.
+const REBOOTED_WITHIN_MS: u64 = 15 * 60_000;
+/// Warnings of one kind are summed up beyond this many.
+pub(super) const WARNINGS_EACH: usize = 20;
+/// So many things are named in one warning.
+const NAMED_MAX: usize = 3;
+
+pub(super) fn plural(count: u64, word: &str) -> String {
+    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The first of them, and how many more there are.
+pub(super) fn named(names: &[String]) -> String {
+    let (first, more) = names.split_at(names.len().min(NAMED_MAX));
+    let first = first.join(", ");
+    if more.is_empty() { first } else { format!("{first} and {} more", more.len()) }
+}
+
+#[derive(Default)]
+pub(super) struct Warnings {
+    pub(super) list: Vec<v1::Warning>,
+    /// What does not work, for the sentence.
+    pub(super) failures: Vec<String>,
+}
+
+/// A warning that was just added.
+pub(super) struct Added<'a>(&'a mut Warnings);
+
+impl Warnings {
+    pub(super) fn add(&mut self, code: &str, message: String, remedy: impl Into<String>) -> Added<'_> {
+        let (id, remedy) = (code.to_owned(), Some(remedy.into()));
+        self.list.push(v1::Warning { code: code.to_owned(), message, remedy, id, ..Default::default() });
+        Added(self)
+    }
+}
+
+impl Added<'_> {
+    fn it(&mut self) -> &mut v1::Warning {
+        self.0.list.last_mut().expect("it was just added")
+    }
+
+    /// There may be others of its kind, about something else.
+    pub(super) fn about(mut self, what: impl Display) -> Self {
+        let it = self.it();
+        it.id = format!("{}:{what}", it.code);
+        self
+    }
+
+    /// It is the same matter as another warning's.
+    pub(super) fn known_as(mut self, id: String) -> Self {
+        self.it().id = id;
+        self
+    }
+
+    pub(super) fn since(mut self, at: Option<Timestamp>) -> Self {
+        self.it().since = at.map(Into::into);
+        self
+    }
+
+    pub(super) fn critical(mut self) -> Self {
+        self.it().severity = v1::Severity::Critical;
+        self
+    }
+
+    /// Critical, and the city counts as degraded by it.
+    pub(super) fn failure(self, in_short: String) -> Self {
+        let added = self.critical();
+        added.0.failures.push(in_short);
+        added
+    }
+}
+
+/// What needs a look, the most important first.
+pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen) -> Warnings {
+    let state = &state.at(seen.at);
+    let mut out = Warnings::default();
+    if quorum == Quorum::Missed {
+        no_quorum(state, agreement, seen, &mut out);
+    }
+    down_warnings(state, seen, &mut out);
+    super::maintenance::warn(state, seen.at, &mut out);
+    contacts::warn(state, quorum, seen, &mut out);
+    seen.copies.iter().for_each(|copy| copy_warning(state, *copy, &mut out));
+    node_warnings(state, agreement, &mut out);
+    super::tunnels::warn(state, &mut out);
+    super::audit::warn(state, &mut out);
+    clocks::warn(state, seen, &mut out);
+    disks::warn(state, seen, &mut out);
+    super::server_health::warn(state, seen, &mut out);
+    databases::warn(state, seen.names, &mut out);
+    redundancy::warn(state, seen, &mut out);
+    app_notices::warn(state, seen.names, &mut out);
+    super::runtimes::warn(state, seen.names, &mut out);
+    super::services::warn(&seen.services, seen.names, &mut out);
+    backups::warn(state, seen.names, &mut out);
+    super::vaults::warn(state, seen.at, seen.names, &mut out);
+    access::warn(state, seen.names, &mut out);
+    for (place, (code, message)) in residency::matters(state, seen.at).into_iter().enumerate() {
+        out.add(code, message, "See what is where: scpctl where").about(place);
+    }
+    super::outside::warn(state, seen.at, &mut out);
+    super::approvals::warn(state, seen.at, seen.names, &mut out);
+    super::erasure::warn(state, seen.at, &mut out);
+    super::federation::warn_of_links(state, seen, &mut out);
+    super::federation::warn_of_countries(state, &mut out);
+    image_warnings(state, &mut out);
+    vm_warnings(state, seen.names, &mut out);
+    drain_warnings(state, seen, &mut out);
+    spare_room_warning(state, seen, &mut out);
+    out
+}
+
+fn name_of(state: &State, id: NodeId) -> String {
+    state.nodes.get(&id).map_or(id.to_string(), |node| node.profile.name.to_string())
+}
+
+fn no_quorum(state: &State, agreement: &Agreement, seen: &Seen, out: &mut Warnings) {
+    let silent = |id: &&NodeId| {
+        let counts_as_down = state.nodes.get(*id).is_some_and(|node| !node.is_up());
+        counts_as_down || !seen.answers(**id)
+    };
+    let silent: Vec<String> = agreement.voters.iter().filter(silent).map(|id| name_of(state, *id)).collect();
+    let message = match silent.len() {
+        0 => "the voters have no quorum".to_owned(),
+        _ => format!("the voters have no quorum; no answer from {}", named(&silent)),
+    };
+    out.add("no_quorum", message, "Bring back a majority of the voters: scpctl node list --stale").critical();
+}
+
+fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
+    let down = state.nodes.values().filter_map(|node| match node.liveness {
+        Liveness::Up => None,
+        Liveness::Down { since, .. } => Some((node, since)),
+    });
+    for (node, since) in down.take(WARNINGS_EACH) {
+        let name = &node.profile.name;
+        let left_ms = grace_left_ms(node, seen.at).filter(|_| seen.servers_there.contains(&node.id));
+        let (message, remedy) = match left_ms {
+            Some(left_ms) => {
+                let left = health::duration_ms(left_ms);
+                let message = format!(
+                    "scpd does not answer on {name}, but the server does: its VMs keep running, and fail over in \
+                     {left}"
+                );
+                (message, format!("On {name}: systemctl restart scpd"))
+            }
+            None => (format!("node {name} is down"), down_remedy(state, node, seen)),
+        };
+        out.add("node_down", message, remedy).about(name).since(Some(since)).critical();
+    }
+}
+
+/// Removal cannot be undone, so it is mentioned only after a reboot would have ended, and with what it loses.
+fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
+    let name = &node.profile.name;
+    let check = format!("Check the power and the cables of {name}, and start it; it rejoins automatically.");
+    let only_here = drain::only_copies(state, node.id, seen.names);
+    let is_recent =
+        matches!(node.liveness, Liveness::Down { since, .. } if seen.at.since_ms(since) < REBOOTED_WITHIN_MS);
+    let (data, remove) = (named(&only_here), format!("scpctl node remove {name} --force"));
+    match (only_here.is_empty(), is_recent || has_only_replica(state, node.id)) {
+        (true, true) => check,
+        (false, true) => format!("{check} Only {name} has the current data of {data}."),
+        (true, false) => format!(
+            "{check} If it will never return, remove it; other servers have its volumes and databases: {remove}"
+        ),
+        (false, false) => format!("{check} If it will never return, removing it loses {data}: {remove}"),
+    }
+}
+
+/// `node remove` refuses such a node.
+fn has_only_replica(state: &State, node: NodeId) -> bool {
+    let mut volumes = state.resources_of(Kind::Volume).filter(|volume| !volume.is_trashed());
+    volumes.any(|volume| state.is_only_copy(volume.id, node))
+}
+
+fn copy_warning(state: &State, copy: ServerCopy, out: &mut Warnings) {
+    match copy {
+        ServerCopy::Second { node, first, second } => {
+            let name = name_of(state, node);
+            out.add(
+                "second_server",
+                format!("two servers claim to be {name}, at {first} and at {second}; the second is excluded"),
+                "Switch the second off. Making it a server of its own erases all its replicas, databases and backups; on it: systemctl stop scpd; rm -r /var/lib/scp; systemctl start scpd; then join it",
+            ).about(name)
+        }
+        ServerCopy::Old { node, has, is_level: true, .. } => {
+            let name = name_of(state, node);
+            out.add(
+                "old_copy_mended",
+                format!(
+                    "{name} started with an outdated Raft log (was its disk restored?) and has resynced ({has} changes)"
+                ),
+                "If nobody restored it on purpose, check its disk.",
+            )
+            .about(name)
+        }
+        ServerCopy::Old { node, has, confirmed, is_level: false } => {
+            let of = confirmed.map_or(String::new(), |confirmed| format!(" of {confirmed}"));
+            let name = name_of(state, node);
+            out.add(
+                "old_copy",
+                format!("{name} started with an outdated Raft log ({has}{of} changes) and does not vote yet"),
+                "Wait: it resyncs as soon as the other voters are up. See who is missing: scpctl node list",
+            )
+            .about(name)
+        }
+    };
+}
+
+fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
+    let up = state.nodes_up().count();
+    if up >= 3 && agreement.voters.len() < 3 {
+        let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
+        out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
+    }
+    // Where compute is switched off, somebody wanted it so: nothing to look at.
+    let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
+    for node in state.nodes_up().filter(failed).take(WARNINGS_EACH) {
+        let name = &node.profile.name;
+        let message = format!("node {name} runs no VMs");
+        out.add("no_compute", message, format!("See why: scpctl node show {name}")).about(name);
+    }
+    for node in state.nodes.values().filter(|node| !node.orphans.is_empty()).take(WARNINGS_EACH) {
+        let name = &node.profile.name;
+        let message = format!(
+            "node {name} has {} that the city does not manage",
+            plural(node.orphans.len() as u64, "instance")
+        );
+        out.add("orphans", message, format!("See them: scpctl node show {name}")).about(name);
+    }
+    for (name, message, remedy) in release::behind(state, state.time).into_iter().take(WARNINGS_EACH) {
+        out.add("mixed_releases", message, remedy).about(name);
+    }
+}
+
+fn image_warnings(state: &State, out: &mut Warnings) {
+    let held_by = |holders: usize| {
+        let stored = state.compute.images.values().filter(|image| image.pending.is_none());
+        let found = stored.filter(move |image: &&Image| image.holders().count() == holders);
+        found.map(|image| image.name.to_string()).collect::<Vec<_>>()
+    };
+    let lost = held_by(0);
+    if !lost.is_empty() {
+        let message = format!("{} on no node: {}", plural(lost.len() as u64, "image"), named(&lost));
+        let remedy = "Bring back a node that has them, or upload them again: scpctl image list";
+        out.add("image_unavailable", message, remedy).critical();
+    }
+    let alone = if state.nodes.len() > 1 { held_by(1) } else { Vec::new() };
+    if !alone.is_empty() {
+        let message = format!("{} on one node only: {}", plural(alone.len() as u64, "image"), named(&alone));
+        let remedy = "Wait: they are being copied. If it stays: scpctl image list";
+        out.add("image_under_replicated", message, remedy);
+    }
+}
+
+fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
+    let late = |phase: VmPhase, ms: u64| {
+        let late = move |vm: &&Vm| vm.status.phase == phase && state.time.since_ms(vm.status.since) >= ms;
+        state.compute.vms.values().filter(late).collect::<Vec<_>>()
+    };
+    let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
+    let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
+    let since = |vms: &[&Vm]| vms.iter().map(|vm| vm.status.since).min();
+    let pending = late(VmPhase::Pending, PENDING_MS_MAX);
+    if let Some(first) = pending.first() {
+        let message = format!("{} without a node: {}", plural(pending.len() as u64, "VM"), names(&pending));
+        let remedy = format!("See why: scpctl explain {}", name(first));
+        out.add("vm_pending", message, remedy).since(since(&pending)).critical();
+    }
+    let crashed = late(VmPhase::Crashed, 0);
+    if !crashed.is_empty() {
+        let message = format!("{} crashed: {}", plural(crashed.len() as u64, "VM"), names(&crashed));
+        let remedy = "See them: scpctl vm list --phase crashed";
+        out.add("vm_crashed", message, remedy).since(since(&crashed)).critical();
+    }
+    let fails = |vm: &&Vm| match vm.status.phase {
+        VmPhase::Bound | VmPhase::Starting | VmPhase::Stopping | VmPhase::Deleting => {
+            vm.status.failures >= FAILURES_MIN && vm.status.message.is_some()
+        }
+        VmPhase::Pending | VmPhase::Running | VmPhase::Stopped | VmPhase::Crashed => false,
+    };
+    for vm in state.compute.vms.values().filter(fails).take(WARNINGS_EACH) {
+        let (name, status) = (name(vm), &vm.status);
+        let why = shown.words(status.message.as_deref().unwrap_or_default());
+        let message = format!("VM {name} failed {} times in a row; last error: {why}", status.failures);
+        let remedy = format!("See where it is and why: scpctl explain {name}");
+        out.add("vm_failing", message, remedy).about(vm.id).since(Some(status.since)).critical();
+    }
+}
+
+/// Nodes that are to become empty and cannot.
+fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
+    for (node, staying) in &seen.stuck_drains {
+        let name = name_of(state, *node);
+        let all = staying.iter().filter_map(|it| {
+            let (kind, unit) = drain::reference(state, it.unit, seen.names)?;
+            Some(format!("{kind} {} stays: {}", unit.name, seen.names.words(&it.why)))
+        });
+        let message = format!("the drain of {name} cannot end: {}", named(&all.collect::<Vec<_>>()));
+        let remedy = format!("Free capacity elsewhere, or end the drain: scpctl node uncordon {name}");
+        out.add("drain_stuck", message, remedy).about(name);
+    }
+}
+
+/// The city would go on agreeing without a node, but could not start all of its VMs elsewhere.
+fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
+    let Some((node, vm)) = seen.without_spare_room else { return };
+    let Some(vm) = state.compute.vms.get(&vm) else { return };
+    let (node, vm) = (name_of(state, node), seen.names.of(&vm.spec.name, vm.id));
+    let message = format!("if {node} is lost, the other servers lack the capacity for VM {vm}");
+    out.add("no_spare_room", message, "Shrink VMs, or add a server: scpctl token create");
+}

@@ -1,0 +1,25 @@
+//! The HTTP server as a node runs it.
+
+use std::sync::Arc;
+
+use axum::Router;
+use scp_cluster::Cluster;
+#[cfg(fuzzing)]
+pub use scp_server::fuzz;
+pub use scp_server::{
+    Action, Bundle, Claims, Code, Denial, FromCity, Identity, Options, PasswordCost, Scope, TOKEN_CHARACTERS,
+    Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, release_node, seen_here,
+};
+
+/// One node's API: a router for the network and one for the local socket, over the same bounds.
+pub type Api = scp_server::Api<scp_openstack::OpenStack>;
+
+/// The API of a node, for its HTTPS listener.
+pub fn router(cluster: Arc<dyn Cluster>, options: Options) -> Router {
+    Api::new(cluster, options).router()
+}
+
+/// The API of a node, for its local socket.
+pub fn router_local(cluster: Arc<dyn Cluster>, options: Options) -> Router {
+    Api::new(cluster, options).router_local()
+}

@@ -1,0 +1,237 @@
+//! Runs a program to its end, always with a [`Limit`]. Daemons are started by [`crate::process`].
+//!
+//! At its limit, the program is killed with all its descendants, and the error has the kind `TimedOut`.
+
+use std::{
+    fs, io,
+    process::{Output, Stdio},
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, Command};
+
+/// The periods in a row for which a program may only wait for its disk, as in one `fsync` of gigabytes.
+const DISK_WAITS_MAX: u32 = 12;
+
+#[derive(Debug, Clone, Copy)]
+pub enum Limit {
+    /// The program ends within this time.
+    Deadline(Duration),
+    /// The program may take any time, but it or a descendant reads, writes or computes in each period of this length.
+    Stall(Duration),
+}
+
+impl Limit {
+    /// For any program that does its work itself. One that waits for a server needs a check of that server.
+    pub const PROGRESS: Self = Self::Stall(Duration::from_secs(300));
+
+    fn period(self) -> Duration {
+        let (Self::Deadline(period) | Self::Stall(period)) = self;
+        period
+    }
+}
+
+/// Returns the standard output. An error has the program's own message. Dropping the future kills the program.
+pub async fn run(command: &mut Command) -> io::Result<String> {
+    let result = output(command.kill_on_drop(true), Limit::PROGRESS).await;
+    text(command.as_std(), result)
+}
+
+/// Runs the program without input, and captures what it prints.
+pub async fn output(command: &mut Command, limit: Limit) -> io::Result<Output> {
+    wait(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?, limit).await
+}
+
+/// Waits for a program, and captures those of its outputs that are pipes.
+pub async fn wait(child: Child, limit: Limit) -> io::Result<Output> {
+    let mut watch = Watch::new(child.id().unwrap_or_default(), limit);
+    let mut ended = std::pin::pin!(child.wait_with_output());
+    loop {
+        match tokio::time::timeout(limit.period(), &mut ended).await {
+            Ok(output) => return output,
+            Err(_) => watch.end_period()?,
+        }
+    }
+}
+
+/// The same functions for threads without a runtime. The program starts in the calling thread's namespaces.
+pub mod blocking {
+    use std::{
+        io,
+        process::{Child, Command, Output, Stdio},
+        sync::mpsc::{self, RecvTimeoutError},
+    };
+
+    use super::{Limit, Watch, text};
+
+    pub fn run(command: &mut Command) -> io::Result<String> {
+        let result = output(command, Limit::PROGRESS);
+        text(command, result)
+    }
+
+    pub fn output(command: &mut Command, limit: Limit) -> io::Result<Output> {
+        wait(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?, limit)
+    }
+
+    pub fn wait(child: Child, limit: Limit) -> io::Result<Output> {
+        let mut watch = Watch::new(child.id(), limit);
+        let (done, ended) = mpsc::channel();
+        std::thread::Builder::new().spawn(move || drop(done.send(child.wait_with_output())))?;
+        loop {
+            match ended.recv_timeout(limit.period()) {
+                Ok(output) => return output,
+                Err(RecvTimeoutError::Timeout) => watch.end_period()?,
+                Err(error @ RecvTimeoutError::Disconnected) => return Err(io::Error::other(error)),
+            }
+        }
+    }
+}
+
+fn text(command: &std::process::Command, result: io::Result<Output>) -> io::Result<String> {
+    let program = command.get_program().display();
+    let output =
+        result.map_err(|error| io::Error::new(error.kind(), format!("cannot run {program}: {error}")))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    let message = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
+    Err(io::Error::other(format!("{program} failed ({}): {message}", output.status)))
+}
+
+/// What a process and the children that it has reaped have done so far.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Work {
+    /// `rchar` and `wchar` in proc(5).
+    pub bytes: u64,
+    /// `utime`, `stime`, `cutime` and `cstime`.
+    pub ticks: u64,
+}
+
+impl Work {
+    pub fn of(pid: u32) -> Option<Self> {
+        Process::read(pid).map(|process| process.work())
+    }
+}
+
+struct Process {
+    pid: u32,
+    parent: u32,
+    name: String,
+    waits_for_disk: bool,
+    ticks: u64,
+}
+
+impl Process {
+    fn read(pid: u32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let (name, fields) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        Some(Self {
+            pid,
+            parent: fields.split(' ').nth(1)?.parse().ok()?,
+            name: name.to_owned(),
+            waits_for_disk: fields.starts_with('D'),
+            ticks: fields.split(' ').skip(11).take(4).filter_map(|it| it.parse::<u64>().ok()).sum(),
+        })
+    }
+
+    fn work(&self) -> Work {
+        let io = fs::read_to_string(format!("/proc/{}/io", self.pid)).unwrap_or_default();
+        let bytes = io.split_whitespace().filter_map(|it| it.parse::<u64>().ok()).take(2).sum();
+        Work { bytes, ticks: self.ticks }
+    }
+
+    /// A child of this process, and then its descendants. Empty if it was reaped: its pid may be another's.
+    fn family(child: u32) -> Vec<Self> {
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let mut others: Vec<Self> =
+            entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?)).collect();
+        let mut family: Vec<Self> =
+            others.extract_if(.., |it| it.pid == child && it.parent == std::process::id()).collect();
+        let mut next = 0;
+        while let Some(parent) = family.get(next).map(|it| it.pid) {
+            family.extend(others.extract_if(.., |it| it.parent == parent));
+            next += 1;
+        }
+        family
+    }
+}
+
+struct Watch {
+    pid: u32,
+    limit: Limit,
+    /// The work of each process at the end of the last period. Most programs end within the first, and are never examined.
+    before: Vec<Work>,
+    disk_waits: u32,
+}
+
+impl Watch {
+    fn new(pid: u32, limit: Limit) -> Self {
+        Self { pid, limit, before: Vec::new(), disk_waits: 0 }
+    }
+
+    /// Kills the program if it has reached its limit.
+    fn end_period(&mut self) -> io::Result<()> {
+        let family = Process::family(self.pid);
+        let limit = self.limit;
+        let why = match limit {
+            Limit::Stall(_) if self.is_working(&family) => return Ok(()),
+            Limit::Stall(_) => "made no progress for",
+            Limit::Deadline(_) => "did not end within",
+        };
+        for pid in family.iter().filter_map(|it| Pid::from_raw(it.pid.try_into().ok()?)) {
+            // It may just have ended.
+            let _ = kill_process(pid, Signal::KILL);
+        }
+        let (name, seconds) = (family.first().map_or("it", |it| &it.name), self.limit.period().as_secs());
+        Err(io::Error::new(io::ErrorKind::TimedOut, format!("{name} {why} {seconds} s, and was killed")))
+    }
+
+    fn is_working(&mut self, family: &[Process]) -> bool {
+        let before = std::mem::replace(&mut self.before, family.iter().map(Process::work).collect());
+        if before != self.before {
+            self.disk_waits = 0;
+            return true;
+        }
+        self.disk_waits += 1;
+        self.disk_waits <= DISK_WAITS_MAX && family.iter().any(|it| it.waits_for_disk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PERIOD: Duration = Duration::from_millis(500);
+
+    fn shell(script: &str) -> std::process::Command {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", script]);
+        command
+    }
+
+    #[tokio::test]
+    async fn a_stalled_program_is_killed_with_its_descendants() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut stalled = Command::from(shell("exec flock lock sleep 600"));
+        let error = output(stalled.current_dir(&dir), Limit::Stall(PERIOD)).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(error.to_string().starts_with("flock made no progress"), "{error}");
+        // The lock is free only when `sleep` has ended too.
+        blocking::run(shell("flock --timeout 60 lock true").current_dir(&dir)).unwrap();
+    }
+
+    #[test]
+    fn a_program_whose_descendant_works_outlives_a_stall_limit_and_no_deadline() {
+        let script = "timeout 3 sha256sum /dev/zero; echo done";
+        assert_eq!(blocking::output(&mut shell(script), Limit::Stall(PERIOD)).unwrap().stdout, b"done\n");
+        let error = blocking::output(&mut shell(script), Limit::Deadline(PERIOD)).unwrap_err();
+        assert!(error.to_string().starts_with("sh did not end within"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_failure_has_the_message_of_the_program() {
+        let error = run(&mut shell("echo no room >&2; exit 3").into()).await.unwrap_err();
+        assert_eq!(error.to_string(), "sh failed (exit status: 3): no room");
+    }
+}

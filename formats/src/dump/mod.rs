@@ -1,0 +1,367 @@
+//! Turns a database dump from another server into SQL that a managed database accepts.
+//!
+//! ```text
+//! file ─▶ container: unzip, decompress ─▶ script: split ─▶ postgres | mariadb: adapt ─▶ psql | mariadb
+//!                                                   └─▶ ending: is it complete?
+//! ```
+//!
+//! # Guarantees
+//! - Data is never changed: rules do not see the values of an `INSERT` or the rows of a `COPY`.
+//! - [`translate`] fails for a truncated dump. It streams, so callers run it once without output before they send anything.
+//! - Line numbers are preserved, so an engine's error refers to the line of the original SQL.
+//!
+//! # Caveats
+//! Uncompressed SQL without a known header cannot be recognised as truncated if it was cut between two statements.
+
+mod container;
+mod ending;
+mod large;
+pub mod lexer;
+mod mariadb;
+mod postgres;
+mod program;
+pub(crate) mod script;
+mod statement;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write},
+    path::Path,
+};
+
+pub use self::container::read as unpack;
+pub use self::program::{postgres_program, program_name};
+use self::{
+    ending::Endings,
+    script::{Piece, Script},
+    statement::Statement,
+};
+
+/// MariaDB's own databases in a dump of a whole server.
+const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Engine {
+    Postgres,
+    MariaDb,
+}
+
+impl Engine {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Postgres => "PostgreSQL",
+            Self::MariaDb => "MariaDB",
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Options {
+    pub engine: Engine,
+    /// The database to take from a dump that has several.
+    pub only: Option<String>,
+    /// The ending may be missing, because somebody edited the dump.
+    pub is_edited: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Report {
+    /// What was adapted, and how often.
+    pub notes: BTreeMap<String, usize>,
+    /// The PostgreSQL extensions that the dump creates.
+    pub extensions: BTreeSet<String>,
+}
+
+impl Report {
+    fn note(&mut self, note: impl Into<String>) {
+        *self.notes.entry(note.into()).or_default() += 1;
+    }
+}
+
+#[derive(Debug)]
+pub enum DumpError {
+    Read(io::Error),
+    Write(io::Error),
+    /// The input ends inside something that starts on this line.
+    Truncated {
+        line: u64,
+        inside: &'static str,
+    },
+    MissingEnding {
+        ending: &'static str,
+        line: u64,
+    },
+    Empty,
+    TooLong {
+        line: u64,
+    },
+    /// A client command that dumps do not contain.
+    Command {
+        line: u64,
+        name: String,
+    },
+    OtherEngine(Engine),
+    /// The dump has these databases, and the options do not select exactly one of them.
+    Databases(Vec<String>),
+    SeveralFiles(Vec<String>),
+    /// An unsupported container, and the command that writes its contents to standard output.
+    Packed {
+        format: &'static str,
+        unpack: &'static str,
+    },
+    NoPgRestore(io::Error),
+    /// The message of `pg_restore`.
+    Archive(String),
+}
+
+impl DumpError {
+    fn command(line: u64, text: &[u8]) -> Self {
+        let name =
+            String::from_utf8_lossy(text).chars().take_while(|c| !c.is_whitespace()).take(20).collect();
+        Self::Command { line, name }
+    }
+}
+
+/// What becomes of a statement or a client command.
+enum Action {
+    /// Send it, with its edits.
+    Keep,
+    /// Send it within this PL/pgSQL exception clause.
+    Try(String),
+    Replace(&'static str),
+    /// Leave it out, with this note for the user.
+    Omit(&'static str),
+    /// The following statements are for this database of the old server.
+    Use(String),
+}
+
+/// Writes the adapted SQL of a dump to `output`.
+pub fn translate(file: &Path, options: &Options, output: &mut dyn Write) -> Result<Report, DumpError> {
+    container::read(file, options.engine, &mut |input| translate_sql(input, options, output))
+}
+
+/// The same for SQL that is not compressed.
+pub fn translate_sql(
+    input: &mut dyn Read,
+    options: &Options,
+    output: &mut dyn Write,
+) -> Result<Report, DumpError> {
+    let mut translation = Translation {
+        script: Script::new(input, options.engine),
+        options,
+        output,
+        report: Report::default(),
+        endings: Endings::default(),
+        postgres: postgres::Rules::default(),
+        sequences: mariadb::Sequences::default(),
+        database: None,
+        databases: BTreeSet::new(),
+        has_content: false,
+    };
+    while translation.step()? {}
+    translation.finish()
+}
+
+struct Translation<'a> {
+    script: Script<'a>,
+    options: &'a Options,
+    output: &'a mut dyn Write,
+    report: Report,
+    endings: Endings,
+    postgres: postgres::Rules,
+    sequences: mariadb::Sequences,
+    /// The database that the dump selected last.
+    database: Option<String>,
+    /// The selected databases that have any content.
+    databases: BTreeSet<String>,
+    has_content: bool,
+}
+
+impl Translation<'_> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), DumpError> {
+        self.output.write_all(bytes).map_err(DumpError::Write)
+    }
+
+    /// Writes an empty line for each line that was consumed since `line`.
+    fn skip_from(&mut self, line: u64) -> Result<(), DumpError> {
+        (line..self.script.line).try_for_each(|_| self.write(b"\n"))
+    }
+
+    /// Translates one piece; false at the end of the input.
+    fn step(&mut self) -> Result<bool, DumpError> {
+        let (line, engine) = (self.script.line, self.options.engine);
+        let Some((piece, text)) = self.script.next_piece()? else { return Ok(false) };
+        match (piece, engine) {
+            (Piece::Blank, _) | (Piece::Delimiter, Engine::Postgres) => self.skip_from(line)?,
+            (Piece::Comment, _) => match self.endings.see_comment(&text, line) {
+                Some(other) if other != engine && !self.has_content => {
+                    return Err(DumpError::OtherEngine(other));
+                }
+                _ => {
+                    self.sequences.see_comment(&text);
+                    self.skip_from(line)?;
+                }
+            },
+            (Piece::Delimiter, Engine::MariaDb) => {
+                // The client recognises it only at the start of a line, and the caller may have used the first one.
+                let start: &[u8] = if line == 1 { b"\nDELIMITER " } else { b"DELIMITER " };
+                self.write(&[start, &self.script.delimiter].concat())?;
+            }
+            (Piece::Command, Engine::MariaDb) => return Err(DumpError::command(line, &text)),
+            (Piece::Command, Engine::Postgres) => match self.postgres.command(&text, line)? {
+                Action::Keep => self.write(&text)?,
+                Action::Use(database) => self.select(database),
+                Action::Try(_) | Action::Replace(_) | Action::Omit(_) => {}
+            },
+            (Piece::Statement, _) => self.statement(text, line)?,
+            (Piece::Interrupted, _) => {
+                return Err(DumpError::command(line, &self.script.next_line()?.unwrap_or_default()));
+            }
+            (Piece::Unterminated, _) if self.options.is_edited => {
+                self.statement([&text[..], b"\n"].concat(), line)?;
+            }
+            (Piece::Unterminated, _) => {
+                self.endings.check().map_err(|_| DumpError::Truncated { line, inside: "statement" })?;
+                return Err(DumpError::MissingEnding {
+                    ending: "the semicolon after the last statement",
+                    line,
+                });
+            }
+        }
+        Ok(true)
+    }
+
+    fn select(&mut self, database: String) {
+        self.report.note("left out the old database's name and settings");
+        self.database = Some(database);
+    }
+
+    fn is_in_system_database(&self) -> bool {
+        let is_system = self.database.as_deref().is_some_and(|name| SYSTEM_DATABASES.contains(&name));
+        is_system && self.options.engine == Engine::MariaDb
+    }
+
+    fn is_in_wanted_database(&self) -> bool {
+        match (&self.options.only, &self.database) {
+            (Some(only), Some(database)) => only == database,
+            _ => !self.is_in_system_database(),
+        }
+    }
+
+    fn action(&mut self, statement: &mut Statement) -> Action {
+        let is_wanted = self.is_in_wanted_database();
+        let mut discarded = Report::default();
+        let report = if is_wanted { &mut self.report } else { &mut discarded };
+        let action = match self.options.engine {
+            Engine::Postgres => self.postgres.adapt(statement, report),
+            Engine::MariaDb => match self.sequences.adapt(statement) {
+                Action::Keep => mariadb::adapt(statement, self.database.as_deref(), report),
+                other => other,
+            },
+        };
+        let is_session_state = statement.token_count() == 0
+            || statement.starts_any(&[
+                "SET|RESET|COMMIT",
+                "START TRANSACTION",
+                "SELECT pg_catalog . set_config",
+            ]);
+        if is_session_state || !matches!(action, Action::Keep | Action::Try(_)) {
+            return action;
+        }
+        if matches!(action, Action::Keep) && !self.is_in_system_database() {
+            self.databases.extend(self.database.clone());
+        }
+        self.has_content |= is_wanted;
+        if is_wanted { action } else { Action::Omit("left out other databases of the old server") }
+    }
+
+    fn statement(&mut self, text: Vec<u8>, line: u64) -> Result<(), DumpError> {
+        let (syntax, delimiter) = (self.script.syntax, self.script.delimiter.clone());
+        let mut statement = Statement::new(text, syntax);
+        self.endings.see_statement(&statement, line);
+        let action = self.action(&mut statement);
+        if statement.starts("COPY") && statement.find("FROM stdin").is_some() {
+            let command = matches!(action, Action::Keep).then(|| statement.into_text());
+            return self.copy(command, line);
+        }
+        if let Some(escapes) = backslash_escapes(&statement) {
+            self.script.syntax.backslash_escapes = escapes;
+        }
+        let text = match action {
+            Action::Keep if statement.is_insert() && syntax.engine == Engine::MariaDb => {
+                large::split(statement.into_text(), syntax, &delimiter)
+            }
+            Action::Keep => statement.into_text(),
+            Action::Try(clause) => postgres::tolerating(statement.into_text(), &clause),
+            Action::Replace(text) => [text, &"\n".repeat((self.script.line - line) as usize)].concat().into(),
+            Action::Omit(note) => {
+                self.report.note(note);
+                return self.skip_from(line);
+            }
+            Action::Use(database) => {
+                self.select(database);
+                return self.skip_from(line);
+            }
+        };
+        self.write(&text)?;
+        if text.trim_ascii().is_empty() { Ok(()) } else { self.write(&delimiter) }
+    }
+
+    /// Passes on the rows of a `COPY`, or skips them if there is no command. A `COPY` without rows is left out, because
+    /// `pg_dump` writes one for each table of an extension, which the owner may not write to.
+    fn copy(&mut self, mut command: Option<Vec<u8>>, line: u64) -> Result<(), DumpError> {
+        let truncated = || DumpError::Truncated { line, inside: "rows of a table" };
+        let rest_of_line = self.script.next_line()?.ok_or_else(truncated)?;
+        let mut is_sent = false;
+        loop {
+            let row = self.script.next_line()?.ok_or_else(truncated)?;
+            let is_end = matches!(&row[..], b"\\.\n" | b"\\.\r\n" | b"\\.");
+            if let Some(command) = command.take().filter(|_| !is_end) {
+                self.write(&[&command[..], b";\n"].concat())?;
+                is_sent = true;
+            }
+            if is_sent {
+                self.write(&row)?;
+            }
+            if is_end {
+                break;
+            }
+        }
+        match rest_of_line.trim_ascii() {
+            [] | [b'-', b'-', ..] if is_sent => Ok(()),
+            [] | [b'-', b'-', ..] => self.skip_from(line),
+            other => Err(DumpError::command(line, other)),
+        }
+    }
+
+    fn finish(mut self) -> Result<Report, DumpError> {
+        if !self.options.is_edited {
+            self.endings.check()?;
+        } else if self.endings.is_in_transaction() && self.options.engine == Engine::MariaDb {
+            self.write(&[b"\nCOMMIT", &self.script.delimiter[..]].concat())?;
+        }
+        let is_one_selected = match &self.options.only {
+            Some(only) => self.databases.contains(only),
+            None => self.databases.len() <= 1,
+        };
+        if !is_one_selected {
+            return Err(DumpError::Databases(self.databases.into_iter().collect()));
+        }
+        // A dump of an empty database has a header and an ending, and is valid.
+        if !self.has_content && !self.endings.has_seen_ending() {
+            return Err(DumpError::Empty);
+        }
+        Ok(self.report)
+    }
+}
+
+/// Whether backslashes are escapes in the strings that follow, if this statement decides that.
+fn backslash_escapes(statement: &Statement) -> Option<bool> {
+    if statement.starts("SET standard_conforming_strings =|TO ?") {
+        return Some(statement.name(3) == "off");
+    }
+    let at = statement.starts("SET").then(|| statement.find("sql_mode = ?"))??;
+    Some(!statement.name(at + 2).to_ascii_uppercase().contains("NO_BACKSLASH_ESCAPES"))
+}

@@ -242,7 +242,7 @@ mod tests {
         for right in ["demo --end", "demo --json volume --keep", "nightly --list", "mutants demo ready_s"] {
             assert!(parse_line(right).is_ok(), "{right}");
         }
-        for wrong in ["demo --end --keep", "fuzz --seconds 0", "on n1", "tset", "test quick", "chaos --x"] {
+        for wrong in ["demo --end --keep", "fuzz --seconds 0", "on n1", "tset", "test quack", "chaos --x"] {
             assert!(parse_line(wrong).is_err(), "{wrong}");
         }
     }

@@ -70,16 +70,19 @@ fn install(server: &mut Server) -> Result<()> {
 
 /// Both start on `n1`, whose processor has more than that of `n2`.
 fn create_guests(n1: &mut Server) -> Result<()> {
-    let wait = format!("--wait --timeout {WITHIN_S}");
     n1.type_in("scpctl image add /mnt/tiny.img --name tiny --wait")?;
     n1.type_in("scpctl flavor create mini --vcpus 1 --memory 256MiB --disk 1GiB")?;
-    n1.type_in(&format!("scpctl share create documents --size 64MiB {wait}"))?;
+    n1.type_in(&format!("scpctl share create documents --size 64MiB --wait --timeout {WITHIN_S}"))?;
     let address = n1.type_in("scpctl share show documents | grep -o '[0-9.]*:/ ' | cut -d : -f 1")?;
     n1.type_in(&format!("sed s/ADDRESS/{}/g /mnt/writer > writer", address.trim()))?;
     n1.type_in("scpctl node cordon n2")?;
-    n1.type_in(&format!("scpctl vm create desk --image tiny --flavor mini --clock local {wait}"))?;
+    n1.type_in(&format!(
+        "scpctl vm create desk --image tiny --flavor mini --clock local --wait --timeout {WITHIN_S}"
+    ))?;
     city::has_started(n1, "desk", 1)?;
-    n1.type_in(&format!("scpctl vm create office --image guest --flavor mini --user-data writer {wait}"))?;
+    n1.type_in(&format!(
+        "scpctl vm create office --image guest --flavor mini --user-data writer --wait --timeout {WITHIN_S}"
+    ))?;
     n1.type_in("scpctl node uncordon n2").map(drop)
 }
 

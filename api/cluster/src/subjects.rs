@@ -44,7 +44,7 @@ pub trait Consensus: Send + Sync + 'static {
     /// Changes whenever something was applied here; holds the applied index.
     fn applied(&self) -> watch::Receiver<u64>;
     fn agreement(&self) -> Agreement;
-    /// Who leads, as far as this node knows.
+    /// The Raft leader, as far as this node knows.
     fn leader(&self) -> Option<NodeId> {
         self.agreement().leader
     }
@@ -76,7 +76,7 @@ pub trait Nodes: Send + Sync + 'static {
     async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
     /// Sends a warning on trial to that address; why it was not taken.
     async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
-    /// Those of these nodes whose servers answer now, though `scpd` does not.
+    /// The given nodes whose servers answer now, although their `scpd` does not.
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
 }
 

@@ -11,7 +11,7 @@ use scp_model::{
     root::{RECIPES, RootSpec},
     sandbox::Power,
 };
-use scp_state::State;
+use scp_state::{State, apps::AppRecord};
 
 use super::{
     Names,
@@ -35,12 +35,22 @@ struct Service<'a> {
     has_failed: bool,
 }
 
+/// Whether the live release has an earlier root and no instance, as during the rollout of a persistent application.
+fn is_between_roots(state: &State, app: AppRecord<'_>) -> bool {
+    let live = app.status.live.filter(|live| app.status.web_of(*live).next().is_none());
+    live.and_then(|live| app.status.releases.get(&live)).is_some_and(|live| {
+        state.archive_for(&live.template.program).is_some_and(|newest| live.root != Some(newest))
+    })
+}
+
 fn services(state: &State) -> Vec<Service<'_>> {
     let requested = state.settings.update_requested_at.unwrap_or_default();
     let apps = state.apps().filter(|app| app.spec.power == Power::Running).filter_map(|app| {
-        let (is_outdated, last) = (state.is_app_outdated(app), app.status.releases.values().next_back()?);
-        let has_failed =
-            is_outdated && matches!(last.phase, ReleasePhase::Failed(_)) && last.created_at >= requested;
+        let last = app.status.releases.values().next_back()?;
+        let has_last_failed = matches!(last.phase, ReleasePhase::Failed(_)) && last.created_at >= requested;
+        let is_outdated = state.is_app_outdated(app)
+            || (app.status.next.is_some() || has_last_failed) && is_between_roots(state, app);
+        let has_failed = is_outdated && has_last_failed;
         Some(Service {
             resource: app.resource,
             root: app.spec.template.program.root_spec()?,

@@ -73,7 +73,7 @@ pub struct Release {
     pub template: Template,
     /// What instances run: the package, or the result of its build. None: it is not built yet.
     pub code: Option<ImageId>,
-    /// The revision of its [root](super::Program::root_spec). None: the city had none when the release was created.
+    /// The revision of its [root](super::Program::root_spec). None: the city had none when the release first started.
     pub root: Option<ImageId>,
     pub phase: ReleasePhase,
     pub created_at: Timestamp,

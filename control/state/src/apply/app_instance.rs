@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Epoch, Kind, Level, Name, NodeId, Rejection, ResourceId, ResourceKey, Unit,
+    Epoch, ImageId, Kind, Level, Name, NodeId, Rejection, ResourceId, ResourceKey, Unit,
     app::{
         InstanceKey,
         order::{InstanceFact, InstanceRun},
@@ -28,12 +28,9 @@ impl Change<'_> {
     pub(super) fn place_instance(&mut self, app: ResourceId, number: u64, job: Job, node: NodeId) {
         let (key, now) = (InstanceKey { app, epoch: Epoch(self.index) }, self.now());
         let port = self.without_events(|change| change.whole(|change| change.make_port(key, job)));
-        let template = &self.state.app(app).expect(KNOWN).status.releases.get(&number).expect(KNOWN).template;
-        let newest_root =
-            self.state.archive_for(&template.program).filter(|_| self.state.level >= Level::FOURTH);
+        let root = self.select_root(app, number, node);
         let status = self.app_status(app);
         let release = status.releases.get(&number).expect(KNOWN);
-        let root = release.root.or(newest_root);
         let takes = takes_of_instance(&release.template, job);
         let code = release.code.unwrap_or(release.template.package);
         let instance = Instance {
@@ -62,6 +59,24 @@ impl Change<'_> {
             Ok(port) => drop(self.state.derived.instance_ports.insert(port, key)),
             Err(why) => self.fail_instance(key, &format!("it has no port on its network: {why}"), None),
         }
+    }
+
+    /// The root of a new instance. A release that has started on the servers' packages stays on them wherever they serve: it
+    /// may need a package that the city's root lacks, and only a rollout can fail safely.
+    fn select_root(&mut self, app: ResourceId, number: u64, node: NodeId) -> Option<ImageId> {
+        let status = self.state.app(app).expect(KNOWN).status;
+        let release = status.releases.get(&number).expect(KNOWN);
+        if release.root.is_some() || self.state.level < Level::FOURTH {
+            return release.root;
+        }
+        let program = &release.template.program;
+        let newest = self.state.archive_for(program);
+        if status.next == Some(number) && status.instances.values().all(|it| it.release != number) {
+            self.app_status(app).releases.get_mut(&number).expect(KNOWN).root = newest;
+            return newest;
+        }
+        let is_served = self.state.nodes.get(&node).is_some_and(|it| it.app_support.serves(program));
+        newest.filter(|_| !is_served)
     }
 
     /// For an instance's port: the ports of a cron job that runs every minute would push all other events out.

@@ -11,5 +11,6 @@ mod properties;
 mod queries;
 mod residency;
 mod retired_ids;
+mod roots;
 mod support;
 mod trash;

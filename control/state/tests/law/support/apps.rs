@@ -94,7 +94,9 @@ pub fn planned(world: &mut World, line: &Line<'_>) -> Option<Command> {
 /// `report NODE runtimes`, and `report NODE instance APP RELEASE JOB healthy`.
 pub fn report(world: &mut World, line: &Line<'_>) -> Option<Report> {
     if line.subject(1) == "runtimes" {
-        let runtimes = [(Runtime::Static, "1".into()), (Runtime::Oci, "1".into())].into();
+        let mut runtimes =
+            BTreeMap::from([(Runtime::Static, "1".to_owned()), (Runtime::Oci, "1".to_owned())]);
+        runtimes.extend(line.setting("php").map(|version| (Runtime::Php, version.to_owned())));
         return Some(Report::AppSupport(AppSupport {
             runtimes,
             serves_shares: true,
@@ -180,6 +182,7 @@ fn site(line: &Line<'_>) -> Site {
 /// `package=v1 build=yes migrate=yes env=A:b min=1 max=3 database=db share=files persistent=files cron=nightly stopped=yes`.
 pub fn app(world: &mut World, line: &Line<'_>) -> App {
     let program = Program {
+        runtime: line.setting("runtime").and_then(Runtime::from_word).unwrap_or(Program::default().runtime),
         root: line.setting("root").map(name),
         needs_build: line.setting("build").is_some(),
         honours_image: line.setting("image").is_some(),

@@ -168,6 +168,19 @@ impl Recipe {
         now >= self.suite.supported_until()
     }
 
+    /// Packages that the root includes, and that a server need not have.
+    fn optional_packages(&self) -> &'static str {
+        match (self.software, self.version) {
+            // Java draws text with these, and Debian 13's JRE does not depend on them.
+            (Software::Language(Runtime::Java), _) => {
+                "libharfbuzz0b libfreetype6 fontconfig fonts-dejavu-core"
+            }
+            // Debian 12 has no pgvector.
+            (Software::Engine(Engine::Postgres), "17") => "postgresql-17-pgvector",
+            (Software::Language(_) | Software::Engine(_), _) => "",
+        }
+    }
+
     /// The arguments with which `mmdebstrap` writes the root to its standard output, as a tar archive. Without a mirror it
     /// uses Debian's own.
     pub fn mmdebstrap_arguments(&self, further: &BTreeSet<String>, mirror: Option<&str>) -> Vec<String> {
@@ -175,6 +188,7 @@ impl Recipe {
         included.extend(["ca-certificates", "netbase", "tzdata"].map(String::from));
         // Debian 13 has moved names such as `Europe/Kiev` there.
         included.extend((self.suite >= Suite::Trixie).then(|| "tzdata-legacy".into()));
+        included.extend(self.optional_packages().split_whitespace().map(String::from));
         included.extend(further.iter().cloned());
         let options = [
             "--variant=essential",
@@ -282,6 +296,16 @@ pub enum RootOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_root_includes_only_the_optional_packages_of_its_suite() {
+        let arguments =
+            |name: &str| Recipe::named(name).unwrap().mmdebstrap_arguments(&BTreeSet::new(), None).join(" ");
+        assert!(arguments("java21").contains(",libharfbuzz0b,"));
+        assert!(
+            arguments("postgres17").contains("pgvector") && !arguments("postgres15").contains("pgvector")
+        );
+    }
 
     #[test]
     fn a_recipe_is_found_by_its_name_and_matches_only_its_series() {

@@ -49,6 +49,7 @@ impl Round<'_> {
         let fact = self.world.members.get(&(id, epoch));
         let readable = fact.cloned().map(|mut fact| {
             fact.health.is_outdated &= self.state.level >= Level::FOURTH;
+            fact.health.refused_root.take_if(|_| self.state.level < Level::FOURTH);
             fact.health.root.take_if(|_| self.state.level < Level::FOURTH);
             if self.state.level >= Level::THIRD { fact } else { as_of_second_level(fact) }
         });

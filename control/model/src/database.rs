@@ -386,6 +386,9 @@ pub struct MemberHealth {
     pub root: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
     pub upgrade: Option<UpgradeReport>,
+    /// The revision that the member was told to update to, if that lacks the engine or one of the database's extensions.
+    #[serde(default, with = "Since::<4>")]
+    pub refused_root: Option<Digest>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

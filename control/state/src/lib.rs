@@ -56,7 +56,7 @@ mod rerouting;
 pub mod residency;
 pub mod resources;
 mod retired_ids;
-mod roots;
+pub mod roots;
 mod secrets;
 pub mod snapshot;
 mod tags;

@@ -11,7 +11,7 @@ use scp_model::{
         Program, Runtime,
         status::{Instance, Release},
     },
-    database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, MemberPhase},
+    database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, Member, MemberPhase},
     node::Node,
     resource::Of,
     root::{Recipe, RootFailure, RootSpec, Software},
@@ -23,6 +23,19 @@ const MINUTE_MS: u64 = 60_000;
 /// Less than a day, so that a check precedes each daily window.
 const CHECK_INTERVAL_MS: u64 = 20 * 60 * MINUTE_MS;
 const RETRY_MS_MAX: u64 = 60 * MINUTE_MS;
+/// A member may fail for a while when it or its primary restarts.
+const RESTART_MS_MAX: u64 = 3 * MINUTE_MS;
+
+/// Why the update of a database is not complete, apart from members that await their turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UpdateObstacle {
+    /// A member has stopped recently, and may come back.
+    Restarting,
+    /// A member keeps failing, which also holds up the restarts of the others.
+    Failing,
+    /// The newest revision lacks the engine or an extension.
+    Refused,
+}
 
 /// An application's or a database's use of a root.
 struct RootUse<'a> {
@@ -205,6 +218,27 @@ impl State {
                 && member.health.root != Some(newest)
                 && !status.is_dormant
         })
+    }
+
+    /// Members that do not run count only during a requested update. At other times they are a matter of the database's health.
+    pub fn update_obstacle(
+        &self,
+        database: &Database,
+        status: &DatabaseStatus,
+        now: Timestamp,
+    ) -> Option<UpdateObstacle> {
+        let newest = self.root_digest(&database.recipe().into()).filter(|_| !status.is_dormant)?;
+        let members: Vec<&Member> = self.nodes_up().filter_map(|node| status.members.get(&node.id)).collect();
+        if members.iter().any(|it| it.health.refused_root == Some(newest)) {
+            return Some(UpdateObstacle::Refused);
+        }
+        let requested = self.settings.update_request(now)?;
+        let is_recent = |member: &Member| now.since_ms(member.since.max(requested)) < RESTART_MS_MAX;
+        if members.iter().any(|it| it.phase == MemberPhase::Failing && !is_recent(it)) {
+            return Some(UpdateObstacle::Failing);
+        }
+        let is_down = |member: &Member| matches!(member.phase, MemberPhase::Starting | MemberPhase::Failing);
+        members.iter().any(|it| is_down(it) && is_recent(it)).then_some(UpdateObstacle::Restarting)
     }
 
     /// Whether every node that runs sandboxes is to have an archive. A database member fetches none by itself.

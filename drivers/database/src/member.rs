@@ -109,6 +109,7 @@ struct Member {
     is_outdated: bool,
     /// The revision of its root that the order names is on the node, and another one runs.
     has_new_root: bool,
+    refused_root: Option<scp_model::Digest>,
     awaits_root_since: Option<Instant>,
     upgrade_report: Option<UpgradeReport>,
     tuning: Tuning,
@@ -154,6 +155,7 @@ impl Member {
             pace: Pace::new(),
             is_outdated: false,
             has_new_root: false,
+            refused_root: None,
             awaits_root_since: None,
             upgrade_report: None,
             tuning: Tuning::default(),
@@ -251,6 +253,7 @@ impl Member {
             is_outdated: self.is_outdated,
             root: self.site.as_ref().and_then(|site| site.programs.root.digest()?.parse().ok()),
             upgrade: self.upgrade_report.clone(),
+            refused_root: self.refused_root,
             ..self.monitor.health()
         }
     }

@@ -78,6 +78,11 @@ impl Sources {
         }
     }
 
+    /// The newest revision of the city's root on this node, usable or not.
+    pub(crate) fn newest(&self) -> Option<&Root> {
+        self.city.as_ref()
+    }
+
     /// None: the node has to wait for the city's root. `is_late`: it has waited, and its own packages may stand in.
     pub(crate) fn choose(self, order: &EnsureMember, version: &str, is_late: bool) -> Option<Programs> {
         let is_awaited = order.built_versions.contains(version) && !is_late;

@@ -261,6 +261,11 @@ fn without_login(url: &str) -> String {
 }
 
 pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
+    app_settings_at(state, state.time)
+}
+
+/// For clients that wait for an update: the state's own time advances only with commands.
+pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::AppSettings {
     let settings = state.app_settings();
     let from = &settings.registries;
     let registries =
@@ -280,6 +285,6 @@ pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
         acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
         acme_contact: settings.acme.as_ref().and_then(|acme| acme.contact.clone()),
         registries: registries.collect(),
-        runtimes: super::runtimes::list(state),
+        runtimes: super::runtimes::list(state, now),
     }
 }

@@ -45,7 +45,7 @@ use scp_state::State;
 
 pub use self::{app::router_addresses, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, issued, task},
+    app::{app, app_settings, app_settings_at, issued, task},
     drain::drain_preview,
     event::event,
     federation::countries_in,

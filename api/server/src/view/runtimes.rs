@@ -11,7 +11,7 @@ use scp_model::{
     root::{RECIPES, RootSpec},
     sandbox::Power,
 };
-use scp_state::{State, apps::AppRecord};
+use scp_state::{State, apps::AppRecord, roots::UpdateObstacle};
 
 use super::{
     Names,
@@ -33,6 +33,8 @@ struct Service<'a> {
     is_outdated: bool,
     /// Its restart with the newest revision has failed since the last request for updates.
     has_failed: bool,
+    /// Only databases have one.
+    obstacle: Option<UpdateObstacle>,
 }
 
 /// Whether the live release has an earlier root and no instance, as during the rollout of a persistent application.
@@ -43,7 +45,7 @@ fn is_between_roots(state: &State, app: AppRecord<'_>) -> bool {
     })
 }
 
-fn services(state: &State) -> Vec<Service<'_>> {
+fn services(state: &State, now: Timestamp) -> Vec<Service<'_>> {
     let requested = state.settings.update_requested_at.unwrap_or_default();
     let apps = state.apps().filter(|app| app.spec.power == Power::Running).filter_map(|app| {
         let last = app.status.releases.values().next_back()?;
@@ -56,11 +58,15 @@ fn services(state: &State) -> Vec<Service<'_>> {
             root: app.spec.template.program.root_spec()?,
             is_outdated,
             has_failed,
+            obstacle: None,
         })
     });
     let databases = state.each::<Database>().filter_map(|(resource, database)| {
-        let is_outdated = state.is_database_outdated(database, state.storage.databases.get(&resource.id)?);
-        Some(Service { resource, root: database.recipe().into(), is_outdated, has_failed: false })
+        let status = state.storage.databases.get(&resource.id)?;
+        let (is_outdated, obstacle) =
+            (state.is_database_outdated(database, status), state.update_obstacle(database, status, now));
+        let has_failed = matches!(obstacle, Some(UpdateObstacle::Failing | UpdateObstacle::Refused));
+        Some(Service { resource, root: database.recipe().into(), is_outdated, has_failed, obstacle })
     });
     apps.chain(databases).collect()
 }
@@ -72,7 +78,7 @@ pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
 }
 
 /// Each language as the servers have it, and then each named root.
-pub(super) fn list(state: &State) -> Vec<v1::AppRuntime> {
+pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
     let own = Runtime::ALL.into_iter().filter(|it| *it != Runtime::Ruby).map(|runtime| {
         let nodes = state
             .nodes
@@ -93,7 +99,7 @@ pub(super) fn list(state: &State) -> Vec<v1::AppRuntime> {
         .keys()
         .map(|name| RootSpec { name: name.clone(), packages: BTreeSet::new() });
     let (services, to_build, due) =
-        (services(state), state.roots_to_build(state.time), state.roots_due(state.time));
+        (services(state, now), state.roots_to_build(state.time), state.roots_due(state.time));
     let roots: BTreeSet<RootSpec> = offered.chain(added).chain(to_build.iter().cloned()).collect();
     let named = roots.iter().map(|root| {
         let users = || services.iter().filter(|it| it.root == *root);
@@ -104,7 +110,7 @@ pub(super) fn list(state: &State) -> Vec<v1::AppRuntime> {
             failure: built
                 .and_then(|it| Some(it.failure.as_ref()?.why.clone()))
                 .or_else(|| lacks_builder.then(|| NO_BUILDER.into())),
-            outdated: users().filter(|it| it.is_outdated).count() as u64,
+            outdated: users().filter(|it| it.is_outdated || it.obstacle.is_some()).count() as u64,
             failed_updates: users().filter(|it| it.has_failed).count() as u64,
             ..describe(state, root)
         }
@@ -147,8 +153,9 @@ fn revision_age_ms(state: &State, root: &RootSpec) -> u64 {
     image.map_or(0, |it| state.time.since_ms(it.created_at))
 }
 
-pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
-    let services = services(state);
+pub(super) fn warn(state: &State, names: Names, now: Timestamp, out: &mut Warnings) {
+    let services = services(state, now);
+    warn_of_databases(&services, names, out);
     if let Some(list) = listed(services.iter().filter(|it| is_end_of_life(state, &it.root)), names) {
         let message = format!("applications run on a runtime that gets no security updates: {list}");
         out.add(
@@ -159,7 +166,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
     let is_overdue =
         |it: &&Service<'_>| it.has_failed || it.is_outdated && revision_age_ms(state, &it.root) >= OVERDUE_MS;
-    if let Some(list) = listed(services.iter().filter(is_overdue), names) {
+    if let Some(list) = listed(services.iter().filter(|it| it.obstacle.is_none()).filter(is_overdue), names) {
         let remedy = "If a restart has failed, see why: scpctl app show NAME. Then restart them: scpctl app runtime update";
         out.add(
             "runtime_outdated",
@@ -183,6 +190,29 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
     for root in state.roots_to_build(state.time).iter().take(WARNINGS_EACH) {
         warn_of_build(state, root, names, out);
+    }
+}
+
+fn warn_of_databases(services: &[Service<'_>], names: Names, out: &mut Warnings) {
+    if let Some(list) =
+        listed(services.iter().filter(|it| it.obstacle == Some(UpdateObstacle::Refused)), names)
+    {
+        let message = format!(
+            "databases are not updated, because the city's runtime lacks their engine or one of their extensions: {list}"
+        );
+        let remedy = "Replace the runtime, with the Debian package of each extension: scpctl app runtime add RUNTIME --package \
+            PACKAGE. Debian has the extension vector only for PostgreSQL 17: scpctl db upgrade NAME --to 17";
+        out.add("runtime_incomplete", message, remedy);
+    }
+    if let Some(list) =
+        listed(services.iter().filter(|it| it.obstacle == Some(UpdateObstacle::Failing)), names)
+    {
+        let remedy = "See why: scpctl db show NAME. Then repeat the update: scpctl app runtime update";
+        out.add(
+            "runtime_update_failed",
+            format!("members of databases fail during an update: {list}"),
+            remedy,
+        );
     }
 }
 
@@ -211,12 +241,12 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
-    let (services, names, settings) = (services(state), seen.service_names(), state.settings);
+    let (services, names, settings) = (services(state, seen.at), seen.service_names(), state.settings);
     let when = match settings.update_window_h {
         0 => "The update window is off".to_owned(),
         _ => format!("They restart from {:02}:00 UTC", settings.update_hour),
     };
-    let outdated = listed(services.iter().filter(|it| it.is_outdated), names).map(|list| {
+    let outdated = listed(services.iter().filter(|it| it.is_outdated && !it.has_failed), names).map(|list| {
         format!("services wait for a restart with security updates: {list}. {when}; to restart them now: scpctl app runtime update")
     });
     let month = v1::Time::from(state.time).to_string();

@@ -115,7 +115,7 @@ pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, see
     databases::warn(state, seen.names, &mut out);
     redundancy::warn(state, seen, &mut out);
     app_notices::warn(state, seen.names, &mut out);
-    super::runtimes::warn(state, seen.names, &mut out);
+    super::runtimes::warn(state, seen.names, seen.at, &mut out);
     super::services::warn(&seen.services, seen.names, &mut out);
     backups::warn(state, seen.names, &mut out);
     super::vaults::warn(state, seen.at, seen.names, &mut out);

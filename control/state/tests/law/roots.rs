@@ -1,6 +1,7 @@
 //! Tests which root a service gets, and when its update counts as failed.
 
-use scp_model::ImageId;
+use scp_model::{ImageId, database::Database};
+use scp_state::roots::UpdateObstacle;
 
 use crate::support::World;
 
@@ -43,4 +44,23 @@ fn a_release_keeps_the_root_in_which_it_first_started() {
     run(&mut world, "report a root php8.2 archive=second");
     let first = ImageId::from_u128(world.number("image", "first"));
     assert_eq!(root_after_restart(&mut world), Some(first));
+}
+
+fn obstacle_after(world: &World, ms: u64) -> Option<UpdateObstacle> {
+    let state = &world.state;
+    let (resource, database) = state.each::<Database>().next().expect("the database exists");
+    let status = state.storage.databases.get(&resource.id).expect("a database has a status");
+    state.update_obstacle(database, status, state.time.plus_ms(ms))
+}
+
+#[test]
+fn an_update_fails_when_a_member_refuses_the_root_or_keeps_failing() {
+    let mut world = city("report a engines\ncreate database shop members=1\nmember shop a");
+    run(&mut world, "report a root postgres15 archive=first\nreport a member shop serving refused=yes");
+    assert_eq!(obstacle_after(&world, 0), Some(UpdateObstacle::Refused));
+    run(&mut world, "report a member shop failing");
+    assert_eq!(obstacle_after(&world, 0), None);
+    world.state.settings.update_requested_at = Some(world.state.time);
+    assert_eq!(obstacle_after(&world, 10_000), Some(UpdateObstacle::Restarting));
+    assert_eq!(obstacle_after(&world, 200_000), Some(UpdateObstacle::Failing));
 }

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use scp_model::op::EnsureMember;
+use scp_model::{Digest, op::EnsureMember};
 use scp_sandbox::Root;
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -14,6 +14,10 @@ use crate::{
 
 /// Fetching and unpacking a root takes seconds, and minutes on a busy server with a slow link.
 const ROOT_AWAITED_FOR: Duration = Duration::from_secs(300);
+
+fn revision(root: &Root) -> Option<Digest> {
+    root.digest()?.parse().ok()
+}
 
 impl Member {
     async fn sources(&self, order: &EnsureMember, version: &str) -> io::Result<Sources> {
@@ -53,14 +57,15 @@ impl Member {
         Programs { version: version.unwrap_or_else(|| order.version.clone()), root }
     }
 
-    /// Notes whether the revision that the order names is here, and is not the one that runs.
+    /// Notes whether the revision that the order names is here and not the one that runs, and whether the member can use it.
     pub(super) async fn check_for_update(&mut self, order: &EnsureMember) {
-        let digest = |programs: &Programs| programs.root.digest()?.parse().ok();
-        let running = self.site.as_ref().and_then(|site| digest(&site.programs));
-        self.has_new_root = order.update_to.is_some_and(|wanted| running != Some(wanted))
-            && self.sources(order, &order.version).await.is_ok_and(|sources| {
-                sources.choose(order, &order.version, true).is_some_and(|it| digest(&it) == order.update_to)
-            });
+        let running = self.site.as_ref().and_then(|site| revision(&site.programs.root));
+        let wanted = order.update_to.filter(|wanted| running != Some(*wanted));
+        let sources = if wanted.is_some() { self.sources(order, &order.version).await.ok() } else { None };
+        let is_here = sources.as_ref().is_some_and(|it| it.newest().and_then(revision) == wanted);
+        let chosen = sources.and_then(|it| it.choose(order, &order.version, true));
+        self.has_new_root = chosen.is_some_and(|it| revision(&it.root) == wanted);
+        self.refused_root = wanted.filter(|_| is_here && !self.has_new_root);
     }
 
     /// Whether an update of the node's packages has replaced the program that runs.

@@ -168,9 +168,7 @@ async fn update(app: &App) -> Result<()> {
             .map(|names| format!("restarting services on {names}"));
         let failure = all.iter().find_map(|it| match (&it.failure, it.failed_updates) {
             (Some(why), _) => Some(format!("{} was not built: {why}", it.name)),
-            (None, 1..) => {
-                Some(format!("applications do not start with the new {}, and keep the former one", it.name))
-            }
+            (None, 1..) => Some(format!("not all services run with the new {}", it.name)),
             (None, 0) => None,
         });
         Ok(building.or(restarting).map_or(Ok(failure), Err))

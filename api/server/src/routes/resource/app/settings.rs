@@ -32,7 +32,7 @@ use crate::{
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn show_app_settings(call: Call) -> Answer {
     call.may(Action::CityResourceRead, Scope::City)?;
-    call.ok(&view::app_settings(&call.state))
+    call.ok(&view::app_settings_at(&call.state, call.cluster().now()))
 }
 
 /// The certificate, in PEM, of the CA that signs the router's certificates unless others are set.

@@ -1,8 +1,8 @@
-//! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror.
+//! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror, and checks one that is added.
 
 use std::{collections::BTreeSet, fs, io, path::Path, process::Command};
 
-use scp_model::root::Recipe;
+use scp_model::root::{DPKG_STATUS, Recipe};
 
 /// Builds a root with mmdebstrap, which prints its progress, and writes it to `output` as a tar.zst. It blocks for minutes.
 pub fn make_root(
@@ -31,4 +31,46 @@ pub fn make_root(
         "mmdebstrap could not build {} ({status}); its messages are above",
         recipe.name()
     )))
+}
+
+/// Fails if a tar.zst lacks the engine of a recipe. An image passes: the nodes check it when they have applied its layers.
+pub fn check_root(recipe: &Recipe, compressed: impl io::Read) -> io::Result<()> {
+    let Some(program) = recipe.engine_program() else { return Ok(()) };
+    let mut archive = tar::Archive::new(zstd::Decoder::new(compressed)?);
+    let mut is_accepted = false;
+    for entry in archive.entries()? {
+        let entry = entry?;
+        let path = entry.path()?.to_string_lossy().into_owned();
+        let path = path.trim_start_matches("./").trim_start_matches('/');
+        is_accepted |= [program.as_str(), "oci-layout", "manifest.json"].contains(&path);
+        if path == DPKG_STATUS {
+            let status = io::read_to_string(entry)?;
+            if let Some(version) = recipe.other_version(&status) {
+                return Err(io::Error::other(format!("it has version {version}")));
+            }
+        }
+    }
+    if is_accepted { Ok(()) } else { Err(io::Error::other(format!("it lacks /{program}"))) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_with_another_version_of_the_engine_is_refused() {
+        let mut tar = tar::Builder::new(Vec::new());
+        let status = "Package: mariadb-server-core\nVersion: 1:10.11.18-0+deb12u1\n";
+        for (path, text) in
+            [("usr/lib/postgresql/15/bin/postgres", ""), ("usr/sbin/mariadbd", ""), (DPKG_STATUS, status)]
+        {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            tar.append_data(&mut header, path, text.as_bytes()).unwrap();
+        }
+        let bytes = zstd::encode_all(tar.into_inner().unwrap().as_slice(), 1).unwrap();
+        let passes = |name: &str| check_root(Recipe::named(name).unwrap(), bytes.as_slice()).is_ok();
+        assert_eq!(["postgres15", "mariadb10.11", "php8.4"].map(passes), [true; 3]);
+        assert_eq!(["postgres17", "mariadb11.8"].map(passes), [false; 2]);
+    }
 }

@@ -16,6 +16,8 @@ use crate::{
 pub const OWNER: ProjectId = ProjectId::from_u128(0);
 /// The most further Debian packages of one root.
 pub const PACKAGES_MAX: usize = 32;
+/// The list of a root's installed packages, relative to the root.
+pub const DPKG_STATUS: &str = "var/lib/dpkg/status";
 
 /// A Debian release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,6 +164,25 @@ impl Recipe {
     /// Whether a full version, such as `8.2.28`, is of this recipe's series.
     pub fn has_version(&self, full: &str) -> bool {
         full.strip_prefix(self.version).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    }
+
+    /// The server program of an engine, relative to its root. None: the recipe is a language's.
+    pub fn engine_program(&self) -> Option<String> {
+        match self.software {
+            Software::Engine(Engine::Postgres) => {
+                Some(format!("usr/lib/postgresql/{}/bin/postgres", self.version))
+            }
+            Software::Engine(Engine::Mysql) => Some("usr/sbin/mariadbd".into()),
+            Software::Language(_) => None,
+        }
+    }
+
+    /// The engine's version in the text of [`DPKG_STATUS`], if it is of another series. All series of MariaDB have the same paths.
+    pub fn other_version<'a>(&self, dpkg_status: &'a str) -> Option<&'a str> {
+        let heading = format!("Package: {}\n", packages(self.software, self.version).first()?);
+        let package = dpkg_status.split("\n\n").find(|package| package.starts_with(&heading))?;
+        let version = package.lines().find_map(|line| line.strip_prefix("Version: "))?;
+        version.rsplit(':').next().filter(|version| !self.has_version(version))
     }
 
     pub fn is_end_of_life(&self, now: Timestamp) -> bool {

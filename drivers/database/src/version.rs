@@ -60,6 +60,8 @@ fn printed(program: &Path) -> Option<String> {
 pub(crate) struct Sources {
     /// The city's root, if it is unpacked here.
     city: Option<Root>,
+    /// A newer revision that lacks the engine.
+    refused: Option<Root>,
     /// The node's own packages are that version.
     has_packages: bool,
 }
@@ -74,18 +76,20 @@ impl Sources {
         };
         Self {
             city: recipe.and_then(|recipe| Root::named(links, recipe.name().as_str())),
+            refused: recipe
+                .and_then(|recipe| Root::named(links, &format!("{}{}", recipe.name(), Root::REFUSED))),
             has_packages: recipe.is_some_and(is_installed),
         }
     }
 
     /// The newest revision of the city's root on this node, usable or not.
     pub(crate) fn newest(&self) -> Option<&Root> {
-        self.city.as_ref()
+        self.refused.as_ref().or(self.city.as_ref())
     }
 
     /// None: the node has to wait for the city's root. `is_late`: it has waited, and its own packages may stand in.
     pub(crate) fn choose(self, order: &EnsureMember, version: &str, is_late: bool) -> Option<Programs> {
-        let is_awaited = order.built_versions.contains(version) && !is_late;
+        let is_awaited = order.built_versions.contains(version) && !is_late && self.refused.is_none();
         let own = (self.has_packages).then(Root::of_node);
         let root = match (self.city, own) {
             (Some(city), Some(own)) if lacks_extension(&city, &own, order, version) => own,

@@ -16,6 +16,9 @@ pub struct Root {
 }
 
 impl Root {
+    /// Ends the name of the link to a revision that lacks its engine.
+    pub const REFUSED: &str = ".refused";
+
     /// The packages that are installed on the node.
     pub fn of_node() -> Self {
         Self { tree: "/".into() }

@@ -16,6 +16,7 @@ use scp_model::{
     fact::ReportBatch,
     root::{self, Recipe, RootOutcome, RootRevision, RootSpec},
 };
+use scp_sandbox::Root;
 use scp_state::State;
 use tokio::{sync::watch, time::Instant};
 use tokio_util::io::ReaderStream;
@@ -132,7 +133,9 @@ impl Service for RootLinks {
         }
         for root in &in_use {
             let linked = self.unpack(&state, root).await.and_then(|tree| match tree {
-                Some(tree) if root.packages.is_empty() => Ok(link(&links, root.name.as_str(), &tree)?),
+                Some(tree) if root.packages.is_empty() => {
+                    Ok(link_checked(&links, root.name.as_str(), &tree)?)
+                }
                 Some(_) | None => Ok(()),
             });
             outcome = outcome.and(linked.with_context(|| format!("cannot unpack the runtime {root}")));
@@ -140,7 +143,7 @@ impl Service for RootLinks {
         let is_wanted =
             |name: &str| in_use.iter().any(|it| it.name.as_str() == name && state.root_archive(it).is_some());
         for entry in fs::read_dir(&links).into_iter().flatten().flatten() {
-            if !is_wanted(&entry.file_name().to_string_lossy()) {
+            if !is_wanted(entry.file_name().to_string_lossy().trim_end_matches(Root::REFUSED)) {
                 fs::remove_file(entry.path())?;
             }
         }
@@ -151,6 +154,25 @@ impl Service for RootLinks {
     async fn wait(&mut self) {
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
+}
+
+/// A tree that lacks its engine gets another link, so members keep their programs and report the refusal.
+fn link_checked(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
+    let refused = format!("{name}{}", Root::REFUSED);
+    let is_linked = Root::named(links, name).is_some_and(|it| it.tree == tree);
+    if !is_linked && Recipe::named(name).is_some_and(|recipe| lacks_engine(recipe, tree)) {
+        return link(links, &refused, tree);
+    }
+    let _ = fs::remove_file(links.join(refused));
+    link(links, name, tree)
+}
+
+fn lacks_engine(recipe: &Recipe, tree: &Path) -> bool {
+    let Some(program) = recipe.engine_program() else { return false };
+    let path = tree.join(root::DPKG_STATUS);
+    let is_file = path.symlink_metadata().is_ok_and(|it| it.is_file());
+    let status = if is_file { fs::read_to_string(path).unwrap_or_default() } else { String::new() };
+    tree.join(program).symlink_metadata().is_err() || recipe.other_version(&status).is_some()
 }
 
 fn link(links: &Path, name: &str, tree: &Path) -> io::Result<()> {
@@ -168,8 +190,7 @@ impl Applications {
     /// The revisions that must stay unpacked: the current ones, and those that a database runs or is about to.
     pub(super) fn kept_roots(&self, state: &State) -> BTreeSet<Digest> {
         let links = fs::read_dir(self.databases.roots()).into_iter().flatten().flatten();
-        let linked =
-            links.filter_map(|entry| Some(scp_sandbox::Root { tree: fs::read_link(entry.path()).ok()? }));
+        let linked = links.filter_map(|entry| Some(Root { tree: fs::read_link(entry.path()).ok()? }));
         let used =
             linked.chain(self.databases.sandboxes().roots()).filter_map(|it| it.digest()?.parse().ok());
         used.chain(state.roots_in_use().iter().filter_map(|root| state.root_digest(root))).collect()

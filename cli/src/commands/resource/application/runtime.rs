@@ -102,6 +102,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
                     build_root(name, build, temporary.path(), app).await.map(|()| temporary.path())?
                 }
             };
+            check_engine(name, archive)?;
             let about = v1::PackageUpload { name: name.to_string(), project: app.project(), runtime: true };
             let package = push::upload(archive, &about, app).await?.id;
             let is_old = Recipe::named(name.as_str())
@@ -177,6 +178,15 @@ async fn update(app: &App) -> Result<()> {
         Some(why) => Err(CliError::failed(why).remedy("see the remedy: scpctl status")),
         None => Ok(()),
     }
+}
+
+fn check_engine(name: &Name, archive: &Path) -> Result<()> {
+    let Some(recipe) = Recipe::named(name.as_str()) else { return Ok(()) };
+    let file = std::fs::File::open(archive).map_err(|error| CliError::file(archive, &error))?;
+    scp_package::check_root(recipe, file).map_err(|error| {
+        CliError::usage(format!("the archive is not a root file system of {name}: {error}"))
+            .remedy(format!("build one: scpctl app runtime build {name} root.tar.zst"))
+    })
 }
 
 fn is_compressed(file: &Path) -> Result<bool> {

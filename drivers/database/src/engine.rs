@@ -119,12 +119,11 @@ impl Site {
         process::find(&self.pid).is_some()
     }
 
-    /// Whether its program was replaced since it started, by an update of the node's packages.
-    pub(crate) fn is_outdated(&self) -> bool {
-        let program =
-            process::find(&self.pid).map(|pid| fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero())));
-        program
-            .is_some_and(|program| program.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)")))
+    /// Whether an update of the node's packages has replaced the engine's program or one of its libraries since it started.
+    pub(crate) fn is_outdated(&self, libraries: &mut scp_host::replaced::Cache) -> bool {
+        let Some(pid) = process::find(&self.pid) else { return false };
+        let program = fs::read_link(format!("/proc/{}/exe", pid.as_raw_nonzero()));
+        program.is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)")) || libraries.is_used_by(pid)
     }
 
     /// Starts the engine, and waits until it answers. If it ends before, its log says why.

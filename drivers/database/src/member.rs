@@ -110,6 +110,7 @@ struct Member {
     /// The revision of its root that the order names is on the node, and another one runs.
     has_new_root: bool,
     refused_root: Option<scp_model::Digest>,
+    libraries: scp_host::replaced::Cache,
     awaits_root_since: Option<Instant>,
     upgrade_report: Option<UpgradeReport>,
     tuning: Tuning,
@@ -156,6 +157,7 @@ impl Member {
             is_outdated: false,
             has_new_root: false,
             refused_root: None,
+            libraries: scp_host::replaced::Cache::default(),
             awaits_root_since: None,
             upgrade_report: None,
             tuning: Tuning::default(),

@@ -7,6 +7,7 @@
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
 //! | [`program`] | runs a program to its end, with a deadline or a progress check |
+//! | [`replaced`] | finds processes that use files from before a package update |
 //! | [`tripwire`] | detects other programs' writes to a process's file |
 //! | [`watchdog`] | tells a hung process from a busy one |
 //! | [`patience`] | time-outs that are longer on an overloaded server |
@@ -25,5 +26,6 @@ pub mod patience;
 pub mod priority;
 pub mod process;
 pub mod program;
+pub mod replaced;
 pub mod tripwire;
 pub mod watchdog;

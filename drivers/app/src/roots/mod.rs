@@ -4,7 +4,7 @@ mod build;
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -26,17 +26,12 @@ impl Instances {
         Ok(filesystem::unpack_root(&self.config, digest, archive).await?.join("tree"))
     }
 
-    /// The instances that have mapped a program or library of the node which has been replaced since.
+    /// The instances that use a program, library or JAR of the node which has been replaced since.
     pub fn outdated(&self) -> io::Result<BTreeSet<Epoch>> {
-        let is_replaced = |line: &str| line.contains(" /usr/") && line.ends_with(" (deleted)");
-        let has_replaced = |pid: rustix::process::Pid| {
-            let maps = fs::read_to_string(format!("/proc/{}/maps", pid.as_raw_nonzero()));
-            maps.is_ok_and(|maps| maps.lines().any(is_replaced))
-        };
         let outdated = self.keys()?.into_iter().filter(|key| {
             let paths = self.config.instance(*key);
             let group = paths.sandboxes.find(&paths.sandbox).and_then(|first| Group::of(first).ok());
-            group.is_some_and(|group| group.processes().into_iter().any(has_replaced))
+            group.is_some_and(|group| group.processes().into_iter().any(scp_host::replaced::is_used_by))
         });
         Ok(outdated.map(|key| key.epoch).collect())
     }

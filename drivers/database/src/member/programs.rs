@@ -7,10 +7,7 @@ use scp_sandbox::Root;
 use tokio::{task::spawn_blocking, time::Instant};
 
 use super::Member;
-use crate::{
-    engine::Site,
-    version::{Programs, Sources},
-};
+use crate::version::{Programs, Sources};
 
 /// Fetching and unpacking a root takes seconds, and minutes on a busy server with a slow link.
 const ROOT_AWAITED_FOR: Duration = Duration::from_secs(300);
@@ -68,8 +65,8 @@ impl Member {
         self.refused_root = wanted.filter(|_| is_here && !self.has_new_root);
     }
 
-    /// Whether an update of the node's packages has replaced the program that runs.
-    pub(super) fn has_new_program(&self) -> bool {
-        self.site.as_ref().is_some_and(Site::is_outdated)
+    /// Whether an update of the node's packages has replaced the program that runs, or one of its libraries.
+    pub(super) fn has_new_program(&mut self) -> bool {
+        self.site.as_ref().is_some_and(|site| site.is_outdated(&mut self.libraries))
     }
 }

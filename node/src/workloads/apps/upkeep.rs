@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use scp_host::replaced::packages_changed_at;
 use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
 use scp_state::{State, feasibility::ban_of_app};
 use tokio::{sync::watch, time::Instant};
@@ -27,10 +28,6 @@ pub(super) struct Upkeep {
     cleaned_at: Option<Instant>,
     ca_pem: Option<String>,
     packages_changed_at: Option<SystemTime>,
-}
-
-fn packages_changed_at() -> Option<SystemTime> {
-    std::fs::metadata("/var/lib/dpkg/status").and_then(|file| file.modified()).ok()
 }
 
 impl Upkeep {

@@ -21,7 +21,7 @@ version_and_names() {
 php_package() {
     mkdir -p "$1" && echo "{\"require\": {\"php\": \"$2\"}}" >"$1/composer.json"
     echo '<?php echo "PHP ", PHP_VERSION, " ldap ", +extension_loaded("ldap"), " apcu ", +extension_loaded("apcu"),
-        " jq ", +is_file("/usr/bin/jq");' >"$1/index.php"
+        " jq ", +is_file("/usr/bin/jq"), " ldap-ca ", +is_file(getenv("LDAPTLS_CACERT"));' >"$1/index.php"
 }
 
 # python_package DIRECTORY VERSION

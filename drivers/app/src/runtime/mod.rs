@@ -130,6 +130,8 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
         vec![("PATH", PATH), ("HOME", site.spec.home()), ("USER", "user"), ("LANG", "C.UTF-8")];
     let trust = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"];
     defaults.extend(trust.map(|name| (name, CA_BUNDLE)));
+    // With GnuTLS, libldap ignores `SSL_CERT_FILE`.
+    defaults.push(("LDAPTLS_CACERT", CA_BUNDLE));
     if matches!(order.work, Work::Terminal { .. }) {
         defaults.push(("TERM", "xterm"));
     }

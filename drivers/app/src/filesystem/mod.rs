@@ -58,6 +58,8 @@ pub(crate) struct Filesystem {
     pub(crate) platform: Tree,
     pub(crate) binds: Vec<Bind>,
     pub(crate) image: Option<ImageConfig>,
+    /// The variables of a root that was added from an image, as `NAME=VALUE`.
+    pub(crate) root_env: Vec<String>,
     /// The user of an image that is [honoured](scp_model::app::Program::honours_image).
     pub(crate) account: Option<Account>,
     /// The unpacked package on the node.
@@ -130,12 +132,14 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     }
     let platform = Tree::without_links(&root_dir.join(relative(PLATFORM_DIR)?), None)?;
     let programs = Tree::rooted(if has_node_root { Path::new("/") } else { &root_dir }, None)?;
+    let root_image = added_root.map(|dir| read_json::<ImageConfig>(&dir.join("config.json"))).transpose()?;
     let mut filesystem = Filesystem {
         root,
         own,
         platform,
         binds,
         image,
+        root_env: root_image.flatten().and_then(|it| it.env).unwrap_or_default(),
         account,
         package: code.join("tree"),
         code_dir,

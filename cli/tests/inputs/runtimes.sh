@@ -1,4 +1,4 @@
-# For runtimes.txt.
+# For runtimes.txt and updates.txt.
 
 former_version() { [ "$1" = pg ] && echo 15 || echo 10.11; }
 later_version() { [ "$1" = pg ] && echo 17 || echo 11.8; }
@@ -46,4 +46,32 @@ fill_versioned() {
         sql "$1" "INSERT INTO versioned SELECT seq + $batch * 10000, repeat(md5(seq), 110) FROM seq_1_to_10000" || return
     done
     scpctl db resize "$1" --storage 1120MiB --wait >/dev/null && scpctl db backup "$1" --wait >/dev/null
+}
+
+# push_host_bound NAME: an application that starts only on the servers' packages, because no root has mmdebstrap.
+push_host_bound() {
+    php_package "$1" '~8.2.0' && scpctl app push "$1" --command 'test -e /usr/bin/mmdebstrap && exec php -S 0.0.0.0:$PORT'
+}
+
+# record_versions NAME: writes the running versions to NAME.php and NAME.my.
+record_versions() {
+    page PHP https://site.apps.internal/ | grep -o 'PHP 8[0-9.]*' | cut -d' ' -f2 | grep . >"$1.php" &&
+        soon sql my 'SELECT version()' | grep -o '10\.11\.[0-9]*' >"$1.my" && cat "$1.php" "$1.my"
+}
+
+# has_later_version FILE FILE: whether the first has a later version than the second.
+has_later_version() { dpkg --compare-versions "$(cat "$1")" gt "$(cat "$2")"; }
+
+# Prints a text that changes with each restart of the application or of a member.
+service_starts() {
+    local node pid_file && pid_file=$(dirname "$(mounted my)")/engine.pid
+    for node in n1 n2 n3; do on $node cat "$pid_file" && echo || return; done
+    scpctl events --since 0 | grep -o 'app site starts.*'
+}
+
+# other_mariadb_root FILE: an archive with the paths of MariaDB 11.8.
+other_mariadb_root() {
+    mkdir -p other-root/{usr/sbin,var/lib/dpkg} && touch other-root/usr/sbin/mariadbd &&
+        printf 'Package: mariadb-server-core\nVersion: 1:11.8.3-0\n' >other-root/var/lib/dpkg/status &&
+        tar --zstd -cf "$1" -C other-root .
 }

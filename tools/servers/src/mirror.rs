@@ -1,6 +1,7 @@
 //! A Debian mirror for the servers, which reach nothing outside their network.
 //!
 //! It fetches each file with apt from this machine's own mirror, so the machine's proxy and credentials apply.
+//! `/stale` in place of `/debian` is a mirror without the security updates since the last point release.
 
 use std::{
     fs::{self, File},
@@ -20,7 +21,13 @@ const ADDRESS: &str = "10.77.0.250";
 /// For `scpctl app settings --registry debian=URL`.
 pub const URL: &str = "http://10.77.0.250/debian";
 /// Each directory of the mirror, and the label of the archive behind it.
-const ARCHIVES: [(&str, &str); 2] = [("/debian/", "Debian"), ("/debian-security/", "Debian-Security")];
+const ARCHIVES: [(&str, &str); 4] = [
+    ("/debian/", "Debian"),
+    ("/debian-security/", "Debian-Security"),
+    ("/stale/", "Debian"),
+    (STALE_SECURITY, "Debian"),
+];
+const STALE_SECURITY: &str = "/stale-security/";
 
 /// Adds the mirror's machine to the servers' network.
 pub fn machine(servers: &Servers) -> Result<Outsider> {
@@ -55,6 +62,7 @@ fn answer_requests(mut client: &TcpStream, dir: &Path) -> io::Result<()> {
     for line in BufReader::new(client).lines() {
         let line = line?;
         let ["GET", path, _] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let path = upstream_path(path);
         let url =
             archives.iter().find_map(|(prefix, url)| Some(format!("{url}{}", path.strip_prefix(prefix)?)));
         match url.and_then(|url| download(&url, dir)) {
@@ -66,6 +74,14 @@ fn answer_requests(mut client: &TcpStream, dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The stale mirror serves the suite `X-updates` as `X-security`. apt accepts its signature.
+fn upstream_path(path: &str) -> String {
+    match path.strip_prefix(STALE_SECURITY).filter(|rest| rest.starts_with("dists/")) {
+        Some(rest) => format!("{STALE_SECURITY}{}", rest.replacen("-security/", "-updates/", 1)),
+        None => path.to_owned(),
+    }
 }
 
 fn archive_url(label: &str) -> Option<String> {

@@ -113,7 +113,7 @@ move_primary_from_n1() {
 }
 
 # For large-keyless.txt. member_sql SERVER SQL: as the platform's own user.
-member_sql() { MYSQL_PWD=$(cat admin.password) mariadb -BN -u scp -S "$(files_of "$1")$(mounted my)/run/my.sock" -e "$2"; }
+member_sql() { MYSQL_PWD=$(cat admin.password) mariadb --skip-ssl -BN -u scp -S "$(files_of "$1")$(mounted my)/run/my.sock" -e "$2"; }
 note_admin_password() { head -1 "$(files_of "$(primary my)")$(mounted my)/../ack-guard" >admin.password; }
 # lose_primary_after SQL: when both replicas have received it.
 lose_primary_after() {

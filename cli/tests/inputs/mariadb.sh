@@ -11,7 +11,7 @@ runtime() { echo "$1.root/run/scp/databases/$(cat my.id)"; }
 engine_pid() { grep -o -m1 '^[0-9]*' "$(runtime "$1")/engine.pid"; }
 signal_replicas() { for it in $(replicas); do kill "-$1" "$(engine_pid "$it")"; done; }
 # admin SERVER SQL: as the platform's own user.
-admin() { MYSQL_PWD=$(cat admin.password) mariadb -BN -u scp -S "$(runtime "$1")/data/run/my.sock" -e "$2"; }
+admin() { MYSQL_PWD=$(cat admin.password) mariadb --skip-ssl -BN -u scp -S "$(runtime "$1")/data/run/my.sock" -e "$2"; }
 # senders: the primary's newest connection that sends its log.
 senders() { admin "$(primary my)" "SELECT MAX(ID) FROM information_schema.PROCESSLIST WHERE Command = 'Binlog Dump'"; }
 prints() { [ "$("${@:2}")" = "$1" ]; }

@@ -23,7 +23,7 @@ use crate::{
 
 /// Without a lease answers are held for so long, as an election may be all that is the matter. Then the client is cut off.
 const HELD_FOR: Duration = Duration::from_secs(3);
-/// So long open transactions have to end. New clients wait meanwhile, and for the next primary: ten seconds in all.
+/// So long open transactions have to end. New clients wait meanwhile, and for the next primary.
 pub(crate) const FINISHED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Connections pass through two processes, the proxy and the gate. Each holds this lock, shared.

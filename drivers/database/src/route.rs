@@ -1,6 +1,6 @@
 //! Routing in the proxy: chooses the member for a connection, and decides when the connection must end.
 //!
-//! While there is no primary, a new client waits for at most [`WAITS_FOR`]. Clients of a member that is no longer the primary
+//! While there is no primary, a new client waits for [`WAITS_FOR`], or [`SWITCHOVER_WAIT`]. Clients of a member that is no longer the primary
 //! are disconnected, unless that member hands over gracefully.
 
 use std::{
@@ -32,6 +32,8 @@ use crate::{
 
 /// A failover takes less, and a client that waits for longer gives up by itself.
 const WAITS_FOR: Duration = Duration::from_secs(10);
+/// A planned switchover must fail no client, and the scheduler gives a busy primary 20 s for it. A login may take 30 s in all.
+const SWITCHOVER_WAIT: Duration = Duration::from_secs(25);
 const TRY_EVERY: Duration = Duration::from_millis(20);
 /// For the first attempt. Each one that times out gives the next ones a second more.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
@@ -206,7 +208,14 @@ impl Route {
     }
 
     pub(crate) async fn find_in_time(&self) -> io::Result<(Leads, Box<dyn Stream>)> {
-        timeout(WAITS_FOR, self.find()).await.map_err(|_| io::Error::other("there is no primary"))
+        let is_switchover = self.read(|it| it.handing_over.is_some()).unwrap_or(false);
+        tokio::select! {
+            found = timeout(if is_switchover { SWITCHOVER_WAIT } else { WAITS_FOR }, self.find()) => found.map_err(|_| io::Error::other("there is no primary")),
+            // MariaDB 11 cannot stop a replica that waits for its primary's greeting, so its promotion would wait as long.
+            () = self.wait_while(|it| it.follows.is_some()), if matches!(self.wanted, ConnectionKind::Follow) => {
+                Err(io::Error::other("the member is no longer a replica"))
+            }
+        }
     }
 
     /// Until there is a member.

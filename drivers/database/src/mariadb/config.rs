@@ -59,6 +59,8 @@ pub(super) fn write(site: &Site) -> io::Result<()> {
         ("bind_address", "127.0.0.1".into()),
         ("port", PORT.to_string()),
         ("skip_name_resolve", "on".into()),
+        // The proxy and the gateway provide TLS. MariaDB 11 would spend seconds on a new RSA key at each start.
+        ("ssl", "off".into()),
         ("max_connections", default_max_connections(memory).to_string()),
         ("extra_port", RESERVED_PORT.to_string()),
         ("extra_max_connections", RESERVED_CONNECTIONS.to_string()),

@@ -25,7 +25,7 @@ impl MariaDb {
         self.launch(&[]).await?;
         // It prints the tables that it cannot repair, and its errors, among all that it checks.
         let upgrade = format!(
-            "said=$(mariadb-upgrade --no-defaults --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
+            "said=$(mariadb-upgrade --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --force --silent 2>&1) && exit
              echo \"$said\" | tr '\\n' ' ' | tail -c 450 >&2; exit 1"
         );
         self.site.shell(&upgrade, Stdio::null(), Stdio::null()).await?;

@@ -207,7 +207,7 @@ impl BackupSource for MariaDb {
         self.launch(&[]).await?;
         // It prints a line for each damaged table.
         let check = format!(
-            "bad=$(mariadb-check --no-defaults --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
+            "bad=$(mariadb-check --no-defaults --skip-ssl --socket={SOCKET} --user={ADMIN} --all-databases --check --silent); \
              if [ -n \"$bad\" ]; then echo \"$bad\" >&2; exit 1; fi"
         );
         self.site.shell(&check, Stdio::null(), Stdio::null()).await?;

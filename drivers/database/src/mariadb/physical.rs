@@ -73,7 +73,7 @@ impl PhysicalBackups {
         };
         format!(
             "mariabackup --no-defaults --backup --stream=mbstream {server} --datadir={DATA} --user={ADMIN} \
-             --target-dir=/data/tmp"
+             --target-dir=/data/tmp --skip-ssl --skip-ssl-verify-server-cert"
         )
     }
 }

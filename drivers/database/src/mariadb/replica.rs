@@ -172,7 +172,7 @@ impl MariaDb {
             &format!(
                 "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {UPSTREAM_PORT}, MASTER_USER = {}, \
                  MASTER_PASSWORD = {password}, MASTER_USE_GTID = slave_pos, MASTER_CONNECT_RETRY = 1, \
-                 MASTER_HEARTBEAT_PERIOD = 3",
+                 MASTER_HEARTBEAT_PERIOD = 3, MASTER_SSL = 0, MASTER_SSL_VERIFY_SERVER_CERT = 0",
                 quoted(&user)
             ),
             "START SLAVE",

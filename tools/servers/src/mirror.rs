@@ -9,7 +9,10 @@ use std::{
     net::{TcpListener, TcpStream},
     path::Path,
     process::Command,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering},
+    },
     thread,
 };
 
@@ -56,15 +59,14 @@ pub fn start(servers: &Servers) -> Result<()> {
 }
 
 fn answer_requests(mut client: &TcpStream, dir: &Path) -> io::Result<()> {
-    let archives: Vec<_> =
-        ARCHIVES.iter().filter_map(|(prefix, label)| Some((*prefix, archive_url(label)?))).collect();
     client.set_nodelay(true)?;
     for line in BufReader::new(client).lines() {
         let line = line?;
         let ["GET", path, _] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
         let path = upstream_path(path);
-        let url =
-            archives.iter().find_map(|(prefix, url)| Some(format!("{url}{}", path.strip_prefix(prefix)?)));
+        let url = ARCHIVES.iter().find_map(|(prefix, label)| {
+            Some(format!("{}{}", archive_url(label)?, path.strip_prefix(prefix)?))
+        });
         match url.and_then(|url| download(&url, dir)) {
             Some(mut file) => {
                 write!(client, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", file.metadata()?.len())?;
@@ -84,20 +86,30 @@ fn upstream_path(path: &str) -> String {
     }
 }
 
-fn archive_url(label: &str) -> Option<String> {
-    let mut command = Command::new("apt-get");
-    command.args(["indextargets", "--format", "$(REPO_URI)"]).arg(format!("Label: {label}"));
-    output(&mut command).ok()?.lines().next().map(str::to_owned)
+fn archive_url(label: &str) -> Option<&'static str> {
+    // apt needs over a second of processor time for this list.
+    static TARGETS: LazyLock<String> = LazyLock::new(|| {
+        output(Command::new("apt-get").args(["indextargets", "--format", "$(LABEL)|$(REPO_URI)"]))
+            .unwrap_or_default()
+    });
+    TARGETS.lines().find_map(|line| line.strip_prefix(label)?.strip_prefix('|'))
 }
 
+/// A package's file never changes, so it is kept for the next root or server.
 fn download(url: &str, dir: &Path) -> Option<File> {
     static DOWNLOADS: AtomicU64 = AtomicU64::new(0);
+    let kept = url.rsplit('/').next().filter(|name| name.ends_with(".deb")).map(|name| dir.join(name));
+    if let Some(Ok(file)) = kept.as_ref().map(File::open) {
+        return Some(file);
+    }
     let path = dir.join(format!("download-{}", DOWNLOADS.fetch_add(1, Ordering::Relaxed)));
     let mut command = Command::new("/usr/lib/apt/apt-helper");
     command
         .args(["-o", "APT::Sandbox::User=root", "-o", "Acquire::Retries=2", "download-file", url])
         .arg(&path);
     let file = output(&mut command).ok().and_then(|_| File::open(&path).ok());
-    let _ = fs::remove_file(path);
+    let _ = kept
+        .filter(|_| file.is_some())
+        .map_or_else(|| fs::remove_file(&path), |kept| fs::rename(&path, kept));
     file
 }

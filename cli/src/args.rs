@@ -43,6 +43,7 @@ The city:
   maintenance  Suspend VM failover and rebuilds during planned work
   alert        Alerts by mail or webhook
   events       What happened, or is happening
+  operation    Snapshots, restores and copies that run on the servers
   explain      Why a VM or an application is where it is, or waits
   audit        The audit log: who did what, from where, with which result
   approval     The two-person rule: approvers, requests, emergency access
@@ -197,6 +198,8 @@ pub enum Command {
     #[command(subcommand, visible_alias = "alerts")]
     Alert(alert::Command),
     Events(events::Args),
+    #[command(subcommand, visible_alias = "operations")]
+    Operation(crate::commands::operation::Command),
     #[command(visible_alias = "why")]
     Explain(explain::Args),
     #[command(subcommand)]

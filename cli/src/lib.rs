@@ -113,6 +113,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Encryption(command) => commands::encryption::run(&command, app).await,
         Command::Alert(command) => alert::run(&command, app).await,
         Command::Events(args) => events::run(&args, app).await,
+        Command::Operation(command) => commands::operation::run(&command, app).await,
         Command::Explain(args) => explain::run(&args, app).await,
         Command::Audit(command) => audit::run(&command, app).await,
         Command::Federate(command) => federate::run(&command, app).await,

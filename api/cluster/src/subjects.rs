@@ -123,6 +123,10 @@ pub trait Storage: Send + Sync + 'static {
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
     /// The same with a disk's bytes, whatever they look like.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
+    /// Removes data that this node took in under an id, and that can no longer be committed.
+    async fn discard_image(&self, _image: ImageId) -> Result<(), ClusterError> {
+        Ok(())
+    }
     /// How far this node is with converting an upload; none unless it is being converted.
     fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
         None

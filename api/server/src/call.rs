@@ -1,5 +1,7 @@
 //! One authenticated request: the caller's identity, the state that it reads, and committing its change.
 
+mod proof;
+
 use std::{
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -9,7 +11,7 @@ use std::{
 use axum::{
     body::Body,
     extract::{ConnectInfo, FromRequestParts},
-    http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts},
+    http::{HeaderValue, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use scp_cluster::{ByteStream, Cluster, ClusterError, Consistency, Snapshot};
@@ -19,6 +21,7 @@ use scp_model::{
     command::Amend,
     keys::KeyName,
     label::LabelChanges,
+    operation::OperationFence,
     secret::{self, HasSecrets},
 };
 use scp_state::{State, audit::subject_of};
@@ -27,19 +30,20 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use uuid::Uuid;
 
+pub use self::proof::{Check, Proof, identify};
+use self::proof::{bearer, is_enrolment};
 use super::{
     Door, Server, attempts,
     authorize::{Action, Denial, Identity, Scope, authorize},
     batch_context::{BatchContext, Proposals},
     cities::Visit,
-    credential::{Credential, record_use},
+    credential::record_use,
     errors::internal,
     idempotency::{Key, idempotency_key},
     naming::Asked,
     problem::{Code, shown},
     revocation::{Permit, PermitSlot},
     session, tag,
-    token::TokenError,
     view::Names,
 };
 use crate::v1::{self, Problem};
@@ -70,6 +74,8 @@ pub struct Call {
     pub annotations: Option<Box<AnnotationChange>>,
     /// Where its change is proposed with others.
     proposals: Option<Proposals>,
+    /// The change is a step of this operation.
+    pub(crate) fence: Option<OperationFence>,
 }
 
 /// In the extensions of a request that the server sends to its own routes: the caller, who is already authenticated.
@@ -102,6 +108,35 @@ impl FromRequestParts<Server> for Call {
 }
 
 impl Call {
+    fn new(server: &Server, state: Arc<State>, identity: Identity, proof: Proof, key: Key) -> Self {
+        Self {
+            server: server.clone(),
+            state,
+            age_ms: 0,
+            identity,
+            permit: Permit::new(server.clone(), proof.clone()),
+            proof,
+            address: None,
+            key,
+            read: None,
+            labels: LabelChanges::new(),
+            annotations: None,
+            proposals: None,
+            fence: None,
+        }
+    }
+
+    /// The call in which a runner acts for the actor of an operation.
+    pub(crate) fn of_operation(server: &Server, state: Arc<State>, actor: Actor) -> Result<Self, Problem> {
+        let proof = Proof::Operation(actor);
+        let identity = identify(&proof, &state, server, Check::Again)?;
+        let address = match actor {
+            Actor::User(_, address) | Actor::Program { address, .. } => address,
+            Actor::Node(_) | Actor::Leader(_) | Actor::Local(_) => None,
+        };
+        Ok(Self { address, ..Self::new(server, state, identity, proof, Key::fresh()) })
+    }
+
     /// Reads the state, and checks the proof against it.
     pub async fn authenticated(parts: &mut Parts, server: &Server, proof: Proof) -> Result<Self, Problem> {
         let key = idempotency_key(&parts.headers)?;
@@ -114,113 +149,16 @@ impl Call {
         let key = Key::new(key, &identity, parts);
         let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
         let address = peer.map(|ConnectInfo(peer)| peer.ip().to_canonical());
-        let (read, labels) = (tag::read(&parts.headers)?, LabelChanges::new());
-        let (server, proposals) = (server.clone(), None);
-        let permit = Permit::new(server.clone(), proof.clone());
+        let read = tag::read(&parts.headers)?;
+        let call = Self { age_ms, address, read, ..Self::new(server, state, identity, proof, key) };
         if let Some(PermitSlot(slot)) = parts.extensions.get() {
-            slot.get_or_init(|| permit.clone());
+            slot.get_or_init(|| call.permit.clone());
         }
-        let call = Self {
-            server,
-            state,
-            age_ms,
-            identity,
-            proof,
-            permit,
-            address,
-            key,
-            read,
-            labels,
-            annotations: None,
-            proposals,
-        };
         record_use(&call.server.shared.cluster, &call.state, call.actor());
         attempts::note_caller(&call);
         call.is_questioned(parts).await?;
         Ok(call)
     }
-}
-
-/// What says who asks.
-#[derive(Debug, Clone)]
-pub enum Proof {
-    /// The local socket, which only root can open.
-    Socket,
-    Token(Credential),
-    /// A link with another city, and what that city says.
-    Treaty(Visit),
-}
-
-impl Proof {
-    pub(crate) fn token(&self) -> Option<&Credential> {
-        match self {
-            Self::Token(token) => Some(token),
-            Self::Socket | Self::Treaty(_) => None,
-        }
-    }
-}
-
-/// How thoroughly a token is looked at.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
-    Signature,
-    /// The same, but a user who must still enable a second factor gets an identity without roles.
-    Enrolment,
-    /// It was verified when the stream began; is it still good?
-    Again,
-}
-
-/// Whether the request is one of those that enable a second factor.
-fn is_enrolment(parts: &Parts) -> bool {
-    let path: Vec<&str> = parts.uri.path().split('/').collect();
-    matches!(path[..], ["", "v1", "whoami" | "session"] | ["", "v1", "users", _, "totp"])
-}
-
-pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> Result<Identity, Problem> {
-    let cluster = &server.shared.cluster;
-    let token = match proof {
-        Proof::Socket => return Ok(Identity::Local(cluster.node())),
-        Proof::Treaty(visit) => {
-            if let (Check::Signature | Check::Enrolment, Some(limit)) = (check, visit.limit(state)) {
-                server.shared.visits.count(visit, limit)?;
-            }
-            return visit.judge(state, cluster.now()).map(Identity::Visitor);
-        }
-        Proof::Token(token) => token,
-    };
-    server.shared.logouts.check(token)?;
-    let verified = match check {
-        Check::Signature | Check::Enrolment => token.verify(&server.shared.signatures, state, cluster.now()),
-        Check::Again => token.check(state, cluster.now()),
-    };
-    let Credential::Access(access) = token else { return Ok(verified?) };
-    if access.claims.is_provisional() && access.claims.signer != cluster.node() {
-        return Err(TokenError::Provisional.into());
-    }
-    match verified {
-        Err(TokenError::NotEnrolled) if check == Check::Enrolment => Ok(Identity::User {
-            id: access.claims.user,
-            city_roles: Default::default(),
-            grants: Default::default(),
-            token: None,
-        }),
-        other => Ok(other?),
-    }
-}
-
-fn bearer(headers: &HeaderMap) -> Result<Credential, Problem> {
-    let mut values = headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(value), None) = (values.next(), values.next()) else {
-        return Err(Problem::new(Code::Unauthenticated, "one Authorization header is needed")
-            .remedy("Log in (scpctl login, or POST /v1/tokens) and send Authorization: Bearer TOKEN"));
-    };
-    let text = value.to_str().unwrap_or_default();
-    let (scheme, token) = text.split_once(' ').unwrap_or_default();
-    if !scheme.eq_ignore_ascii_case("bearer") {
-        return Err(Problem::new(Code::Unauthenticated, "the Authorization header is not a bearer token's")
-            .remedy("Send Authorization: Bearer TOKEN"));
-    }
-    Ok(Credential::parse(token)?)
 }
 
 /// By header or query; the query goes first, being the more visible.
@@ -351,21 +289,35 @@ impl Call {
     /// With the condition and the labels that came with the request.
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        let annotations = self.annotations.take();
-        if tag.is_none() && labels.is_empty() && annotations.is_none() {
+        let (annotations, fence) = (self.annotations.take(), self.fence);
+        if tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none() {
             return Ok(command);
         }
         let subject = subject_of(&command);
         if tag.is_some() && !tag::applies_to(&command) {
             return Err(tag::is_of_no_use());
         }
-        Ok(Command::Amend(Box::new(Amend { subject, tag, labels, command: Some(command), annotations })))
+        Ok(Command::Amend(Box::new(Amend {
+            subject,
+            tag,
+            labels,
+            command: Some(command),
+            annotations,
+            fence,
+        })))
     }
 
     /// Changes only labels and annotations.
     pub async fn commit_labels(&mut self, subject: Subject) -> Result<(), Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        let amend = Amend { subject, tag, labels, command: None, annotations: self.annotations.take() };
+        let amend = Amend {
+            subject,
+            tag,
+            labels,
+            command: None,
+            annotations: self.annotations.take(),
+            fence: self.fence,
+        };
         self.commit(Command::Amend(Box::new(amend))).await
     }
 
@@ -459,7 +411,7 @@ impl Call {
         Ok(self.stamp(StatusCode::NO_CONTENT.into_response()))
     }
 
-    fn answer(&self, status: StatusCode, body: &impl Serialize) -> Answer {
+    pub(crate) fn answer(&self, status: StatusCode, body: &impl Serialize) -> Answer {
         let text = serde_json::to_string(body).map_err(|error| internal(&error.to_string()))?;
         let mut response = super::json_text(text);
         *response.status_mut() = status;

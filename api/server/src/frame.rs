@@ -80,9 +80,9 @@ async fn bounded(
         Ok(place) => place,
         Err(problem) => return problem.into_response(),
     };
-    let is_upload = *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
-        || *method == Method::POST
-            && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages" | "/v1/packages/{id}/deploy")
+    let is_upload = super::upload::is_upload(method, route)
+        || *method == Method::PATCH && route == "/v1/uploads/{id}"
+        || *method == Method::POST && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages/{id}/deploy")
         || server.shared.translation.is_transfer(method, route);
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
@@ -136,6 +136,8 @@ pub(crate) fn overloaded() -> Problem {
 pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     let problem = match response.extensions_mut().remove::<Problem>() {
         Some(problem) => Some(problem),
+        // The response to a resumed upload has passed here as that of its first request.
+        None if response.extensions().get::<super::upload::Resumable>().is_some() => return response,
         None if response.status().as_u16() >= 400 => Some(foreign(&mut response).await),
         None => None,
     };

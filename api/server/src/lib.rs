@@ -48,6 +48,7 @@ mod meter;
 mod naming;
 pub mod native;
 mod openapi;
+mod operations;
 mod page;
 pub mod password;
 mod probes;
@@ -69,6 +70,7 @@ pub mod token_scope;
 mod totp;
 mod translation;
 mod unread;
+mod upload;
 pub mod view;
 
 use axum::{

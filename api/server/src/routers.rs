@@ -4,10 +4,11 @@ use std::{marker::PhantomData, sync::Arc};
 
 use axum::{Router, extract::DefaultBodyLimit, middleware, routing::get};
 use scp_cluster::Cluster;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    problem, routes,
+    operations, problem, routes, upload,
     v1::{BODY_BYTES_MAX, Problem},
 };
 
@@ -45,6 +46,11 @@ impl<T: Translation + Default> Api<T> {
     pub fn router_for_cities(&self) -> Router {
         let server = Server { shared: self.shared.clone(), door: Door::City };
         self.routes(Door::City).merge(countersign::route(server))
+    }
+
+    /// Runs the operations that the state assigns to this node, until `stop` is cancelled.
+    pub fn run_operations(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<T> {
+        operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
     }
 
     fn routes(&self, door: Door) -> Router {
@@ -85,5 +91,6 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
         .merge(of_many)
         .layer(middleware::from_fn_with_state(server.clone(), cities::doorkeeper))
         .merge(translated.unwrap_or_default())
-        .layer(middleware::from_fn_with_state(server, frame::frame))
+        .layer(middleware::from_fn_with_state(server.clone(), frame::frame))
+        .layer(middleware::from_fn_with_state(server, upload::resumable))
 }

@@ -10,12 +10,14 @@ use crate::{
     event_cache::EventCache,
     exposure,
     meter::Meter,
+    operations::Runners,
     password::{PasswordCost, Passwords},
     reader, session,
     signature_cache::SignatureCache,
     staging,
     throttle::Throttle,
     totp,
+    upload::Sessions,
 };
 
 /// Bounds of one node's API.
@@ -73,6 +75,8 @@ pub struct Shared {
     pub(crate) event_cache: EventCache,
     pub(crate) meter: Meter,
     pub(crate) staging: staging::Staging,
+    pub(crate) runners: Runners,
+    pub(crate) resumable: Sessions,
     pub(crate) exposure: exposure::Exposure,
     pub(crate) requests: Arc<Semaphore>,
     pub(crate) watches: Arc<Semaphore>,
@@ -116,6 +120,8 @@ impl Shared {
                 program: options.reader,
                 directory: options.staging_dir.clone(),
             }),
+            runners: Runners::default(),
+            resumable: Sessions::default(),
             exposure: exposure::Exposure::default(),
             requests: places(options.requests_max),
             watches: places(options.watches_max),

@@ -71,9 +71,10 @@ async fn pull(city: &City) -> Reply {
     city.by("member", Method::PUT, &target).send().await
 }
 
-async fn last_entries(city: &City) -> Vec<String> {
+async fn last_entries(city: &City, limit: usize) -> Vec<String> {
     let list: v1::AuditList =
-        serde_json::from_value(city.get("auditor", "/v1/audit?limit=3").await.ok()).expect("a list");
+        serde_json::from_value(city.get("auditor", &format!("/v1/audit?limit={limit}")).await.ok())
+            .expect("a list");
     list.items.iter().map(|entry| format!("{}: {}", entry.who, entry.what)).collect()
 }
 
@@ -85,11 +86,15 @@ async fn questions_and_copies_are_in_the_audit_logs_of_both_cities() {
     assert_eq!(answer.headers[v1::AGE_MS], "0");
     assert!(pull(&asking).await.ok()["origin"].to_string().contains(OTHER_CITY));
     assert_eq!(
-        last_entries(&asking).await[..2],
-        ["operator: ask braga /v1/nodes", "member: ask braga /v1/images/atlas"]
+        last_entries(&asking, 4).await[..3],
+        [
+            "operator: ask braga /v1/nodes",
+            "member: start operation on project default",
+            "member: ask braga /v1/images/atlas"
+        ]
     );
     assert_eq!(
-        last_entries(&asked).await,
+        last_entries(&asked, 3).await,
         [
             "operator of braga: ask /v1/nodes",
             "member of braga: ask /v1/images/atlas",

@@ -16,14 +16,12 @@ use axum::{
     http,
 };
 use ed25519_dalek::{Signer, SigningKey};
-use futures::StreamExt;
 use scp_api::{
     audit::{AuditCheck, AuditEntry, AuditFound, AuditSearch},
     cluster::{
-        Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
-        Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
-        SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms, VmCapture,
-        VmStats,
+        Agreement, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact, Credentials,
+        Duplex, Federation, JoinHint, LiveNode, Nodes, Placement, SavedVolume, ServerCopy, ServiceHealth,
+        SignedTreaty, Snapshot, TreatyTerms, VmStats,
     },
     history::Row,
     probe::{Outcome, Target},
@@ -32,17 +30,15 @@ use scp_api::{
     vault::VaultReply,
 };
 use scp_model::{
-    Actor, Answer, Command, Digest, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
+    Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
     ResourceKey, Timestamp, VmId,
     alert::Alert,
     explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle, Staying},
-    image::{Firmware, Image, ImageContent, ImageFormat},
 };
 use scp_state::{State, node_id_of};
-use sha2::Digest as _;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    sync::{Barrier, watch},
+    sync::{Barrier, mpsc, oneshot, watch},
 };
 use tower::ServiceExt;
 use uuid::Uuid;
@@ -67,6 +63,8 @@ pub enum Fault {
     AppliedAndHang,
 }
 
+pub type Intercepted = (Proposal, oneshot::Sender<Result<Answer, ClusterError>>);
+
 pub struct TestCluster {
     pub key: SigningKey,
     pub node: NodeId,
@@ -76,6 +74,8 @@ pub struct TestCluster {
     fault: Mutex<Option<Fault>>,
     meeting: Mutex<Option<Arc<Barrier>>>,
     pub proposals: AtomicU64,
+    /// Receives all proposals, and answers them in place of the cluster.
+    pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
     pub images: Mutex<BTreeMap<ImageId, Bytes>>,
     pub quorum: Mutex<bool>,
     voters: Mutex<Vec<NodeId>>,
@@ -116,6 +116,7 @@ impl TestCluster {
             fault: Mutex::new(None),
             meeting: Mutex::new(None),
             proposals: AtomicU64::new(0),
+            interceptor: OnceLock::new(),
             images: Mutex::default(),
             quorum: Mutex::new(true),
             voters: Mutex::new(vec![node]),
@@ -161,7 +162,7 @@ impl TestCluster {
         self.apply(Proposal { request: RequestId(Uuid::new_v4()), actor, time, command })
     }
 
-    fn apply(&self, proposal: Proposal) -> Answer {
+    pub fn apply(&self, proposal: Proposal) -> Answer {
         let mut state = self.state.lock().expect("no panic");
         let index = state.index + 1;
         let scp_state::Applied { answer, audit, .. } = state.apply(index, &proposal);
@@ -211,6 +212,11 @@ impl Consensus for TestCluster {
 
     async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError> {
         self.proposals.fetch_add(1, Ordering::Relaxed);
+        if let Some(interceptor) = self.interceptor.get().filter(|it| !it.is_closed()) {
+            let (reply, answer) = oneshot::channel();
+            interceptor.send((proposal, reply)).await.map_err(|_| ClusterError::Overloaded)?;
+            return answer.await.unwrap_or(Err(ClusterError::Overloaded));
+        }
         let meeting = self.meeting.lock().expect("no panic").clone();
         if let Some(meeting) = meeting {
             meeting.wait().await;
@@ -398,84 +404,6 @@ impl Credentials for TestCluster {
 
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String {
         format!("SCP-{id}-{}", Uuid::from_bytes(*secret))
-    }
-}
-
-#[async_trait]
-impl Storage for TestCluster {
-    async fn take_image(&self, image: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
-        let mut bytes = Vec::new();
-        while let Some(chunk) = body.next().await {
-            let broken = |error: std::io::Error| ClusterError::BadContent {
-                code: "broken_off",
-                why: error.to_string(),
-            };
-            bytes.extend_from_slice(&chunk.map_err(broken)?);
-        }
-        if bytes.starts_with(b"lies") {
-            let why = "has a backing file, which could be any file of the server".to_owned();
-            return Err(ClusterError::BadContent { code: "backing_file", why });
-        }
-        let digest = Digest(sha2::Sha256::digest(&bytes).into());
-        let size_bytes = bytes.len() as u64;
-        self.images.lock().expect("no panic").insert(image, bytes.into());
-        let format = ImageFormat::Raw;
-        let manifest = Digest(sha2::Sha256::digest(digest.0).into());
-        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
-    }
-
-    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
-        self.take_image(image, body).await
-    }
-
-    /// Each image is one chunk.
-    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
-        Ok(match piece == image.content.manifest {
-            true => Bytes::copy_from_slice(&image.content.digest.0),
-            false => self.images.lock().expect("no panic")[&image.id].clone(),
-        })
-    }
-
-    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
-        None
-    }
-
-    /// A volume named `endless` never comes to its end.
-    async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
-        let key = ResourceKey { kind: scp_model::Kind::Volume, id };
-        if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
-            let chunk = async |()| {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                Some((Ok(Bytes::from_static(b"disk")), ()))
-            };
-            return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
-        }
-        Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
-    }
-
-    async fn capture_vm(&self, _: VmId, _: &[ResourceId]) -> Result<VmCapture, ClusterError> {
-        lacks("volumes")
-    }
-
-    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
-        match order.folder.as_str() {
-            "/mnt/backup" => {
-                Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
-            }
-            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
-        }
-    }
-
-    async fn backups(&self, _: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
-        Ok(self.backups.lock().expect("no panic").clone())
-    }
-
-    async fn read_backup(
-        &self,
-        _: ResourceId,
-        backup: SavedVolume,
-    ) -> Result<(u64, ByteStream), ClusterError> {
-        Ok((backup.size_bytes, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
     }
 }
 

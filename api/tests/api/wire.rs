@@ -59,7 +59,7 @@ impl Authority {
 pub struct Served {
     pub city: City,
     authority: Authority,
-    address: SocketAddr,
+    pub address: SocketAddr,
     _stop: oneshot::Sender<()>,
 }
 
@@ -95,7 +95,7 @@ impl Served {
         self.client_at([self.address]).with_token(self.city.token(user))
     }
 
-    fn client_at(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Client {
+    pub fn client_at(&self, addresses: impl IntoIterator<Item = SocketAddr>) -> Client {
         let addresses = addresses.into_iter().map(|address| address.to_string());
         Client::https(addresses, &self.authority.issuer.pem()).expect("the authority is a certificate")
     }

@@ -17,6 +17,7 @@ use scp_package::ovf::{
 
 use crate::{
     app::App,
+    commands::operation::follow,
     commands::{label, resource::copies},
     download,
     error::{CliError, Exit, Result},
@@ -315,10 +316,9 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
         firmware: None,
     };
     let client = app.client().await?;
-    let spinner = app.spinner(format!("Copying {from}"));
-    let pulled = client.pull_image(Client::new_image_id(), &about).await;
-    spinner.finish_and_clear();
-    let mut image = pulled?;
+    app.out.talk(format!("Copying {from} …"));
+    let mut image =
+        follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
     if app.global.wait {
         image = wait::replicated(app, client, &image.id).await?;
     }

@@ -33,6 +33,7 @@ pub mod login;
 pub mod manual;
 pub mod node;
 pub mod openstack;
+pub mod operation;
 pub mod overcommit;
 pub mod processing;
 pub mod project;

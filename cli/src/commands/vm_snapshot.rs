@@ -4,6 +4,7 @@ use scp_client::v1::{SnapshotConsistency, VmSnapshot, VmSnapshotCreate};
 
 use crate::{
     app::App,
+    commands::operation::follow,
     error::Result,
     output::{fields, table},
     terminal, wait,
@@ -57,7 +58,9 @@ pub async fn take(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
 
 pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()> {
     let client = app.client().await?;
-    let made = client.create_vm_snapshot(vm, app.within(vm).as_deref(), create).await?;
+    let made =
+        follow(app, async |client| client.create_vm_snapshot(vm, app.within(vm).as_deref(), create).await)
+            .await?;
     for disk in made.disks.iter().filter(|_| app.global.wait) {
         wait::replicated(app, client, &disk.image.id).await?;
     }

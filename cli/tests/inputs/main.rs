@@ -20,6 +20,10 @@ use std::collections::BTreeMap;
 
 use scp_servers::Options;
 
+fn is_slow() -> bool {
+    std::env::var_os("SCP_SLOW_TABLES").is_some()
+}
+
 fn play(options: &Options, tables: &[&str]) {
     table::play_with_data(options, tables, 0);
 }
@@ -182,7 +186,7 @@ fn what_stops_a_database_is_repaired_or_reported() {
 /// All rows are slow ones.
 #[test]
 fn databases_outlast_full_disks_a_power_cut_and_old_age() {
-    if std::env::var_os("SCP_SLOW_TABLES").is_some() {
+    if is_slow() {
         play(&Options { count: 3, libvirt: true }, &["database-disks", "database-age"]);
     }
 }
@@ -192,11 +196,31 @@ fn settings_locale_and_size_reach_every_member_one_at_a_time() {
     play(&Options { count: 3, libvirt: true }, &["database-settings"]);
 }
 
+/// The rows that build no root also run in the city of the table `operations`.
 #[test]
 fn runtimes_and_engines_have_the_stated_version_and_an_upgrade_loses_no_row() {
     // A row can build two roots.
-    const DATA_MIB: u64 = 150;
-    table::play_with_data(&Options { count: 3, libvirt: true }, &["runtimes"], DATA_MIB);
+    const DATA_MIB: u64 = 250;
+    if is_slow() {
+        table::play_with_data(&Options { count: 3, libvirt: true }, &["runtimes"], DATA_MIB);
+    }
+}
+
+/// All rows are slow ones.
+#[test]
+fn a_security_update_reaches_running_services() {
+    // A row can build two roots.
+    const DATA_MIB: u64 = 250;
+    if is_slow() && std::env::var_os(scp_servers::system::VARIABLE).is_none() {
+        table::play_with_data(&Options { count: 3, libvirt: true }, &["updates"], DATA_MIB);
+    }
+}
+
+#[test]
+fn an_operation_outlasts_its_client_and_its_server_and_an_upload_its_connection() {
+    let (tables, size_mib) =
+        if is_slow() { (&["operations"][..], 1024) } else { (&["runtimes", "operations"][..], 48) };
+    table::play_with_data(&Options { count: 3, libvirt: true }, tables, size_mib);
 }
 
 #[test]

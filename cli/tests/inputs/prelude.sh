@@ -4,8 +4,8 @@ cd "$FOLDER" || exit
 # eventually COMMAND…: until it succeeds.
 eventually() {
     # A long wait polls seldom, and leaves the processors to the work that it waits for.
-    local slow_from=$((SECONDS + 40))
-    until "$@" >/dev/null 2>&1; do if ((SECONDS < slow_from)); then sleep 0.1; else sleep 2; fi; done
+    local started_at=$SECONDS
+    until "$@" >/dev/null 2>&1; do sleep "$((SECONDS - started_at < 3 ? 1 : SECONDS - started_at < 40 ? 4 : 20))e-1"; done
 }
 
 # shows TEXT WORDS…: whether scpctl prints that.
@@ -95,3 +95,4 @@ within() {
 . "$HERE/importing.sh"
 . "$HERE/exit.sh"
 . "$HERE/vault.sh"
+. "$HERE/operations.sh"

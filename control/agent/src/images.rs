@@ -38,6 +38,7 @@ impl Round<'_> {
                 self.memory.missing_images.remove(&image.id);
             }
             match self.world.images.contains(&image.id) {
+                true if self.is_other_data(image) => self.discard_image(image),
                 true => self.image_here(image, replica),
                 false => self.image_missing(image, replica),
             }
@@ -50,6 +51,10 @@ impl Round<'_> {
         self.memory.missing_images.retain(|id, _| state.compute.images.contains_key(id));
         self.memory.unknown_images.retain(|id, _| unknown(id) && world.images.contains(id));
         for id in world.images.iter().copied().filter(unknown) {
+            // A runner commits its copy whenever the quorum returns.
+            if state.operations.running_on(self.me).any(|it| it.may_store(id)) {
+                self.memory.unknown_images.insert(id, now);
+            }
             let since: Timestamp = *self.memory.unknown_images.entry(id).or_insert(now);
             let drop_at = since.plus_ms(UNKNOWN_IMAGE_MS);
             match drop_at <= now {
@@ -78,6 +83,18 @@ impl Round<'_> {
             if seen >= since + GONE_OBSERVATIONS {
                 self.queue_report(Report::ImageGone { image });
             }
+        }
+    }
+
+    /// Whether the data under an image's id is from an attempt that was never committed, such as a fenced runner's.
+    fn is_other_data(&self, image: &Image) -> bool {
+        image.replicas.get(&self.me) != Some(&ReplicaStatus::Held)
+            && self.world.image_digests.get(&image.id).is_some_and(|digest| *digest != image.content.digest)
+    }
+
+    fn discard_image(&mut self, image: &Image) {
+        if self.hold.is_none() {
+            self.ask(Op::RemoveImage { image: image.id });
         }
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct World {
     /// The last head of a volume that ended in order here.
     pub(crate) closed: BTreeMap<ResourceId, Epoch>,
     pub(crate) images: BTreeSet<ImageId>,
+    /// Digests from the last observation. An image that was fetched since then has no entry.
+    pub(crate) image_digests: BTreeMap<ImageId, scp_model::Digest>,
     pub(crate) orphans: BTreeSet<Orphan>,
     /// An observation can be older than an event, so it does not clear them.
     pub(crate) migrations: BTreeMap<(VmId, Epoch), MigrationRun>,
@@ -67,6 +69,7 @@ impl World {
         self.engines.clear();
         self.disks.clear();
         self.images.clear();
+        self.image_digests.clear();
         self.orphans.clear();
         for fact in facts {
             match fact {
@@ -76,6 +79,7 @@ impl World {
                 Fact::ImageHeld { image } => {
                     self.images.insert(image);
                 }
+                Fact::ImageDigest { image, digest } => drop(self.image_digests.insert(image, digest)),
                 Fact::Orphan(orphan) => {
                     self.orphans.insert(orphan);
                 }
@@ -183,7 +187,9 @@ impl World {
             Fact::VmGone { vm } => self.forget(Unit::Vm(vm), Epoch(u64::MAX)),
             Fact::ImageHeld { image } => {
                 self.images.insert(image);
+                self.image_digests.remove(&image);
             }
+            Fact::ImageDigest { image, digest } => drop(self.image_digests.insert(image, digest)),
             Fact::ImageGone { image } => {
                 self.images.remove(&image);
             }

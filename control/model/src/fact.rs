@@ -31,6 +31,11 @@ pub enum Fact {
     ImageHeld {
         image: ImageId,
     },
+    /// In an observation: the digest of the data that is held under an image's id.
+    ImageDigest {
+        image: ImageId,
+        digest: crate::Digest,
+    },
     ImageGone {
         image: ImageId,
     },

@@ -110,6 +110,7 @@ uuid_ids! {
     ResourceId: "resource";
     /// A disk that holds copies of volumes: the id of the file system on it.
     DiskId: "disk";
+    OperationId: "operation";
 }
 
 /// SHA-256 of some content.

@@ -45,6 +45,7 @@ pub mod name;
 pub mod network;
 pub mod node;
 pub mod op;
+pub mod operation;
 pub mod outside;
 pub mod processor;
 pub mod rejection;

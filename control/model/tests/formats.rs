@@ -19,7 +19,8 @@ use syn::{Attribute, Fields, Item};
 const ROOTS: [&str; 4] = ["Proposal", "Row", "AuditNote", "Answer"];
 
 /// Types of the configuration that each node derives from the state. They are not stored, but have the names of stored types.
-const NAMESAKES: [(&str, &str); 4] = [
+const NAMESAKES: [(&str, &str); 5] = [
+    ("app/order.rs", "Work"),
     ("network/node.rs", "Policy"),
     ("network/node.rs", "Router"),
     ("network/node.rs", "Subnet"),

@@ -45,6 +45,7 @@ mod explain;
 pub mod health;
 mod images;
 mod migrate;
+mod operations;
 mod order;
 mod place;
 mod placeable;
@@ -121,6 +122,8 @@ pub fn plan(state: &State, view: &View) -> Vec<Command> {
     commands.extend(apps::apps(&round, &mut board, room / 2));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(updates::updates(&round, room / 4));
+    let room = COMMANDS_MAX - commands.len();
+    commands.extend(operations::operations(&round, room / 4));
     let room = COMMANDS_MAX - commands.len();
     commands.extend(images::images(&round, room));
     let room = COMMANDS_MAX - commands.len();

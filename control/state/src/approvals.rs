@@ -471,6 +471,8 @@ fn is_upkeep(command: &Command) -> bool {
         Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
         | Command::RebootVm(_) | Command::EvacuateVm(_) | Command::ReplacePrimary(_) | Command::RecordAttempt(_)
         | Command::MigrateVm(_) | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
+        // Each step of an operation is guarded by itself.
+        | Command::ChangeOperation(_)
         // These have a need of their own when they loosen anything.
         | Command::SetDataRules(_) | Command::SetDataClass(_) | Command::SetTrashRetention(_)
         | Command::SetTwoPersonRule(_) | Command::EraseProject(_)

@@ -158,6 +158,7 @@ impl State {
             join_tokens: _,
             tenancy: _,
             keys: _,
+            operations: _,
             derived: _,
             requests: _,
             events: _,

@@ -48,6 +48,7 @@ pub mod level;
 pub mod limits;
 mod migrations;
 mod names;
+mod operations;
 mod outside;
 pub mod overhead;
 pub mod queries;
@@ -86,6 +87,7 @@ use scp_model::{
 pub use apply::{Applied, begin_again::NewBeginning};
 pub use areas::{AppTables, ComputeTables, ResidencyTables, StorageTables, TenancyTables};
 pub use derived::Derived;
+pub use operations::OperationTables;
 pub use queries::{EventsGap, Hold, node_id_of, use_is_due};
 pub use requests::{BODY_BYTES, Requests};
 pub use snapshot::{Frames, Part, Restore, SnapshotError};
@@ -115,6 +117,7 @@ pub struct State {
     pub storage: StorageTables,
     pub apps: AppTables,
     pub residency: ResidencyTables,
+    pub operations: OperationTables,
     pub keys: Arc<CityKeys>,
 
     /// What follows from the tables.

@@ -176,3 +176,10 @@ pub const RETIRED_IDS_MAX: usize = 1 << 18;
 pub const FORMER_AUTHORITIES_MAX: usize = 64;
 /// Size of each part of a new CA. The city's record with all former ones fits a snapshot's frame.
 pub const NEW_CA_BYTES_MAX: usize = 4 << 10;
+
+/// Running operations of one project. Most of them wait, because a node copies only a few disks at a time.
+pub const OPERATIONS_OF_PROJECT_MAX: usize = 64;
+/// Records of ended operations. The oldest one is forgotten.
+pub const OPERATIONS_ENDED_MAX: usize = 1_000;
+/// The error of a failed operation, with its reason and remedy.
+pub const OPERATION_ERROR_BYTES_MAX: usize = 8 << 10;

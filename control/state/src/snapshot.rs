@@ -124,7 +124,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 40] = [
+    let tables: [Rows<'_>; 41] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -150,6 +150,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
         Box::new(state.apps.statuses.iter().map(|(id, status)| RowOf::App(*id, status))),
         Box::new(state.apps.router_node.map(RowOf::RouterNode).into_iter()),
         Box::new(state.apps.roots.iter().map(|(root, built)| RowOf::Root(root, built))),
+        Box::new(state.operations.all().map(|it| RowOf::Operation(it))),
         Box::new(state.compute.nesting.iter().copied().map(RowOf::Nesting)),
         Box::new(state.residency.projects.iter().map(|(id, residency)| RowOf::Residency(*id, residency))),
         Box::new(
@@ -355,9 +356,8 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::Size(vm, size) => state.compute.sizes.insert(vm, size).is_none(),
         Row::FileDisk(vm) => state.compute.file_disks.insert(vm).is_none(),
         Row::Eviction(eviction) => insert_vm_eviction(state, eviction),
-        Row::UnitEviction(eviction) => {
-            eviction.vm().is_none()
-                && state.evictions.insert((eviction.node, eviction.unit), eviction).is_none()
+        Row::UnitEviction(it) => {
+            it.vm().is_none() && state.evictions.insert((it.node, it.unit), it).is_none()
         }
         Row::Volume(id, status) => state.storage.volumes.insert(id, status).is_none(),
         Row::Database(id, status) => state.storage.databases.insert(id, status).is_none(),
@@ -366,6 +366,7 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::App(id, status) => state.apps.statuses.insert(id, Arc::from(status)).is_none(),
         Row::RouterNode(node) => state.apps.router_node.replace(node).is_none(),
         Row::Root(root, built) => state.apps.roots.insert(root, built).is_none(),
+        Row::Operation(operation) => state.operations.store(*operation),
         Row::Nesting(subject) => state.compute.nesting.insert(subject).is_none(),
         Row::Resource(resource) => state.resources.insert(resource.key(), Arc::from(resource)).is_none(),
         Row::ResourceQuota(project, kind, limit) => {

@@ -147,6 +147,10 @@ fn qemu_img(arguments: &[&str]) {
 
 const HELD: Fact = Fact::ImageHeld { image: IMAGE };
 
+fn observed(image: ImageId, content: &ImageContent) -> Vec<Fact> {
+    vec![Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: content.digest }]
+}
+
 #[tokio::test]
 async fn a_raw_disk_is_taken_in_whole() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -158,7 +162,7 @@ async fn a_raw_disk_is_taken_in_whole() {
     assert_eq!(fs::read(base(&images, &content)).expect("is there"), bytes);
     let manifest = images.read_chunk(content.manifest, 1 << 20).await.expect("reads").expect("is there");
     assert_eq!(manifest.len() as u64, content.chunk_count() * 32);
-    assert_eq!(images.observe().await, Ok(vec![HELD]));
+    assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
     assert_eq!(take(&images, &bytes).await.expect("again"), content, "a retry is the same image");
     let other = take(&images, &disk(1)).await;
     assert!(matches!(other, Err(TakeError::BadContent { code: "image_id_taken", .. })), "{other:?}");
@@ -207,7 +211,7 @@ async fn an_image_is_fetched_from_several_nodes_at_once() {
         Ok(vec![HELD]),
         "what is held needs no source"
     );
-    assert_eq!(images.observe().await, Ok(vec![HELD]));
+    assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
 }
 
 #[tokio::test]
@@ -283,7 +287,7 @@ async fn a_node_whose_index_is_deleted_comes_back_whole() {
     drop(images);
     fs::remove_dir_all(dir.path().join("index")).expect("it was there");
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
-    assert_eq!(images.observe().await, Ok(vec![HELD]));
+    assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
     assert_eq!(images.carry_out(&ensure(&content, &[])).await, Ok(vec![HELD]));
     assert_eq!(images.scrub().await.expect("reads").images_damaged, []);
     drop(images);
@@ -292,7 +296,7 @@ async fn a_node_whose_index_is_deleted_comes_back_whole() {
         fs::write(file, b"nonsense").expect("writes");
     }
     let images = Images::open(dir.path(), Arc::new(Nobody)).await.expect("opens");
-    assert_eq!(images.observe().await, Ok(vec![HELD]));
+    assert_eq!(images.observe().await, Ok(observed(IMAGE, &content)));
 }
 
 #[tokio::test]
@@ -384,7 +388,7 @@ async fn removing_an_image_keeps_what_others_share() {
     assert_eq!(gone, Ok(vec![Fact::ImageGone { image: IMAGE }]));
     assert!(!base(&images, &content).exists());
     assert_eq!(images.read_chunk(content.manifest, 1 << 20).await, Ok(None));
-    assert_eq!(images.observe().await, Ok(vec![Fact::ImageHeld { image: other }]));
+    assert_eq!(images.observe().await, Ok(observed(other, &shared)));
     assert_eq!(&fs::read(base(&images, &shared)).expect("is there")[..first_chunk.len()], first_chunk);
     assert_eq!(images.scrub().await.expect("reads").images_damaged, []);
     images.carry_out(&Op::RemoveImage { image: other }).await.expect("is removed");

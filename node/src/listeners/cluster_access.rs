@@ -325,6 +325,10 @@ impl Storage for ClusterAccess {
         self.engines.images.take_disk(image, body).await.map_err(not_taken)
     }
 
+    async fn discard_image(&self, image: ImageId) -> Result<(), ClusterError> {
+        self.engines.images.discard(image).await.map_err(internal)
+    }
+
     fn conversion_percent(&self, image: ImageId) -> Option<u8> {
         self.engines.images.conversion_percent(image)
     }

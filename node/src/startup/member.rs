@@ -133,6 +133,7 @@ impl Member {
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
         core.open_to_cities(cities.clone());
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
+        core.spawn(api.run_operations(core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
         let (directory, identity) = (start.directory.clone(), start.identity.clone());
         let renewal = Renewal {

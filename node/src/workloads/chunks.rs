@@ -59,6 +59,10 @@ pub trait ImageStore: Send + Sync + 'static {
     async fn take(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError>;
     /// The same with a disk's bytes, whatever they look like.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError>;
+    /// Removes data that was taken in, and that can no longer be committed.
+    async fn discard(&self, _image: ImageId) -> Result<(), DriverError> {
+        Ok(())
+    }
     /// What starts a machine from an image that is here, or why nothing does, where that can be told.
     async fn firmware(&self, _image: ImageId) -> Option<Result<Firmware, String>> {
         None
@@ -79,6 +83,10 @@ impl ImageStore for Images {
 
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, TakeError> {
         Self::take_disk(self, image, body).await
+    }
+
+    async fn discard(&self, image: ImageId) -> Result<(), DriverError> {
+        self.remove(image).await.map(drop)
     }
 
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>> {

@@ -43,6 +43,8 @@ played! {
     vaults: ChangeVault ReportVault;
     // Not simulated: a golden script plays it, and the table `runtimes` on real servers.
     versions: StepDatabase;
+    // Not simulated: the API's tests interrupt each step, and the table `operations` runs on real servers.
+    operations: ChangeOperation;
 }
 
 #[test]

@@ -88,19 +88,53 @@ export async function send<T = unknown>(method: Method, path: string, body?: unk
   return text ? JSON.parse(text) : (undefined as T);
 }
 
-/** Sends a file. Only XMLHttpRequest reports the progress of an upload in all browsers. */
-export function upload<T>(method: Method, path: string, file: Blob, onProgress: (share: number) => void): Promise<T> {
-  return new Promise((resolve, reject) => {
+/** Only XMLHttpRequest reports the progress of an upload in all browsers. */
+function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onSent: (bytes: number) => void) {
+  return new Promise<T>((resolve, reject) => {
     const call = new XMLHttpRequest();
     call.open(method, path);
     call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
+    if (method === "PATCH") call.setRequestHeader("X-Scp-Consistency", "stale");
+    call.setRequestHeader("X-Scp-Upload", id);
     call.setRequestHeader("Content-Type", "application/octet-stream");
-    call.upload.onprogress = (event) => onProgress(event.loaded / Math.max(event.total, 1));
+    call.upload.onprogress = (event) => onSent(event.loaded);
     call.onerror = () => reject(unreachable());
     call.onload = () =>
       call.status < 300 ? resolve(JSON.parse(call.responseText)) : reject(failure(call.status, call.responseText));
-    call.send(file);
+    call.send(bytes);
   });
+}
+
+const isCut = (error: unknown) => ["unreachable", "slow_body"].includes(asApiError(error).problem.code);
+const OFFLINE_MS_MAX = 300_000;
+
+/** Waits until the server answers again. 0: it has lost the upload. */
+async function receivedBytes(id: string): Promise<number> {
+  for (const end = Date.now() + OFFLINE_MS_MAX; Date.now() < end; ) {
+    await new Promise((resolve) => setTimeout(resolve, 1000));
+    try {
+      return (await get<Api["UploadStatus"]>(`/v1/uploads/${id}`)).received_bytes;
+    } catch (error) {
+      if (!isCut(error)) break;
+    }
+  }
+  return 0;
+}
+
+/** Sends a file, and resumes after a cut connection for as long as each attempt delivers more of it. */
+export function upload<T>(method: Method, path: string, file: Blob, onProgress: (share: number) => void): Promise<T> {
+  const id = crypto.randomUUID();
+  const sendFrom = async (method: Method, path: string, offset: number): Promise<T> => {
+    const onSent = (bytes: number) => onProgress((offset + bytes) / Math.max(file.size, 1));
+    try {
+      return await sendBytes<T>(method, path, id, file.slice(offset), onSent);
+    } catch (error) {
+      const received = isCut(error) ? await receivedBytes(id) : 0;
+      if (received <= offset) throw error;
+      return sendFrom("PATCH", `/v1/uploads/${id}?offset=${received}`, received);
+    }
+  };
+  return sendFrom(method, path, 0);
 }
 
 export function saveFile(name: string, text: string): void {

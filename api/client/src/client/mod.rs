@@ -23,8 +23,10 @@ mod egress;
 mod encryption;
 mod local_calls;
 mod login;
+mod operations;
 mod project_export;
 mod records;
+mod resume;
 mod send;
 mod settings;
 mod tenancy;
@@ -73,6 +75,7 @@ pub struct Client {
     attempt_timeout_min: Duration,
     request: Option<RequestId>,
     city: Option<Arc<str>>,
+    observer: Option<operations::Observer>,
 }
 
 struct Shared {
@@ -113,6 +116,15 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Whether another node, or the same one later, may answer better.
+    fn is_transient(&self) -> bool {
+        match self {
+            Self::Unreachable { .. } | Self::Lost { .. } => true,
+            Self::Problem(problem) => matches!(problem.status, 502..=504),
+            Self::BadAnswer { .. } | Self::Config { .. } | Self::Io { .. } => false,
+        }
+    }
+
     /// The server's account, where there is one.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
@@ -194,6 +206,7 @@ impl Client {
             attempt_timeout_min: Duration::ZERO,
             request: None,
             city: None,
+            observer: None,
         })
     }
 

@@ -25,6 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than a node gives any request.
 pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
+/// Without pings, new requests would keep using a connection that died when the client's address changed.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// No answer is larger: a page of 1000 VMs with all their keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -32,6 +34,8 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(super) fn builder() -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(PING_INTERVAL)
+        .http2_keep_alive_timeout(SLOW_ATTEMPT_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy()
         .user_agent(concat!("scp-client/", env!("CARGO_PKG_VERSION")))
@@ -49,6 +53,7 @@ pub(super) fn describe(error: &dyn std::error::Error) -> String {
 }
 
 /// One call, before it is sent.
+#[derive(Clone)]
 pub(super) struct Call<'a> {
     pub method: Method,
     pub path: &'a [&'a str],
@@ -190,8 +195,7 @@ impl Client {
         }
     }
 
-    async fn ask(&self, call: &Call<'_>, url: Url, key: Option<RequestId>) -> Attempted {
-        let address = url.authority().to_owned();
+    pub(super) fn request_for(&self, call: &Call<'_>, url: Url, key: Option<RequestId>) -> RequestBuilder {
         let mut request = self.request(call.method.clone(), url);
         if let Some(key) = key {
             request = request.header(v1::IDEMPOTENCY_KEY, key.to_string());
@@ -199,7 +203,12 @@ impl Client {
         if let Some(body) = &call.body {
             request = request.header(header::CONTENT_TYPE, "application/json").body(body.clone());
         }
-        let mut response = self.transmit(request, &address).await?;
+        request
+    }
+
+    async fn ask(&self, call: &Call<'_>, url: Url, key: Option<RequestId>) -> Attempted {
+        let address = url.authority().to_owned();
+        let mut response = self.transmit(self.request_for(call, url, key), &address).await?;
         let status = response.status();
         self.note_age(&response);
         let mut body = Vec::new();

@@ -2,10 +2,7 @@
 
 use reqwest::Method;
 
-use super::{
-    Client, ClientError, Result,
-    send::{Call, pairs, understood},
-};
+use super::{Client, Result, send::Call};
 use crate::v1::{
     self, List, OneQuery, ReplicaAccept, Resource, VmRevert, VmSnapshot, VmSnapshotCreate, Volume,
 };
@@ -22,16 +19,9 @@ impl Client {
         project: Option<&str>,
         create: &VmSnapshotCreate,
     ) -> Result<VmSnapshot> {
-        self.until_taken(async |key, round| {
-            let address = self.address(round);
-            let mut url = self.url(&address, &["v1", "vms", vm, "snapshots"])?;
-            url.query_pairs_mut().extend_pairs(pairs(&within(project)));
-            let request = self.request(Method::POST, url).header(v1::IDEMPOTENCY_KEY, key.to_string());
-            let body = self.stream(request.json(create), &address).await?.bytes().await;
-            understood(
-                &body.map_err(|error| ClientError::Lost { why: error.to_string(), request: Some(key) })?,
-            )
-        })
+        self.operate(
+            Call::new(Method::POST, &["v1", "vms", vm, "snapshots"]).query(&within(project)).body(create),
+        )
         .await
     }
 

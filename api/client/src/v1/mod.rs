@@ -31,6 +31,7 @@ pub mod join_approval;
 pub mod keypair;
 pub mod network;
 mod node;
+pub mod operation;
 pub mod overcommit;
 pub mod package;
 pub mod problem;
@@ -51,6 +52,7 @@ pub mod trace;
 pub mod trash;
 pub mod treaty;
 pub mod tunnels;
+pub mod upload;
 pub mod user;
 pub mod vault;
 pub mod vm;
@@ -67,10 +69,10 @@ pub use self::{
     alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, batch::*, capacity::*, catalog::*,
     database::*, directory::*, disk::*, egress::*, encryption::*, erasure::*, event::*, flavor::*,
     hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*, network::*, node::*,
-    overcommit::*, package::*, problem::*, processing::*, project_export::*, residency::*, resource::*,
-    router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*,
-    trace::*, trash::*, treaty::*, tunnels::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*,
-    vm_snapshot::*,
+    operation::*, overcommit::*, package::*, problem::*, processing::*, project_export::*, residency::*,
+    resource::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*,
+    time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*,
+    vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -3,42 +3,38 @@
 
 use std::{
     io,
-    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
-use axum::{
-    body::{Body, BodyDataStream, Bytes},
-    extract::{Path, Request},
-    http::header,
-};
-use futures::{Stream, StreamExt, stream};
+use axum::extract::{Path, Request};
+use futures::StreamExt;
 use scp_model::{
-    Command, ImageId, Kind, Level, ProjectId, Subject,
+    Command, ImageId, Kind, Level, OperationId, ProjectId, ResourceId, Subject,
     command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
     explain::Obstacle,
     holding::Holding,
-    image::{Firmware, IMAGE_BYTES_MAX, Image, ImageContent, ImageSource, Membership, Visibility},
+    image::{Firmware, Image, ImageContent, Membership, Visibility},
     node::Node,
+    operation::{CopyImage, CopySource, Work},
     resource::Resource,
-    volume::Volume,
 };
 use scp_package::ovf::manifest::Digest;
 use scp_state::{NameScope, feasibility};
-use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::pull;
+pub use crate::upload::{bounded, upload_place};
 use crate::{
     Code,
     authorize::{Action, Scope},
     body::{Body as JsonBody, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
+    operations::{self, Prefer},
     page::{ByProject, Filter},
+    upload::{content_length, receive},
     v1::{self, Problem},
     view,
 };
@@ -93,49 +89,81 @@ pub(crate) async fn show(
     responses(
         (status = 201, body = v1::Image),
         (status = 200, body = v1::Image, description = "was there already"),
+        (status = 202, body = v1::Operation, description = "with `Prefer: respond-async`, while it is copied"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upload(
     mut call: Call,
     Path(image): Path<String>,
     Params(about): Params<v1::ImageUpload>,
+    prefer: Prefer,
     request: Request,
 ) -> Answer {
     let command = about_image(&call, &image, &about)?;
     let (id, project) = (command.id, command.project);
     call.may(action_for(command.visibility), Scope::Project(project))?;
-    if let Some(there) = call.state.compute.images.get(&id) {
+    let (operation, asked) = (OperationId(id.0), about.firmware.map(stated_firmware));
+    let is_copying = call.state.operations.running.contains_key(&operation);
+    if let Some(there) = call.state.compute.images.get(&id).filter(|_| !is_copying) {
         let same = !there.is_deleted
             && there.pending.is_none()
             && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
-        let taken = || Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.");
-        return if same { call.ok(&view::image(&call.state, there)) } else { Err(taken()) };
+        return if same { call.ok(&stored(&call, id, &about).await?) } else { Err(id_taken()) };
     }
-    worth_sending(&call, &command, 1)?;
-    let _place = upload_place(&call)?;
-    let project_name = about.project.as_deref();
-    let mut origin = about.from.as_deref().map(pull::origin).transpose()?;
-    let content = match (about.volume.as_deref(), about.backup.as_deref(), origin.as_mut()) {
-        (Some(volume), _, _) => {
-            volume_may_be_here(&call, call.find_resource(Kind::Volume, volume, project_name)?)?;
-            let (_, contents) = super::resource::contents(&call, volume, project_name).await?;
-            call.cluster().take_disk(id, contents).await?
+    if !is_copying {
+        worth_sending(&call, &command, 1)?;
+    }
+    if let Some(source) = source(&call, &about)? {
+        let About { name, visibility, .. } = command;
+        let work = CopyImage { image: id, project, name, visibility, firmware: asked, source };
+        if let Some(accepted) =
+            operations::perform(&mut call, operation, Work::CopyImage(work), prefer).await?
+        {
+            return Ok(accepted);
         }
-        (None, Some(backup), _) => {
-            let (_, contents) = super::resource::backup::contents(&call, backup, project_name).await?;
-            call.cluster().take_disk(id, contents).await?
+    } else if is_copying {
+        return Err(id_taken());
+    } else {
+        let content = take_body(&call, id, request, about.checksum.as_deref()).await?;
+        let (firmware, _) = firmware(asked, call.cluster().firmware(id).await, call.state.level);
+        let image = CreateImage { firmware, ..command.create(content, call.cluster().node()) };
+        call.commit(Command::CreateImage(Box::new(image))).await?;
+    }
+    call.created(&stored(&call, id, &about).await?)
+}
+
+fn id_taken() -> Problem {
+    Problem::new(Code::IdTaken, "another image has this id").remedy("Make a new id.")
+}
+
+/// The image, with the reason why it would not boot if this node has its data.
+async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1::Image, Problem> {
+    // A volume may hold only data, and its owner knows that.
+    let found = if about.volume.is_none() { call.cluster().firmware(id).await } else { None };
+    let (_, boot_obstacle) = firmware(about.firmware.map(stated_firmware), found, call.state.level);
+    Ok(v1::Image {
+        boot_obstacle,
+        ..view::image(&call.state, call.made(call.state.compute.images.get(&id))?)
+    })
+}
+
+/// None: the data is in the request's body.
+fn source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
+    let (project, origin) = (about.project.as_deref(), about.from.as_deref().map(pull::origin).transpose()?);
+    Ok(match (&about.volume, &about.backup) {
+        (Some(volume), _) => Some(CopySource::Volume(readable_volume(call, volume, project)?)),
+        (None, Some(text)) => {
+            Some(CopySource::Backup(super::resource::backup::resolve(call, text, project)?))
         }
-        (None, None, Some(from)) => pull::take(&call, from, id, project).await?,
-        (None, None, None) => take_body(&call, id, request, about.checksum.as_deref()).await?,
-    };
-    let image = command.create(content, call.cluster().node());
-    let found = call.cluster().firmware(id).await;
-    let (firmware, boot_obstacle) = firmware(about.firmware, found, call.state.level);
-    call.commit(Command::CreateImage(Box::new(CreateImage { firmware, origin, ..image }))).await?;
-    mark_as_snapshot(&mut call, id, &about).await?;
-    // What is in a volume may be data, and whoever keeps it knows.
-    let boot_obstacle = boot_obstacle.filter(|_| about.volume.is_none());
-    let made = view::image(&call.state, call.made(call.state.compute.images.get(&id))?);
-    call.created(&v1::Image { boot_obstacle, ..made })
+        (None, None) => origin.map(CopySource::City),
+    })
+}
+
+/// Finds a volume that the caller may copy to this node.
+pub(crate) fn readable_volume(call: &Call, name: &str, project: Option<&str>) -> Result<ResourceId, Problem> {
+    let volume = call.find_resource(Kind::Volume, name, project)?;
+    volume_may_be_here(call, volume)?;
+    call.may(Action::ResourceManage, volume.project.map_or(Scope::City, Scope::Project))?;
+    Ok(volume.id)
 }
 
 /// With a checksum, the last piece of a body that has another digest is replaced by an error, so nothing is stored.
@@ -149,17 +177,17 @@ async fn take_body(
     let mut check = digest.map_err(|why| Problem::invalid_field("checksum", why))?.map(|it| it.check());
     let (mut left, differs) = (content_length(&request)?, Arc::new(AtomicBool::new(false)));
     let found = differs.clone();
-    let body =
-        measured(request.into_body(), left, call.server.shared.options.idle_timeout).map(move |piece| {
-            let piece = piece?;
-            left -= piece.len() as u64;
-            check.iter_mut().for_each(|check| check.update(&piece));
-            if left == 0 && check.as_ref().is_some_and(|check| !check.matches()) {
-                found.store(true, Ordering::Relaxed);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
-            }
-            Ok(piece)
-        });
+    let (_place, body) = receive(call, request)?;
+    let body = body.map(move |piece| {
+        let piece = piece?;
+        left -= piece.len() as u64;
+        check.iter_mut().for_each(|check| check.update(&piece));
+        if left == 0 && check.as_ref().is_some_and(|check| !check.matches()) {
+            found.store(true, Ordering::Relaxed);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the checksum differs"));
+        }
+        Ok(piece)
+    });
     call.cluster().take_image(id, Box::pin(body)).await.map_err(|error| {
         match differs.load(Ordering::Relaxed) {
             true => Problem::new(Code::BadContent, "the file does not match its checksum")
@@ -187,19 +215,6 @@ pub(crate) async fn conversion(
     }
     let id = image.parse().map_err(|_| Problem::not_found("upload", &image))?;
     call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
-}
-
-/// Records which volume of its project a private image was taken from.
-async fn mark_as_snapshot(call: &mut Call, id: ImageId, about: &v1::ImageUpload) -> Result<(), Problem> {
-    let is_wanted = about.visibility == v1::Visibility::Private && call.state.level >= Level::THIRD;
-    let volume = about.volume.as_deref().filter(|_| is_wanted);
-    let volume = volume.and_then(|it| call.find_resource(Kind::Volume, it, about.project.as_deref()).ok());
-    let volume = volume.filter(|it| it.project == call.state.project_of(Subject::Image(id)));
-    let Some(volume) = volume.map(|it| it.id) else { return Ok(()) };
-    let size_mib = call.state.spec_of::<Volume>(volume).map_or(0, |it| it.size_mib);
-    let source = ImageSource { volume, size_mib, clone: None };
-    let changes = vec![ImageChange::Source(source), ImageChange::ClassOf(volume)];
-    call.step().commit(Command::ChangeImage(ChangeImage { id, changes })).await
 }
 
 /// What changing or deleting an image needs.
@@ -255,23 +270,19 @@ pub(crate) async fn change_image(
     call.ok(&view::image(&call.state, call.made(call.state.compute.images.get(&id))?))
 }
 
-pub fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
-    call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
-        Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
-            .remedy("Try again in a minute, or ask another node.")
-    })
+fn stated_firmware(firmware: v1::Firmware) -> Firmware {
+    match firmware {
+        v1::Firmware::Bios => Firmware::Bios,
+        v1::Firmware::Uefi => Firmware::Uefi,
+    }
 }
 
 /// What VMs start by from an image, and why they would not.
-fn firmware(
-    asked: Option<v1::Firmware>,
+pub(crate) fn firmware(
+    asked: Option<Firmware>,
     found: Option<Result<Firmware, String>>,
     level: Level,
 ) -> (Firmware, Option<String>) {
-    let asked = asked.map(|asked| match asked {
-        v1::Firmware::Bios => Firmware::Bios,
-        v1::Firmware::Uefi => Firmware::Uefi,
-    });
     match (asked, found) {
         (None, Some(Ok(Firmware::Uefi))) if level < Level::RESOURCES => {
             let why = "it starts by UEFI only, which VMs do once all servers are upgraded: add it again then";
@@ -327,7 +338,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
 }
 
 /// What would be refused anyway is refused before gigabytes are sent. `apply` has the last word.
-pub(super) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
+pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
     let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
     };
@@ -364,55 +375,6 @@ fn refuse_here(ban: Option<Obstacle>, what: String, node: &Node) -> Result<(), P
     let refused = Problem::from(scp_model::Rejection::DataForbidden { what, node, country, forbidden });
     Err(refused
         .remedy("Ask a node where it may be: repeat it with --node ADDRESS; for addresses: scpctl node list"))
-}
-
-pub(super) fn content_length(request: &Request) -> Result<u64, Problem> {
-    let header = request.headers().get(header::CONTENT_LENGTH);
-    let length = header.and_then(|value| value.to_str().ok()).and_then(|text| text.parse::<u64>().ok());
-    match length {
-        None => Err(Problem::new(Code::LengthRequired, "an upload says its Content-Length")
-            .remedy("Send the file, not a stream of unknown length.")),
-        Some(0) => Err(Problem::new(Code::BadContent, "the file is empty")),
-        Some(length) if length > IMAGE_BYTES_MAX => {
-            Err(Problem::new(Code::TooLarge, format!("an image has at most {IMAGE_BYTES_MAX} bytes")))
-        }
-        Some(length) => Ok(length),
-    }
-}
-
-/// The body as it arrives; an error when it stalls, breaks off, or is not as long as it said.
-pub(super) fn measured(
-    body: Body,
-    length: u64,
-    idle: Duration,
-) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    bounded(body, length..=length, idle)
-}
-
-/// The same for a length within a range: OpenStack's clients need not announce one.
-pub fn bounded(
-    body: Body,
-    length: RangeInclusive<u64>,
-    idle: Duration,
-) -> impl Stream<Item = io::Result<Bytes>> + Send {
-    let optional = length.end() - length.start();
-    let start = Some((body.into_data_stream(), *length.end()));
-    stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {
-        let (mut body, left) = rest?;
-        let error = match timeout(idle, body.next()).await {
-            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the upload stalled"),
-            Ok(None) if left <= optional => return None,
-            Ok(None) => {
-                io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} bytes are missing", left - optional))
-            }
-            Ok(Some(Err(error))) => io::Error::other(error),
-            Ok(Some(Ok(bytes))) => match left.checked_sub(bytes.len() as u64) {
-                Some(left) => return Some((Ok(bytes), Some((body, left)))),
-                None => io::Error::new(io::ErrorKind::InvalidData, "more bytes than announced"),
-            },
-        };
-        Some((Err(error), None))
-    })
 }
 
 /// Delete an image that no VM uses.

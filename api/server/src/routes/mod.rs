@@ -23,6 +23,7 @@ mod label;
 pub(crate) mod metrics;
 mod migration;
 mod node;
+mod operation;
 mod overcommit;
 mod probe;
 mod processing;
@@ -38,12 +39,13 @@ mod status;
 mod totp;
 mod trash;
 mod tunnels;
+mod upload;
 mod user;
 mod vault;
 mod vm;
 pub mod vm_control;
 mod vm_import;
-mod vm_snapshot;
+pub(crate) mod vm_snapshot;
 
 use utoipa_axum::{router::OpenApiRouter, routes};
 
@@ -165,6 +167,10 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(pull::piece))
         .routes(routes!(image::change_image))
         .routes(routes!(image::conversion))
+        .routes(routes!(upload::show_upload, upload::resume_upload))
+        .routes(routes!(operation::list_operations))
+        .routes(routes!(operation::show_operation))
+        .routes(routes!(operation::cancel_operation))
         .routes(routes!(image::show, image::upload, image::delete, label::image))
         .routes(routes!(vm::list, vm::create))
         .routes(routes!(vm::show, vm::change, vm::delete))

@@ -26,6 +26,7 @@ use crate::{
     body::Params,
     call::{Answer, Call},
     cities::{asked_by, refusal, treaty_in_force},
+    operations::Run,
     problem::Code,
     v1::{self, Problem},
 };
@@ -90,12 +91,13 @@ pub(super) fn origin(text: &str) -> Result<Origin, Problem> {
 }
 
 /// Takes in an image of another city, and notes its class in `origin`.
-pub(super) async fn take(
-    call: &Call,
+pub(crate) async fn take(
+    run: &Run,
     origin: &mut Origin,
     image: scp_model::ImageId,
     project: ProjectId,
 ) -> Result<ImageContent, Problem> {
+    let call = &run.call;
     treaty_in_force(call, &origin.city).await?;
     call.asks_abroad(origin.city.clone(), format!("/v1/images/{}", origin.image)).await?;
     let source = Source {
@@ -116,7 +118,8 @@ pub(super) async fn take(
     if wanted.len() as u64 != about.size_bytes.div_ceil(CHUNK_BYTES) {
         return Err(broken("the list of chunks is not as long as the image"));
     }
-    let bytes = Box::pin(source.contents(wanted));
+    run.expect_bytes(about.size_bytes);
+    let bytes = run.counted(Box::pin(source.contents(wanted)));
     let content = match about.format {
         // It may be a copy of a disk, whose guest can write any header.
         v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,

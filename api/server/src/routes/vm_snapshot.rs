@@ -1,29 +1,21 @@
-//! Snapshots of VMs. Each disk becomes an image as soon as it is copied; a last command groups the images.
-
-use std::{collections::BTreeMap, sync::Arc};
+//! Routes for the snapshots of VMs.
 
 use axum::extract::Path;
-use futures::future::BoxFuture;
-use scp_cluster::{ByteStream, Cluster, ClusterError};
 use scp_model::{
-    Actor, Command, ImageId, Level, Name, ProjectId, Proposal, Rejection, RequestId, ResourceId, Subject,
-    Timestamp, VmId,
-    command::{Access, CreateImage, DeleteImage, RecordVmSnapshot, RevertVm},
-    image::Visibility,
+    Command, Name, OperationId, ProjectId, Subject, VmId,
+    command::RevertVm,
+    operation::{SnapshotVm, Work},
     vm::Vm,
-    vm_snapshot::{SnapshotConsistency, SourceVolume},
+    vm_snapshot::SnapshotConsistency,
 };
 use scp_state::State;
-use uuid::Uuid;
 
-use super::{
-    image::{About, upload_place, worth_sending},
-    resource::backup,
-};
+use super::resource::backup;
 use crate::{
     authorize::{Action, Scope},
     body::{Body, Params},
     call::{Answer, Call},
+    operations::{self, Prefer},
     v1::{self, Problem},
 };
 
@@ -76,38 +68,32 @@ pub(crate) async fn list_vm_snapshots(
     request_body = v1::VmSnapshotCreate,
     responses(
         (status = 201, body = v1::VmSnapshot),
+        (status = 202, body = v1::Operation, description = "with `Prefer: respond-async`, while it is copied"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn create_vm_snapshot(
     mut call: Call,
     Path(vm): Path<String>,
     Params(query): Params<v1::OneQuery>,
+    prefer: Prefer,
     Body(body): Body<v1::VmSnapshotCreate>,
 ) -> Answer {
     let vm: &Vm = call.find(Action::VmRead, &vm, query.project.as_deref())?;
     let (vm, project) = (vm.id, vm.spec.project);
-    for action in [Action::VmManage, Action::ImageManage, Action::ResourceManage] {
-        call.may(action, Scope::Project(project))?;
-    }
+    may_snapshot(&call, project)?;
     let name = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
-    if let Some(answer) = call.repeated() {
-        answer?;
-        return call.created(&call.made(view(&call.state, vm, &name))?);
+    let id = OperationId(call.made_id());
+    match call.repeated().filter(|_| call.state.operations.get(id).is_none()) {
+        Some(answer) => answer?,
+        None => {
+            let backup = body.backup.map(|it| backup::resolve(&call, &it, Some(&project.to_string())));
+            let work =
+                Work::SnapshotVm(SnapshotVm { vm, project, name: name.clone(), backup: backup.transpose()? });
+            if let Some(accepted) = operations::perform(&mut call, id, work, prefer).await? {
+                return Ok(accepted);
+            }
+        }
     }
-    let target = Target { vm, project, name };
-    let _place = upload_place(&call)?;
-    let taken = match &body.backup {
-        Some(backup) => target.restore(&call, backup).await?,
-        None => target.capture(&call).await?,
-    };
-    let mut images = NewImages { cluster: call.server.shared.cluster.clone(), ids: Vec::new() };
-    let stored = target.store(&mut call, taken, &mut images).await;
-    // Before the answer, so that a retry finds the images' names free.
-    let leftovers = std::mem::take(&mut images.ids);
-    if stored.is_err() {
-        delete_images(images.cluster.clone(), leftovers).await;
-    }
-    stored?;
-    call.created(&call.made(view(&call.state, vm, &target.name))?)
+    call.created(&call.made(view(&call.state, vm, &name))?)
 }
 
 /// Revert all volumes of a snapshot, or none. The VM must be stopped; what was written since is lost.
@@ -132,148 +118,7 @@ pub(crate) async fn revert_vm(
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)
 }
 
-/// The snapshot that is to be made.
-struct Target {
-    vm: VmId,
-    project: ProjectId,
-    name: Name,
-}
-
-/// Disks that fit together, before they are copied.
-struct Taken {
-    at: Timestamp,
-    consistency: SnapshotConsistency,
-    disks: Vec<Disk>,
-}
-
-struct Disk {
-    source: SourceVolume,
-    image: About,
-    /// Awaited when the disk's turn comes.
-    contents: BoxFuture<'static, Result<ByteStream, ClusterError>>,
-}
-
-impl Target {
-    /// One image for each volume. Whatever would be refused later is refused before the guest is frozen.
-    fn images(&self, call: &Call, sources: &[SourceVolume]) -> Result<Vec<About>, Problem> {
-        let state = &call.state;
-        if !state.vm_snapshot(self.vm, &self.name).is_empty() {
-            return Err(Rejection::NameTaken { kind: "snapshot".into(), name: self.name.to_string() }.into());
-        }
-        if state.level < Level::THIRD {
-            let behind =
-                state.held_back_by(Level::THIRD, state.time).map(|node| node.profile.name.to_string());
-            let (needed, level) = (Level::THIRD, state.level);
-            return Err(ClusterError::LevelTooLow { needed, level, behind: behind.collect() }.into());
-        }
-        let image = |source: &SourceVolume| {
-            let name = format!("{}-{}", self.name, source.name);
-            let name = Name::new(&name)
-                .map_err(|error| Problem::invalid_field("name", format!("image {name}: {error}")))?;
-            let about = About {
-                id: ImageId(Uuid::now_v7()),
-                project: self.project,
-                name,
-                visibility: Visibility::Private,
-            };
-            worth_sending(call, &about, sources.len() as u64).map(|()| about)
-        };
-        sources.iter().map(image).collect()
-    }
-
-    async fn capture(&self, call: &Call) -> Result<Taken, Problem> {
-        if call.state.root_of(self.vm).is_none() {
-            let why = "the VM's disk is a file of its server, which has no snapshots".to_owned();
-            let problem = Problem::from(ClusterError::Refused { why });
-            return Err(
-                problem.remedy("Its other disks can be taken singly: scpctl volume snapshot VOLUME NAME")
-            );
-        }
-        let volumes = call.state.volumes_of(self.vm);
-        let sources: Vec<SourceVolume> = volumes
-            .map(|(it, volume)| SourceVolume { id: it.id, name: it.name.clone(), is_root: volume.is_root })
-            .collect();
-        let images = self.images(call, &sources)?;
-        call.look(Access::Content, Subject::Vm(self.vm)).await?;
-        let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
-        let capture = call.cluster().capture_vm(self.vm, &ids).await?;
-        let disks = sources.into_iter().zip(images).zip(capture.disks);
-        let disks = disks.map(|((source, image), disk)| Disk {
-            source,
-            image,
-            contents: Box::pin(async { Ok(disk.contents) }),
-        });
-        Ok(Taken { at: capture.at, consistency: capture.consistency, disks: disks.collect() })
-    }
-
-    async fn restore(&self, call: &Call, text: &str) -> Result<Taken, Problem> {
-        let backup::Found { schedule, backup, set } =
-            backup::find(call, text, Some(&self.project.to_string())).await?;
-        let Some(about) = backup.set.filter(|about| about.disks == set.len() as u64) else {
-            let why =
-                format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
-            return Err(Problem::invalid_field("backup", why));
-        };
-        let sources: Vec<SourceVolume> = set
-            .iter()
-            .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })
-            .collect();
-        let images = self.images(call, &sources)?;
-        let disks = sources.into_iter().zip(images).zip(set).map(|((source, image), saved)| {
-            let cluster = call.server.shared.cluster.clone();
-            let contents = Box::pin(async move { Ok(cluster.read_backup(schedule, saved).await?.1) });
-            Disk { source, image, contents }
-        });
-        Ok(Taken { at: backup.at, consistency: about.consistency, disks: disks.collect() })
-    }
-
-    async fn store(&self, call: &mut Call, taken: Taken, new: &mut NewImages) -> Result<(), Problem> {
-        let (cluster, mut images) = (new.cluster.clone(), BTreeMap::new());
-        for Disk { source, image, contents } in taken.disks {
-            let id = image.id;
-            let content = cluster.take_disk(id, contents.await?).await?;
-            let firmware = cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default();
-            let create = CreateImage { firmware, ..image.create(content, cluster.node()) };
-            new.ids.push(id);
-            propose(&*cluster, call.actor(), Command::CreateImage(Box::new(create))).await??;
-            images.insert(id, source);
-        }
-        let (vm, name, taken_at, consistency) = (self.vm, self.name.clone(), taken.at, taken.consistency);
-        let record = RecordVmSnapshot { vm, name, taken_at, consistency, images };
-        call.commit(Command::RecordVmSnapshot(Box::new(record))).await
-    }
-}
-
-/// The images of an unfinished snapshot. They are deleted if the request is cancelled.
-struct NewImages {
-    cluster: Arc<dyn Cluster>,
-    ids: Vec<ImageId>,
-}
-
-impl Drop for NewImages {
-    fn drop(&mut self) {
-        if !self.ids.is_empty() {
-            tokio::spawn(delete_images(self.cluster.clone(), std::mem::take(&mut self.ids)));
-        }
-    }
-}
-
-/// As the node: the user's permission may be what ended the request.
-async fn delete_images(cluster: Arc<dyn Cluster>, ids: Vec<ImageId>) {
-    for id in ids {
-        let delete = Command::DeleteImage(DeleteImage { id });
-        if let Err(error) = propose(&*cluster, Actor::Leader(cluster.node()), delete).await {
-            tracing::warn!(image = %id, %error, "an image of an unfinished snapshot is left behind");
-        }
-    }
-}
-
-/// With a request id of its own: the request's id belongs to the last command.
-async fn propose(
-    cluster: &dyn Cluster,
-    actor: Actor,
-    command: Command,
-) -> Result<Result<(), Rejection>, ClusterError> {
-    let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };
-    Ok(cluster.propose(proposal).await?.result)
+pub(crate) fn may_snapshot(call: &Call, project: ProjectId) -> Result<(), Problem> {
+    let actions = [Action::VmManage, Action::ImageManage, Action::ResourceManage];
+    actions.into_iter().try_for_each(|action| call.may(action, Scope::Project(project)))
 }

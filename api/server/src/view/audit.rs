@@ -193,7 +193,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
         | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
-        | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_)
+        | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
         | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::AddProjectKey(_) => protection_verb(command),
         Command::ChangeSettings(_) => "change settings of",
         Command::HoldEvacuation(_) => "hold evacuation of",
@@ -211,6 +211,7 @@ fn verb(command: &Command) -> &'static str {
         Command::SetTrashRetention(_) => "set trash retention of",
         Command::SetProtection(it) => if it.is_protected { "protect" } else { "unprotect" },
         Command::StepDatabase(it) => super::databases::step_verb(&it.step),
+        Command::ChangeOperation(it) => super::operation::verb(&it.change),
         Command::SetDormant(it) => if it.is_dormant { "stop engines of" } else { "start engines of" },
         Command::CreateArchive(_) => "upload package as",
         Command::DeleteArchive(_) => "delete unused package",
@@ -224,8 +225,6 @@ fn verb(command: &Command) -> &'static str {
         Command::FillImage(_) => "upload",
         Command::ControlVm(it) => super::vm_control::verb(&it.action),
         Command::Report(_) => "report from",
-        Command::RecordAccess(_) => "look at",
-        Command::RecordAttempt(_) => "attempt",
         Command::AddDisk(_) => "add disk to",
         Command::RemoveDisk(_) => "remove disk of",
         Command::Amend(it) => it.command.as_ref().map_or(if it.annotations.is_some() { "annotate" } else { "label" }, verb),
@@ -254,6 +253,8 @@ fn protection_verb(command: &Command) -> &'static str {
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
         Command::SetRecoveryKey(_) => "set recovery code of",
         Command::DealSecret(_) => "deal secret of",
+        Command::RecordAccess(_) => "look at",
+        Command::RecordAttempt(_) => "attempt",
         Command::UseSecondFactor(_) => "use second factor of",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",

@@ -19,6 +19,7 @@ mod federation;
 mod hardware;
 mod maintenance;
 mod node;
+pub(crate) mod operation;
 mod outside;
 mod redundancy;
 mod release;

@@ -13,6 +13,7 @@ use scp_client::{
 use super::new_passphrase;
 use crate::{
     app::App,
+    commands::operation::follow,
     commands::{
         image,
         resource::{self, Shown},
@@ -359,7 +360,7 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
         backup: Some(format!("{schedule}:{}", backup.id)),
         ..ImageUpload::default()
     };
-    let made = client.pull_image(Client::new_image_id(), &about).await?;
+    let made = follow(app, async |client| client.pull_image(Client::new_image_id(), &about).await).await?;
     let made = if app.global.wait { wait::replicated(app, client, &made.id).await? } else { made };
     if backup.boots {
         app.out.talk(format!("The restored data is in image {name}, which is not encrypted at rest."));

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::{
     app::App,
     commands::image::bar,
+    commands::operation::follow,
     error::{CliError, Exit, Result},
     output::bytes,
     wait,
@@ -40,7 +41,8 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     let client = app.client().await?;
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
     app.out.talk(format!("Copying volume {volume}. It stays in use."));
-    let image = client.snapshot_volume(Client::new_image_id(), &about).await?;
+    let image =
+        follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await?;
     let source = client.get_resource::<v1::Volume>(volume, app.within(volume).as_deref()).await;
     if source.is_ok_and(|source| source.spec.encryption != v1::EncryptionState::Unencrypted) {
         app.out.talk(format!("Volume {volume} is encrypted at rest, but image {} is not.", image.name));

@@ -1,9 +1,12 @@
-//! Additions to a command of any kind: labels, annotations, and a precondition.
+//! Additions to a command of any kind: labels, annotations, a precondition, and an operation's fence.
 
 use serde::{Deserialize, Serialize};
 
 use super::Command;
-use crate::{Since, Subject, annotation::AnnotationChange, label::LabelChanges, released::command::Amended};
+use crate::{
+    Since, Subject, annotation::AnnotationChange, label::LabelChanges, operation::OperationFence,
+    released::command::Amended,
+};
 
 /// Labels something, changes it on a condition, or makes it with labels. All of it or nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,4 +22,7 @@ pub struct Amend {
     /// Even an empty change records the creator of a new object, and the time of its changes.
     #[serde(default, with = "Since::<3>")]
     pub annotations: Option<Box<AnnotationChange>>,
+    /// The command is a step of this operation.
+    #[serde(default, with = "Since::<4>")]
+    pub fence: Option<OperationFence>,
 }

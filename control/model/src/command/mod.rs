@@ -31,6 +31,7 @@ pub use self::{
     vm_snapshot::*,
 };
 pub use crate::migration::MigrateVm;
+pub use crate::operation::ChangeOperation;
 pub use crate::settings::SettingsChange;
 pub use crate::vault::{ChangeVault, ReportVault};
 use crate::{
@@ -190,6 +191,7 @@ commands! {
         SealSecrets(Box<SealSecrets>) = 235,
         ReplaceAuthority(Box<ReplaceAuthority>) = 236,
         StepDatabase(Box<StepDatabase>) = 237,
+        ChangeOperation(Box<ChangeOperation>) = 238,
     }
 }
 

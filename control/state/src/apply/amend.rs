@@ -14,37 +14,40 @@ use crate::{audit, limits::LABELS_MAX};
 
 impl Effect for Amend {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let command = self.command.as_ref();
-        if command.is_some_and(|command| audit::subject_of(command) != self.subject) {
-            return Err(invalid("subject", "is not what the command works on"));
+        match self.fence {
+            Some(fence) => change.fenced(fence, self.command.as_ref(), |change| amend(self, change)),
+            None => amend(self, change),
         }
-        if let Some(tag) = self.tag {
-            let subject = self.subject;
-            match change.state.tag(subject) {
-                None => return Err(Rejection::NotFound { subject }),
-                Some(now) if now != tag => return Err(Rejection::Changed { subject }),
-                Some(_) => {}
-            }
-        }
-        let is_there = change.state.name_of(self.subject).is_some();
-        change.whole(|change| {
-            if let Some(command) = command {
-                effect(command).apply(change)?;
-                // It was made before, and may have other labels by now.
-                if is_there && audit::created(command).is_some() {
-                    return Ok(());
-                }
-            }
-            if let Some(annotations) = &self.annotations {
-                change.annotate(
-                    self.subject,
-                    annotations,
-                    if is_there { Age::Existing } else { Age::New },
-                )?;
-            }
-            change.label(self.subject, &self.labels)
-        })
     }
+}
+
+fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
+    let command = it.command.as_ref();
+    if command.is_some_and(|command| audit::subject_of(command) != it.subject) {
+        return Err(invalid("subject", "is not what the command works on"));
+    }
+    if let Some(tag) = it.tag {
+        let subject = it.subject;
+        match change.state.tag(subject) {
+            None => return Err(Rejection::NotFound { subject }),
+            Some(now) if now != tag => return Err(Rejection::Changed { subject }),
+            Some(_) => {}
+        }
+    }
+    let is_there = change.state.name_of(it.subject).is_some();
+    change.whole(|change| {
+        if let Some(command) = command {
+            effect(command).apply(change)?;
+            // It was made before, and may have other labels by now.
+            if is_there && audit::created(command).is_some() {
+                return Ok(());
+            }
+        }
+        if let Some(annotations) = &it.annotations {
+            change.annotate(it.subject, annotations, if is_there { Age::Existing } else { Age::New })?;
+        }
+        change.label(it.subject, &it.labels)
+    })
 }
 
 impl Change<'_> {

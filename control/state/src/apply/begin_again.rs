@@ -51,7 +51,7 @@ impl State {
         before.time = self.time.max(*now);
         self.nodes.keys().for_each(|node| before.leave_server(*node));
         // Its events are dropped: `CityBegunAgain` stands for them.
-        Change { state: &mut before, index, actor: Actor::Local(*node), events: Vec::new() }.lose_instances();
+        Change::new(&mut before, index, Actor::Local(*node)).lose_instances();
         for (node, holding) in self.residency.holdings.keys() {
             before.end_holding(*holding, *node);
         }
@@ -63,6 +63,7 @@ impl State {
             nodes: Default::default(),
             join_tokens: Default::default(),
             evictions: Default::default(),
+            operations: Default::default(),
             compute: ComputeTables { sizes: Default::default(), ..before.compute },
             storage: StorageTables {
                 engines: Default::default(),
@@ -82,7 +83,7 @@ impl State {
         let inconsistent = |why: String| Rejection::Invalid { field: "backup".into(), why };
         derived::rebuild(&mut state).map_err(inconsistent)?;
 
-        let mut change = Change { state: &mut state, index, actor: Actor::Local(*node), events: Vec::new() };
+        let mut change = Change::new(&mut state, index, Actor::Local(*node));
         // The backup can be several releases old. With no other server, the distance between protocols does not matter.
         let protocol = profile.protocol.min(change.state.protocol_max());
         admit_node::enrol(&mut change, *node, *public_key, &NodeProfile { protocol, ..profile.clone() })?;

@@ -75,6 +75,7 @@ mod keys;
 mod liveness;
 mod migration;
 mod node;
+mod operation;
 mod outside;
 mod permit;
 mod placement;
@@ -132,10 +133,16 @@ struct Change<'a> {
     state: &'a mut State,
     index: u64,
     actor: Actor,
+    /// The actor with its address and API token.
+    requester: Actor,
     events: Vec<Event>,
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    fn new(state: &'a mut State, index: u64, requester: Actor) -> Self {
+        Self { state, index, actor: requester.without_address(), requester, events: Vec::new() }
+    }
+
     fn now(&self) -> Timestamp {
         self.state.time
     }
@@ -193,7 +200,7 @@ impl State {
 
         let actor = proposal.actor.without_address();
         let rerouting = self.rerouting(unamended(&proposal.command));
-        let mut change = Change { state: self, index, actor, events: Vec::new() };
+        let mut change = Change::new(self, index, proposal.actor);
         let result = is_one_of_its_key(change.state, proposal)
             .and_then(|()| permit::permit(&change, &proposal.command))
             .and_then(|()| api_token::permit(change.state, proposal, &note))
@@ -206,7 +213,7 @@ impl State {
             rerouting.into_iter().for_each(|what| change.tell_projects(&EventKind::Rerouted { what }));
         }
         let events = change.events;
-        self.forget_labels(&events);
+        self.forget_deleted(&events);
         self.retire_ids(&events);
         self.update_annotations(&events);
         debug_assert!(result.is_ok() || events.is_empty(), "a rejected command has no events");
@@ -234,11 +241,16 @@ impl State {
         Applied { answer, events, audit }
     }
 
-    /// What is gone has none.
-    fn forget_labels(&mut self, events: &[Event]) {
+    /// Removes the labels of deleted objects, and the operations of deleted projects.
+    fn forget_deleted(&mut self, events: &[Event]) {
         for subject in events.iter().map(|event| event.subject) {
             if self.tenancy.labels.contains_key(&subject) && self.name_of(subject).is_none() {
                 self.tenancy.labels.remove(&subject);
+            }
+            if let Subject::Project(project) = subject
+                && self.name_of(subject).is_none()
+            {
+                self.operations.forget_project(project);
             }
         }
     }
@@ -288,7 +300,7 @@ fn effect(command: &Command) -> &dyn Effect {
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
         RequestApproval ChangeVault ReportVault
-        DealSecret SealSecrets ReplaceAuthority StepDatabase
+        DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
         RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource

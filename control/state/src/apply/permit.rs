@@ -1,6 +1,6 @@
 //! Authorises the actor of a command: the city must be initialised, and a node may act only for itself.
 
-use scp_model::{Actor, Command, NodeId, Rejection};
+use scp_model::{Actor, Command, NodeId, Rejection, operation::OperationChange};
 
 use super::{Change, Verdict};
 
@@ -71,6 +71,11 @@ fn speaker(command: &Command) -> Speaker {
         Command::SetTunnelEncryption(_) | Command::ChangeSettings(_) | Command::HoldEvacuation(_) => Speaker::Owner,
         Command::ChangeVault(_) | Command::StepDatabase(_) => Speaker::Owner,
         Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) => Speaker::Owner,
+        Command::ChangeOperation(it) => match it.change {
+            OperationChange::Start { .. } | OperationChange::Assign { .. } | OperationChange::Cancel => Speaker::Owner,
+            OperationChange::Claim { runner, .. } | OperationChange::Progress { runner, .. } => Speaker::Only(runner),
+            OperationChange::Fail { runner, .. } => Speaker::Node(runner),
+        },
         Command::ReportVault(report) => Speaker::Only(report.node),
         Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
         Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)

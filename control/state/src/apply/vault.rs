@@ -295,7 +295,7 @@ impl State {
         let mut state =
             self.begin_again(&NewBeginning { city, node, public_key, profile, now: self.time })?;
         let index = state.index;
-        let mut change = Change { state: &mut state, index, actor: Actor::Local(node), events: Vec::new() };
+        let mut change = Change::new(&mut state, index, Actor::Local(node));
         left_out.iter().for_each(|project| change.leave_out(*project));
         let inconsistent = |why: String| invalid("backup", why);
         if let Some(project) = left_out.iter().find(|it| state.tenancy.projects.contains_key(*it)) {

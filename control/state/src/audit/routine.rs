@@ -3,13 +3,18 @@
 //! Such a command is still audited if it is rejected or causes an event. The chain depends on this list, so a change needs a new
 //! format level.
 
-use scp_model::{Actor, Command, Proposal, Report, Unit, app::status::Job, command::AppStep};
+use scp_model::{
+    Actor, Command, Proposal, Report, Unit, app::status::Job, command::AppStep, operation::OperationChange,
+};
 
 pub(crate) fn is_routine(proposal: &Proposal) -> bool {
     match (proposal.actor, &proposal.command) {
         (Actor::Node(_), Command::Report(batch)) => batch.reports.iter().all(is_progress),
         (Actor::Leader(_), Command::StepApp(it)) => {
             matches!(it.step, AppStep::RunCron { .. } | AppStep::Place { job: Job::Task(_), .. })
+        }
+        (Actor::Node(_), Command::ChangeOperation(it)) => {
+            matches!(it.change, OperationChange::Claim { .. } | OperationChange::Progress { .. })
         }
         _ => false,
     }

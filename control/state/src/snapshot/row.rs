@@ -18,6 +18,7 @@ use scp_model::{
     keys::{Dealing, ProjectKey},
     label::Labels,
     node::Node,
+    operation::Operation,
     outside::OutsideCopy,
     residency::{DataClass, LegalBasis, Residency},
     resource::Resource,
@@ -98,6 +99,7 @@ pub(super) enum Row {
     HostedVault(Name, HostedVault),
     RetiredId(Subject, u64),
     Root(RootSpec, BuiltRoot),
+    Operation(Box<Operation>),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -171,6 +173,7 @@ pub(super) enum RowOf<'a> {
     HostedVault(&'a Name, &'a HostedVault),
     RetiredId(Subject, u64),
     Root(&'a RootSpec, &'a BuiltRoot),
+    Operation(&'a Operation),
 }
 
 /// What is there once.

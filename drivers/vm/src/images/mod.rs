@@ -154,7 +154,8 @@ impl Images {
         self.fetches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn remove(&self, image: ImageId) -> Result<Vec<Fact>, DriverError> {
+    /// Removes the data that is stored under an id, if there is any.
+    pub async fn remove(&self, image: ImageId) -> Result<Vec<Fact>, DriverError> {
         self.fetches().remove(&image);
         self.on_disk(&format!("removing image {image}"), move |store| {
             let mut candidates = Vec::new();
@@ -198,7 +199,10 @@ impl Driver for Images {
         self.on_disk("looking at the images", |store| {
             let held = store.records(Kind::Held)?;
             let whole = held.into_iter().filter(|(_, content)| store.has_base(content));
-            Ok(whole.map(|(image, _)| Fact::ImageHeld { image }).collect())
+            let facts = whole.map(|(image, it)| {
+                [Fact::ImageHeld { image }, Fact::ImageDigest { image, digest: it.digest }]
+            });
+            Ok(facts.flatten().collect())
         })
         .await
     }

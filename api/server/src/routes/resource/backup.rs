@@ -1,12 +1,13 @@
 //! Routes for backup schedules and existing backups.
 
 use axum::extract::Path;
-use scp_cluster::{ByteStream, OpenFolder, OpenedFolder, SavedVolume};
+use scp_cluster::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
     Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     keys::KeyName,
+    operation::BackupReference,
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -258,33 +259,33 @@ fn shown(saved: &SavedVolume, all: &[SavedVolume]) -> v1::Backup {
     }
 }
 
-/// The bytes of `SCHEDULE:BACKUP`. For those who may change what was saved.
-pub(crate) async fn contents(
-    call: &Call,
-    backup: &str,
-    project: Option<&str>,
-) -> Result<(u64, ByteStream), Problem> {
-    let Found { schedule, backup, .. } = find(call, backup, project).await?;
-    Ok(call.cluster().read_backup(schedule, backup).await?)
+/// Resolves `SCHEDULE:BACKUP` for a caller who may read the schedule's backups.
+pub(crate) fn resolve(call: &Call, text: &str, project: Option<&str>) -> Result<BackupReference, Problem> {
+    let (schedule, id) = text.rsplit_once(':').unwrap_or((text, ""));
+    let schedule = call.find_resource(Kind::BackupSchedule, schedule, project)?;
+    call.may(Action::ResourceManage, scope(schedule.project))?;
+    Ok(BackupReference {
+        schedule: schedule.id,
+        backup: id.parse().map_err(|_| Problem::not_found("backup", text))?,
+    })
 }
 
 pub(crate) struct Found {
-    pub schedule: ResourceId,
     pub backup: SavedVolume,
     /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.
     pub set: Vec<SavedVolume>,
 }
 
-/// Finds `SCHEDULE:BACKUP` in order to read it, which is audited.
-pub(crate) async fn find(call: &Call, backup: &str, project: Option<&str>) -> Result<Found, Problem> {
-    let (schedule, id) = backup.rsplit_once(':').unwrap_or((backup, ""));
-    let schedule = call.find_resource(Kind::BackupSchedule, schedule, project)?;
+/// Finds a backup in order to read it, which is audited.
+pub(crate) async fn find(call: &Call, reference: BackupReference) -> Result<Found, Problem> {
+    let schedule = call.find_resource(Kind::BackupSchedule, &reference.schedule.to_string(), None)?;
     call.may(Action::ResourceManage, scope(schedule.project))?;
     let mut saved = call.cluster().backups(schedule.id).await?;
     saved.retain(|saved| is_readable(call, schedule.project, saved));
-    let found = saved.iter().find(|saved| saved.id.to_string() == id).cloned();
-    let found = found.ok_or_else(|| Problem::not_found("backup", backup))?;
+    let found = saved.iter().find(|saved| saved.id == reference.backup).cloned();
+    let found = found
+        .ok_or_else(|| Problem::not_found("backup", &format!("{}:{}", schedule.name, reference.backup)))?;
     call.look(Access::Content, Subject::Resource(schedule.key())).await?;
     saved.retain(|saved| saved.fits(&found));
-    Ok(Found { schedule: schedule.id, backup: found, set: saved })
+    Ok(Found { backup: found, set: saved })
 }

@@ -3,7 +3,7 @@
 
 mod alert;
 mod app;
-pub(super) mod backup;
+pub(crate) mod backup;
 mod certificate;
 mod console_certificate;
 mod database;
@@ -49,7 +49,7 @@ pub use self::{
 pub(super) use self::{
     port::vm_network,
     steps::{change_as_step, create_as_step},
-    volume::{contents, vm_disk},
+    volume::vm_disk,
 };
 use crate::{
     Server,

@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use scp_cluster::{
-    ByteStream, ClusterError,
+    ClusterError,
     requests::{SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
@@ -229,18 +229,6 @@ pub(crate) async fn content(
     call.export(Subject::Resource(volume.key())).await?;
     let (length, bytes) = call.cluster().read_volume(volume.id).await?;
     Ok(call.bytes(length, bytes))
-}
-
-/// What is in a volume is for those who may change it, as a VM's console is.
-pub(crate) async fn contents(
-    call: &Call,
-    name: &str,
-    project: Option<&str>,
-) -> Result<(u64, ByteStream), Problem> {
-    let volume = call.find_resource(Kind::Volume, name, project)?;
-    call.may(Action::ResourceManage, scope(volume.project))?;
-    call.look(Access::Content, Subject::Resource(volume.key())).await?;
-    Ok(call.cluster().read_volume(volume.id).await?)
 }
 
 /// Let a volume that has no usable replica continue with a damaged one. The writes that it lacks are lost.

@@ -56,7 +56,7 @@ names! { command_name, COMMANDS, Command:
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
-    UseSecondFactor SealSecrets ReplaceAuthority StepDatabase
+    UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation
 }
 
 names! { rejection_name, REJECTIONS, Rejection:

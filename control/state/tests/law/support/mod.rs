@@ -8,6 +8,7 @@ mod images;
 mod keys;
 mod networks;
 pub mod nodes;
+mod operations;
 pub mod residency;
 pub mod resources;
 mod tokens;

@@ -64,10 +64,11 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let labels = labels(line.setting("labels").unwrap_or_default());
     let description = line.setting("description").map(str::to_owned);
     let annotations = description.map(|text| Box::new(AnnotationChange::default().description(Some(text))));
+    let fence = super::operations::fence(world, line);
     let (subject, command, actor) = if line.verb == "label" {
         let actor = actor(world, "user:root");
         (residency::subject(world, line), None, actor)
-    } else if line.setting("labels").is_some() || line.setting("tag").is_some() || annotations.is_some() {
+    } else if ["labels", "tag", "description", "step-of"].iter().any(|key| line.setting(key).is_some()) {
         let (command, actor) = plain(world, line);
         let subject = scp_state::audit::subject_of(&command);
         (subject, Some(command), actor)
@@ -76,7 +77,7 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     };
     let now = world.state.tag(subject);
     let tag = line.setting("tag").map(|tag| if tag == "read" { now.unwrap_or_default() } else { 1 });
-    Some((Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations })), actor))
+    Some((Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations, fence })), actor))
 }
 
 /// The command, and who asks unless the line says otherwise.
@@ -97,6 +98,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| tenancy(world, line).map(|command| (command, root)))
         .or_else(|| tokens::command(world, line).map(|command| (command, root)))
         .or_else(|| super::keys::command(world, line, root))
+        .or_else(|| super::operations::command(world, line, root))
         .or_else(|| super::vaults::command(world, line, root))
         .or_else(|| super::approvals::command(world, line, root))
         .or_else(|| super::trash::command(world, line).map(|command| (command, root)))

@@ -15,7 +15,8 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     problem::Code,
-    routes::image::{About, content_length, measured, upload_place},
+    routes::image::About,
+    upload::{content_length, receive},
     v1::{self, Problem},
 };
 
@@ -66,10 +67,9 @@ pub(crate) async fn upload_package(
         "needs a city whose servers are all upgraded: scpctl node list",
     );
     invalid.finish()?;
-    let _place = upload_place(&call)?;
-    let body = measured(request.into_body(), length, call.server.shared.options.idle_timeout);
+    let (_place, body) = receive(&call, request)?;
     let visibility = if about.runtime { Visibility::Public } else { Visibility::Private };
-    store(call, About { id, project, name: valid(name), visibility }, Box::pin(body)).await
+    store(call, About { id, project, name: valid(name), visibility }, body).await
 }
 
 /// Stores the bytes on this node, and records them as an archive.

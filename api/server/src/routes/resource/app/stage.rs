@@ -17,8 +17,8 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     problem::Code,
     reader::jobs::{Analysis, Job},
-    routes::image::{content_length, measured, upload_place},
     staging::{self, KEPT_MS, Staged},
+    upload::{content_length, receive},
     v1::{self, Problem, STAGED_BYTES_MAX},
     view::{self, project_reference},
 };
@@ -53,8 +53,7 @@ pub(crate) async fn stage_package(
         return Err(Problem::new(Code::TooLarge, format!("an archive has at most {STAGED_BYTES_MAX} bytes"))
             .remedy("Push it from your computer: scpctl app push FILE"));
     }
-    let (shared, _place) = (&call.server.shared, upload_place(&call)?);
-    let body = measured(request.into_body(), length, shared.options.idle_timeout);
+    let (shared, (_place, body)) = (&call.server.shared, receive(&call, request)?);
     let (file, room) = shared.staging.receive(length, body).await?;
     let flags = Box::new(Settings { name, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));

@@ -1,0 +1,97 @@
+//! Starts, follows and cancels operations.
+
+use std::sync::Arc;
+
+use reqwest::{Method, StatusCode};
+use scp_model::{RequestId, backoff::Backoff};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Client, ClientError, Result,
+    send::{Call, understood},
+};
+use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
+
+const POLL: Backoff = Backoff::from_millis(50, 500);
+/// A client waits for an unavailable city for this many of its deadlines, which by default outlasts a restart of `scpd`.
+const UNAVAILABLE_DEADLINES: u32 = 4;
+
+pub(super) type Observer = Arc<dyn Fn(&Operation) + Send + Sync>;
+
+impl Client {
+    /// `observer` gets each state of the operations that this client waits for.
+    pub fn with_observer(mut self, observer: impl Fn(&Operation) + Send + Sync + 'static) -> Self {
+        self.observer = Some(Arc::new(observer));
+        self
+    }
+
+    pub async fn list_operations(&self, query: ListQuery) -> Result<List<Operation>> {
+        self.list(&["v1", "operations"], &query).await
+    }
+
+    pub async fn get_operation(&self, id: &str) -> Result<Operation> {
+        self.get(&["v1", "operations", id]).await
+    }
+
+    pub async fn cancel_operation(&self, id: &str) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "operations", id, "cancel"])).await
+    }
+
+    /// Returns an operation when it has succeeded, or its error. After any other error it may still run.
+    pub async fn wait_for_operation(&self, mut operation: Operation) -> Result<Operation> {
+        let (mut pause, mut available_at) = (None, Instant::now());
+        loop {
+            self.observer.iter().for_each(|observer| observer(&operation));
+            if operation.phase != OperationPhase::Running {
+                return operation
+                    .error
+                    .take()
+                    .map_or(Ok(operation), |it| Err(ClientError::Problem(Box::new(it))));
+            }
+            sleep(*pause.insert(POLL.after(pause))).await;
+            let obstacle = match self.get_operation(&operation.id).await {
+                Ok(current) => {
+                    operation = current;
+                    operation.obstacle.clone().map(|it| ClientError::Problem(Box::new(it)))
+                }
+                Err(error) => Some(error),
+            };
+            match obstacle {
+                None => available_at = Instant::now(),
+                Some(error)
+                    if error.is_transient()
+                        && available_at.elapsed() / UNAVAILABLE_DEADLINES < self.deadline => {}
+                Some(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Sends a request that starts an operation, and returns its result. A node of release 0.3 answers only when it is done.
+    pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
+        self.until_taken(async |key, round| {
+            let (status, body) = self.start(&call, key, round).await?;
+            self.prefer(round);
+            if status != StatusCode::ACCEPTED {
+                return understood(&body);
+            }
+            self.wait_for_operation(understood(&body)?).await?;
+            // A repeat of the request returns the result.
+            Self { request: Some(key), ..self.clone() }.json(call.clone()).await
+        })
+        .await
+    }
+
+    async fn start(
+        &self,
+        call: &Call<'_>,
+        key: RequestId,
+        round: usize,
+    ) -> Result<(StatusCode, bytes::Bytes)> {
+        let address = self.address(round);
+        let mut url = self.url(&address, call.path)?;
+        url.query_pairs_mut().extend_pairs(&call.query);
+        let request = self.request_for(call, url, Some(key)).header(v1::PREFER, v1::RESPOND_ASYNC);
+        self.transfer(request, &address, key, &Default::default()).await
+    }
+}

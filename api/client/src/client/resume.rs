@@ -1,0 +1,225 @@
+//! Sends files to a node, and resumes after a cut connection.
+
+use std::{
+    fs::Metadata,
+    io::{self, SeekFrom},
+    ops::Range,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, future::join_all, stream};
+use reqwest::{Body, Method, RequestBuilder, StatusCode, header};
+use scp_model::RequestId;
+use serde::de::DeserializeOwned;
+use tokio::{
+    io::{AsyncReadExt, AsyncSeekExt},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::io::ReaderStream;
+use uuid::Uuid;
+
+use super::{
+    Client, ClientError, Door, FilePart, Result,
+    send::{Call, Pauses, understood},
+};
+use crate::{problem::Code, v1};
+
+/// Bytes read from the file at once.
+const READ_BYTES: usize = 256 << 10;
+/// An upload has no deadline. Its node hangs if it takes no bytes and answers no probe this many times in a row.
+const SILENT_PROBES_MAX: u32 = 6;
+/// The time between probes, and the time to answer one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A client that reaches no node waits for its network for this many of its deadlines: five minutes by default.
+const OFFLINE_DEADLINES: u32 = 10;
+/// An upload is given up after this many resumptions in a row that delivered nothing.
+const FRUITLESS_MAX: u32 = 5;
+
+type Progress = Arc<dyn Fn(u64, u64) + Send + Sync>;
+
+/// A range of a file, with the file's metadata from before the upload.
+#[derive(Clone)]
+struct Piece {
+    file: PathBuf,
+    range: Range<u64>,
+    before: Metadata,
+}
+
+fn unreadable(file: &Path, source: io::Error) -> ClientError {
+    ClientError::Io { doing: format!("reading {}", file.display()), source }
+}
+
+impl Piece {
+    fn open(part: &FilePart) -> Result<Self> {
+        let before = std::fs::File::open(&part.file).and_then(|file| file.metadata());
+        let before = before.map_err(|error| unreadable(&part.file, error))?;
+        Ok(Self { file: part.file.clone(), range: part.range.clone().unwrap_or(0..before.len()), before })
+    }
+
+    fn length(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    async fn read(self) -> io::Result<impl Stream<Item = io::Result<Bytes>>> {
+        let mut file = tokio::fs::File::open(&self.file).await?;
+        file.seek(SeekFrom::Start(self.range.start)).await?;
+        Ok(ReaderStream::with_capacity(file.take(self.length()), READ_BYTES))
+    }
+
+    /// An error when somebody has written to it since: what was read is then of no use.
+    fn check(&self) -> io::Result<()> {
+        let now = std::fs::metadata(&self.file)?;
+        let of = |meta: &Metadata| (meta.len(), meta.modified().ok());
+        if of(&now) == of(&self.before) {
+            return Ok(());
+        }
+        let why = "it changes while it is sent, as a file does that is still being downloaded or written; repeat this \
+                   when it is whole";
+        Err(io::Error::other(why))
+    }
+}
+
+/// The bytes from the position in `sent` on, which it advances.
+fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
+    let (all, total) = (pieces.to_vec(), pieces.iter().map(Piece::length).sum());
+    let (mut rest, mut skip) = (all.clone(), sent.load(Ordering::Relaxed));
+    progress(skip, total);
+    for piece in &mut rest {
+        let skipped = skip.min(piece.length());
+        piece.range.start += skipped;
+        skip -= skipped;
+    }
+    Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
+        let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
+        progress(sent, total);
+        // Without its last bytes the node takes in nothing.
+        let checked = if sent < total { Ok(()) } else { all.iter().try_for_each(Piece::check) };
+        std::future::ready(checked.map(|()| chunk))
+    }))
+}
+
+impl Client {
+    /// Sends a call with these parts as its body, to one node after another until one has taken it.
+    pub(super) async fn upload<T: DeserializeOwned>(
+        &self,
+        call: Call<'_>,
+        parts: &[FilePart],
+        progress: Progress,
+    ) -> Result<T> {
+        let pieces = parts.iter().map(Piece::open).collect::<Result<Vec<_>>>()?;
+        self.until_taken(async |key, round| {
+            let answer = self.upload_to(&self.address(round), &call, key, &pieces, &progress).await?;
+            self.prefer(round);
+            understood(&answer)
+        })
+        .await
+    }
+
+    async fn upload_to(
+        &self,
+        address: &str,
+        call: &Call<'_>,
+        key: RequestId,
+        pieces: &[Piece],
+        progress: &Progress,
+    ) -> Result<Bytes> {
+        let (id, total) = (Uuid::new_v4().to_string(), pieces.iter().map(Piece::length).sum::<u64>());
+        let mut url = self.url(address, call.path)?;
+        url.query_pairs_mut().extend_pairs(&call.query);
+        let mut request = self.request_for(call, url, Some(key)).header(v1::UPLOAD_ID, &id);
+        let (mut offset, mut fruitless) = (0, 0);
+        loop {
+            let sent = Arc::new(AtomicU64::new(offset));
+            let with_body = request
+                .header(header::CONTENT_TYPE, "application/octet-stream")
+                .header(header::CONTENT_LENGTH, total - offset)
+                .body(body(pieces, sent.clone(), progress.clone()));
+            let error = match self.transfer(with_body, address, key, &sent).await {
+                Ok((_, answer)) => return Ok(answer),
+                Err(error) => error,
+            };
+            let is_cut = matches!(error, ClientError::Lost { .. })
+                || error.code() == Code::SlowBody.text()
+                || offset > 0 && error.is_transient();
+            if !is_cut {
+                return Err(error);
+            }
+            pieces.iter().try_for_each(|it| it.check().map_err(|error| unreadable(&it.file, error)))?;
+            let received = self
+                .received_bytes(address, &id)
+                .await
+                .filter(|it| *it <= total && fruitless < FRUITLESS_MAX);
+            let received = received.ok_or(error)?;
+            fruitless = if received > offset { 0 } else { fruitless + 1 };
+            offset = received;
+            let mut url = self.url(address, &["v1", "uploads", &id])?;
+            url.query_pairs_mut().append_pair("offset", &offset.to_string());
+            request = self.request(Method::PATCH, url).header(v1::CONSISTENCY, "stale");
+        }
+    }
+
+    /// Waits until the node answers again. None: it has lost the upload, or another node has to take over.
+    async fn received_bytes(&self, address: &str, id: &str) -> Option<u64> {
+        let Door::Https { addresses, .. } = &self.shared.door else { return None };
+        let (url, mut pauses) = (self.url(address, &["v1", "uploads", id]).ok()?, Pauses::default());
+        let (cut_at, mut offline_at) = (Instant::now(), Instant::now());
+        while cut_at.elapsed() / OFFLINE_DEADLINES < self.deadline && offline_at.elapsed() < self.deadline {
+            sleep(pauses.next()).await;
+            let request = self.request(Method::GET, url.clone()).header(v1::CONSISTENCY, "stale");
+            match self.stream(request.timeout(PROBE_INTERVAL), address).await {
+                Ok(answer) => return Some(answer.json::<v1::UploadStatus>().await.ok()?.received_bytes),
+                Err(error) if error.is_transient() => {}
+                Err(_) => return None,
+            }
+            let others = addresses.iter().filter(|it| *it != address).map(|it| self.is_alive(it));
+            if !join_all(others.collect::<Vec<_>>()).await.contains(&true) {
+                offline_at = Instant::now();
+            }
+        }
+        None
+    }
+
+    /// Sends a request that has no deadline, and reads its successful answer. `sent` shows whether its body advances.
+    pub(super) async fn transfer(
+        &self,
+        request: RequestBuilder,
+        address: &str,
+        key: RequestId,
+        sent: &AtomicU64,
+    ) -> Result<(StatusCode, Bytes)> {
+        let lost = |why| ClientError::Lost { why, request: Some(key) };
+        let answer = async {
+            let response = self.stream(request, address).await?;
+            Ok((response.status(), response.bytes().await.map_err(|error| lost(error.to_string()))?))
+        };
+        tokio::select! {
+            answer = answer => answer,
+            () = self.until_hung(address, sent) => {
+                let during = if sent.load(Ordering::Relaxed) > 0 { " during the upload" } else { "" };
+                Err(lost(format!("{address} stopped answering{during}")))
+            }
+        }
+    }
+
+    /// Returns when the node hangs. A node that checks or converts an upload still answers other requests.
+    async fn until_hung(&self, address: &str, sent: &AtomicU64) {
+        let mut silent = 0;
+        while silent < SILENT_PROBES_MAX {
+            let before = sent.load(Ordering::Relaxed);
+            sleep(PROBE_INTERVAL).await;
+            let is_alive = sent.load(Ordering::Relaxed) != before || self.is_alive(address).await;
+            silent = if is_alive { 0 } else { silent + 1 };
+        }
+    }
+
+    async fn is_alive(&self, address: &str) -> bool {
+        let Ok(url) = self.url(address, &["healthz"]) else { return false };
+        matches!(timeout(PROBE_INTERVAL, self.shared.http.get(url).send()).await, Ok(Ok(_)))
+    }
+}

@@ -1,0 +1,83 @@
+//! The steps that create an image from a volume, a backup, or another city's image.
+
+use scp_model::{
+    Command, Kind, Level, Rejection, ResourceId, ResourceKey, Subject,
+    command::{Access, ChangeImage, CreateImage, ImageChange},
+    image::{ImageSource, Visibility},
+    operation::{CopyImage, CopySource},
+    volume::Volume,
+};
+
+use super::Run;
+use crate::{
+    authorize::Scope,
+    call::Call,
+    routes::{
+        image::{About, action_for, firmware, readable_volume, worth_sending},
+        pull,
+        resource::backup,
+    },
+    v1::Problem,
+};
+
+pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Problem> {
+    run.call.may(action_for(work.visibility), Scope::Project(work.project))?;
+    if run.record().is_none_or(|it| it.created.is_empty()) {
+        let create = Command::CreateImage(Box::new(copy(run, work).await?));
+        if source_changes(&run.call, work).is_empty() {
+            return run.finish(create).await;
+        }
+        run.commit(create).await?;
+    }
+    let changes = source_changes(&run.call, work);
+    run.finish(Command::ChangeImage(ChangeImage { id: work.image, changes })).await
+}
+
+/// Stores the data on this node.
+async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
+    let CopyImage { image: id, project, visibility, .. } = *work;
+    let (call, about) = (&run.call, About { id, project, name: work.name.clone(), visibility });
+    worth_sending(call, &about, 1)?;
+    if call.state.compute.images.contains_key(&id) {
+        return Err(Rejection::IdTaken { subject: Subject::Image(id) }.into());
+    }
+    if run.record().is_some_and(|it| it.attempts > 1) {
+        // An earlier attempt may have stored the data of another instant.
+        call.cluster().discard_image(id).await?;
+    }
+    let take = async |(length, bytes)| {
+        run.expect_bytes(length);
+        call.cluster().take_disk(id, run.counted(bytes)).await
+    };
+    let mut origin = None;
+    let content = match &work.source {
+        CopySource::Volume(volume) => {
+            readable_volume(call, &volume.to_string(), None)?;
+            call.look(Access::Content, subject(*volume)).await?;
+            take(call.cluster().read_volume(*volume).await?).await?
+        }
+        CopySource::Backup(reference) => {
+            let found = backup::find(call, *reference).await?;
+            take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?
+        }
+        CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,
+    };
+    let (firmware, _) = firmware(work.firmware, call.cluster().firmware(id).await, call.state.level);
+    Ok(CreateImage { firmware, origin, ..about.create(content, call.cluster().node()) })
+}
+
+fn subject(volume: ResourceId) -> Subject {
+    Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })
+}
+
+/// Records which volume of its project a private image was taken from.
+fn source_changes(call: &Call, work: &CopyImage) -> Vec<ImageChange> {
+    let (state, &CopySource::Volume(volume)) = (&call.state, &work.source) else { return Vec::new() };
+    let is_wanted = work.visibility == Visibility::Private
+        && state.level >= Level::THIRD
+        && state.project_of(subject(volume)) == Some(work.project);
+    state.spec_of::<Volume>(volume).filter(|_| is_wanted).map_or_else(Vec::new, |spec| {
+        let source = ImageSource { volume, size_mib: spec.size_mib, clone: None };
+        vec![ImageChange::Source(source), ImageChange::ClassOf(volume)]
+    })
+}

@@ -1,0 +1,143 @@
+//! Runs [operations](scp_model::operation).
+//!
+//! ```text
+//! route: checks, resolves names ─▶ Start ─▶ waits for the end, or answers 202
+//!                                    ▼
+//!              runner.rs: Claim ─▶ the steps of the work, through `Run` ─▶ the last command, or Fail
+//! ```
+//! To add a kind of work, write its steps in a file beside this one, and add it to `KINDS` in the API's test of operations.
+//!
+//! # Guarantees
+//! - Steps run with the actor's current roles, quotas and approvals, and are audited under the actor's name.
+//! - An attempt stops within a second after this node has applied a cancellation or a reassignment.
+//!
+//! # Caveats
+//! A city below level 4 cannot store the record. There the same steps run inside the request, and end with it.
+
+mod copy_image;
+mod run;
+mod runner;
+mod snapshot_vm;
+
+use std::{convert::Infallible, time::Duration};
+
+use axum::{
+    extract::FromRequestParts,
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::Response,
+};
+use scp_cluster::Consistency;
+use scp_model::{
+    Command, Level, OperationId,
+    operation::{ChangeOperation, OperationChange, OperationPhase, Work},
+};
+use tokio::time::{Instant, timeout};
+
+pub(crate) use self::{
+    run::Run,
+    runner::{Runners, run_assigned},
+};
+use crate::{
+    Code,
+    call::Call,
+    upload::upload_place,
+    v1::{self, Problem},
+    view,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A waiting request gives up when the operation cannot commit for this long. The operation itself continues.
+const BLOCKED_MAX: Duration = Duration::from_secs(60);
+
+/// Whether the client waits for the result in its request. RFC 7240 defines the header.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prefer {
+    Wait,
+    RespondAsync,
+}
+
+impl<S: Sync> FromRequestParts<S> for Prefer {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        let values = parts.headers.get_all(v1::PREFER).iter().filter_map(|value| value.to_str().ok());
+        let is_async =
+            values.flat_map(|it| it.split(',')).any(|it| it.trim().eq_ignore_ascii_case(v1::RESPOND_ASYNC));
+        Ok(if is_async { Self::RespondAsync } else { Self::Wait })
+    }
+}
+
+async fn execute(run: &mut Run, work: &Work) -> Result<(), Problem> {
+    match work {
+        Work::CopyImage(it) => copy_image::execute(run, it).await,
+        Work::SnapshotVm(it) => snapshot_vm::execute(run, it).await,
+    }
+}
+
+/// Starts an operation, unless a repeated request has, and continues as [`join`].
+pub(crate) async fn perform(
+    call: &mut Call,
+    id: OperationId,
+    work: Work,
+    prefer: Prefer,
+) -> Result<Option<Response>, Problem> {
+    if call.state.level < Level::FOURTH {
+        let (_place, mut run) = (upload_place(call)?, Run::unrecorded(call.clone()));
+        let outcome = execute(&mut run, &work).await;
+        run.undo_unrecorded().await;
+        call.state = run.call.state.clone();
+        return outcome.map(|()| None);
+    }
+    let known = call.state.operations.get(id);
+    if known.is_some_and(|it| it.work == work && !matches!(it.phase, OperationPhase::Failed(_))) {
+        return join(call, id, prefer).await;
+    }
+    if let Some(rival) = call.state.operations.rival_of(&work).filter(|it| it.id != id) {
+        return Err(Problem::new(
+            Code::NameTaken,
+            format!("an operation is already creating {}", work.name()),
+        )
+        .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)));
+    }
+    let (subject, runner) = (work.subject(), call.cluster().node());
+    let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
+    // The stored answer to the first request would not restart a failed operation.
+    if call.repeated().is_some() {
+        *call = call.step();
+    }
+    call.commit(Command::ChangeOperation(Box::new(start))).await?;
+    runner::adopt(&call.server, &call.state);
+    join(call, id, prefer).await
+}
+
+/// Returns none when the operation has succeeded, and the call's state shows its result. A client that does not wait gets a response.
+async fn join(call: &mut Call, id: OperationId, prefer: Prefer) -> Result<Option<Response>, Problem> {
+    let mut unblocked_at = Instant::now();
+    loop {
+        let operation = call.made(call.state.operations.get(id))?;
+        if operation.phase != OperationPhase::Running {
+            return view::operation::error(call, operation).map_or(Ok(None), Err);
+        }
+        if prefer == Prefer::RespondAsync {
+            let mut response =
+                call.answer(StatusCode::ACCEPTED, &view::operation::operation(call, operation))?;
+            let location =
+                HeaderValue::try_from(format!("/v1/operations/{id}")).expect("an id is plain text");
+            response.headers_mut().insert(header::LOCATION, location);
+            return Ok(Some(response));
+        }
+        let _ = timeout(POLL_INTERVAL, call.cluster().applied().wait_for(|at| *at > call.state.index))
+            .await
+            .is_ok();
+        tokio::time::sleep(runner::DEBOUNCE).await;
+        let read = call.cluster().read(Consistency::Linearizable).await.map(|it| call.state = it.state);
+        match read.err().map(Problem::from).or_else(|| call.server.shared.runners.live(id)?.obstacle) {
+            None => unblocked_at = Instant::now(),
+            Some(problem) if unblocked_at.elapsed() > BLOCKED_MAX => {
+                return Err(problem
+                    .remedy(format!("The operation continues when it can: scpctl operation wait {id}")));
+            }
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! One attempt at an operation, as its steps see it.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures::{StreamExt, stream};
+use scp_cluster::{ByteStream, Cluster};
+use scp_model::{
+    Actor, Command, ImageId, Proposal, RequestId,
+    command::{CreateImage, DeleteImage},
+    operation::{Operation, OperationFence, OperationProgress},
+};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use uuid::Uuid;
+
+use crate::{call::Call, v1::Problem};
+
+/// A source that delivers no byte for this long has hung. A sleeping NAS or a treaty's rate limit pauses for a minute or two.
+const STALLED_AFTER: Duration = Duration::from_secs(900);
+
+/// What only the runner knows of its operation.
+#[derive(Clone, Default)]
+pub(crate) struct Live {
+    pub(crate) progress: OperationProgress,
+    /// Why the runner cannot commit at the moment.
+    pub(crate) obstacle: Option<Problem>,
+}
+
+pub(crate) struct Run {
+    /// Its state includes all commands of this attempt.
+    pub(crate) call: Call,
+    fence: Option<OperationFence>,
+    live: watch::Sender<Live>,
+    /// The images to delete if an attempt without a record ends early.
+    unrecorded: Vec<ImageId>,
+}
+
+/// Repeats an idempotent request for as long as the city is unavailable.
+pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
+    live: &watch::Sender<Live>,
+    request: impl Fn() -> F,
+) -> Result<T, Problem> {
+    loop {
+        match request().await {
+            Err(problem) if matches!(problem.status, 502..=504) => {
+                live.send_modify(|it| it.obstacle = Some(problem))
+            }
+            outcome => {
+                live.send_modify(|it| it.obstacle = None);
+                return outcome;
+            }
+        }
+        sleep(super::POLL_INTERVAL).await;
+    }
+}
+
+impl Run {
+    pub(super) fn new(call: Call, operation: &Operation, live: watch::Sender<Live>) -> Self {
+        let fence = Some(OperationFence { operation: operation.id, epoch: operation.epoch, is_last: false });
+        Self { call, fence, live, unrecorded: Vec::new() }
+    }
+
+    /// For a city that cannot store operations yet.
+    pub(super) fn unrecorded(call: Call) -> Self {
+        Self { call, fence: None, live: watch::Sender::default(), unrecorded: Vec::new() }
+    }
+
+    /// The operation's record, as of the last command.
+    pub(super) fn record(&self) -> Option<&Operation> {
+        self.call.state.operations.get(self.fence?.operation).map(|it| &**it)
+    }
+
+    /// An id for a new image.
+    pub(super) fn image_id(&self) -> ImageId {
+        self.record().map_or_else(|| ImageId(Uuid::now_v7()), |it| it.image_id(rand::random()))
+    }
+
+    /// Commits an image with an id from [`Self::image_id`]. Only such an image is deleted without a record: an id that the client has
+    /// chosen may belong to another request's image by then.
+    pub(super) async fn create_image(&mut self, create: CreateImage) -> Result<(), Problem> {
+        self.unrecorded.extend(self.fence.is_none().then_some(create.id));
+        self.commit(Command::CreateImage(Box::new(create))).await
+    }
+
+    /// Commits a step that is undone if the operation does not succeed.
+    pub(super) async fn commit(&mut self, command: Command) -> Result<(), Problem> {
+        self.send(self.call.step(), self.fence, command).await
+    }
+
+    /// Commits the last step, and with it the success.
+    pub(super) async fn finish(&mut self, command: Command) -> Result<(), Problem> {
+        let fence = self.fence.map(|it| OperationFence { is_last: true, ..it });
+        // After an unknown outcome the images may belong to a complete result.
+        let images = std::mem::take(&mut self.unrecorded);
+        let sent = self.send(self.call.clone(), fence, command).await;
+        if sent.as_ref().is_err_and(|problem| problem.status < 500) {
+            self.unrecorded = images;
+        }
+        sent
+    }
+
+    async fn send(
+        &mut self,
+        mut step: Call,
+        fence: Option<OperationFence>,
+        command: Command,
+    ) -> Result<(), Problem> {
+        step.fence = fence;
+        let request = || {
+            let (mut step, command) = (step.clone(), command.clone());
+            async move { step.commit(command).await.map(|()| step.state) }
+        };
+        self.call.state =
+            if fence.is_some() { persist(&self.live, request).await? } else { request().await? };
+        Ok(())
+    }
+
+    pub(crate) fn expect_bytes(&self, total_bytes: u64) {
+        self.live.send_modify(|it| it.progress.total_bytes = total_bytes);
+    }
+
+    /// Counts a source's bytes as progress, and fails if it stalls.
+    pub(crate) fn counted(&self, bytes: ByteStream) -> ByteStream {
+        Box::pin(stream::try_unfold((bytes, self.live.clone()), async |(mut bytes, live)| {
+            let stalled =
+                |_| io::Error::other(format!("its source sent nothing for {} s", STALLED_AFTER.as_secs()));
+            let Some(chunk) = timeout(STALLED_AFTER, bytes.next()).await.map_err(stalled)?.transpose()?
+            else {
+                return Ok(None);
+            };
+            live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
+            Ok(Some((chunk, (bytes, live))))
+        }))
+    }
+
+    pub(super) fn undo_unrecorded(&mut self) -> impl Future<Output = ()> + use<> {
+        delete_images(self.call.server.shared.cluster.clone(), std::mem::take(&mut self.unrecorded))
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if !self.unrecorded.is_empty() {
+            tokio::spawn(self.undo_unrecorded());
+        }
+    }
+}
+
+/// Acts as the node, because a withdrawn permission may be what ended the request.
+async fn delete_images(cluster: Arc<dyn Cluster>, ids: Vec<ImageId>) {
+    for id in ids {
+        let (actor, command) = (Actor::Leader(cluster.node()), Command::DeleteImage(DeleteImage { id }));
+        let proposal = Proposal { request: RequestId(Uuid::new_v4()), actor, time: cluster.now(), command };
+        if let Err(error) = cluster.propose(proposal).await {
+            tracing::warn!(image = %id, %error, "an image of an unfinished snapshot is left behind");
+        }
+    }
+}

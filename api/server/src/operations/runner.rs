@@ -1,0 +1,236 @@
+//! The tasks that run this node's operations: one for each, from its claim to its end.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    panic::AssertUnwindSafe,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::{
+    http::{Method, Uri},
+    response::IntoResponse,
+};
+use futures::FutureExt;
+use scp_cluster::{Cluster, Consistency};
+use scp_model::{
+    Actor, Epoch, OperationId, Proposal, RequestId,
+    backoff::Backoff,
+    operation::{ATTEMPTS_MAX, Operation, OperationChange, OperationError},
+};
+use scp_state::{State, limits::OPERATION_ERROR_BYTES_MAX};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::sleep,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
+use uuid::Uuid;
+
+use super::{
+    POLL_INTERVAL,
+    run::{Live, Run, persist},
+};
+use crate::{Code, Server, attempts, call::Call, errors::internal, revocation::Expiry, v1::Problem};
+
+/// A busy city applies thousands of commands a second; loops that follow them pause for this long.
+pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
+/// Progress is committed for clients of other nodes. The runner's own clients read it from memory.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// The attempts after a takeover span about four minutes, which outlasts the failover of their source.
+const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
+/// Without progress, a runner still reports once in so many intervals, so that the scheduler keeps it.
+const SILENT_INTERVALS_MAX: u64 = 6;
+/// Each operation writes to the system disk as fast as it can. Further ones wait.
+const CONCURRENT_MAX: usize = 8;
+
+pub(crate) struct Runners {
+    places: Semaphore,
+    tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
+    stop: CancellationToken,
+}
+
+impl Default for Runners {
+    fn default() -> Self {
+        Self {
+            places: Semaphore::new(CONCURRENT_MAX),
+            tasks: Mutex::default(),
+            stop: CancellationToken::new(),
+        }
+    }
+}
+
+impl Runners {
+    fn tasks(&self) -> MutexGuard<'_, BTreeMap<OperationId, watch::Receiver<Live>>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// None: this node does not run the operation.
+    pub(crate) fn live(&self, id: OperationId) -> Option<Live> {
+        self.tasks().get(&id).map(|live| live.borrow().clone())
+    }
+}
+
+/// When it stops, so do the tasks. Their operations continue after a restart, or on another node.
+pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
+    let _stops_tasks = server.shared.runners.stop.clone().drop_guard();
+    let mut applied = server.shared.cluster.applied();
+    applied.mark_changed();
+    while let Some(Ok(())) = stop.run_until_cancelled(applied.changed()).await {
+        // The index is published a moment before its state.
+        stop.run_until_cancelled(sleep(DEBOUNCE)).await;
+        adopt_current(&server).await;
+    }
+}
+
+async fn adopt_current(server: &Server) {
+    if let Ok(snapshot) = server.shared.cluster.read(Consistency::Stale).await {
+        adopt(server, &snapshot.state);
+    }
+}
+
+/// Starts a task for each operation of this node that has none.
+pub(super) fn adopt(server: &Server, state: &State) {
+    let runners = &server.shared.runners;
+    for operation in state.operations.running_on(server.shared.cluster.node()) {
+        let (id, live) = (operation.id, watch::Sender::default());
+        match runners.tasks().entry(id) {
+            Entry::Occupied(_) => continue,
+            Entry::Vacant(entry) => entry.insert(live.subscribe()),
+        };
+        let (server, operation, stop) = (server.clone(), operation.clone(), runners.stop.clone());
+        let task = async move {
+            Runner { server: server.clone(), operation, live }.run().await;
+            sleep(POLL_INTERVAL).await;
+            server.shared.runners.tasks().remove(&id);
+            // The operation may have been started again meanwhile.
+            adopt_current(&server).await;
+        };
+        tokio::spawn(stop.run_until_cancelled_owned(task).instrument(tracing::info_span!("operation", %id)));
+    }
+}
+
+struct Runner {
+    server: Server,
+    /// The record as of the last claim.
+    operation: Arc<Operation>,
+    live: watch::Sender<Live>,
+}
+
+impl Runner {
+    fn cluster(&self) -> &dyn Cluster {
+        &*self.server.shared.cluster
+    }
+
+    async fn run(mut self) -> Option<()> {
+        let mut pause = None;
+        loop {
+            let state = self.claim().await?;
+            let problem = tokio::select! {
+                outcome = self.audited_attempt(state) => outcome?,
+                () = self.superseded() => return None,
+                () = self.report_progress() => return None,
+            };
+            if !self.is_worth_retrying(&problem) {
+                let Operation { epoch, runner, .. } = *self.operation;
+                return self
+                    .propose(OperationChange::Fail { epoch, runner, error: stored(problem) })
+                    .await
+                    .map(drop);
+            }
+            tracing::info!(%problem, "an operation cannot open its source yet");
+            sleep(*pause.insert(RETRY.after(pause))).await;
+        }
+    }
+
+    /// The lost runner may have served the source too, or still have a snapshot open there.
+    fn is_worth_retrying(&self, problem: &Problem) -> bool {
+        let is_transient = [Code::InUse, Code::WrongState].iter().any(|code| problem.code == code.text())
+            || matches!(problem.status, 500..=504);
+        is_transient
+            && (2..ATTEMPTS_MAX).contains(&self.operation.attempts)
+            && self.live.borrow().progress.done_bytes == 0
+    }
+
+    /// Returns the index of the change; none: it was refused.
+    async fn propose(&self, change: OperationChange) -> Option<u64> {
+        let (cluster, command) = (self.cluster(), self.operation.command(change));
+        let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Node(cluster.node()));
+        let send = || async {
+            Ok(cluster
+                .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
+                .await?)
+        };
+        let answer = persist(&self.live, send).await.ok()?;
+        answer.result.ok().map(|()| answer.index)
+    }
+
+    async fn claim(&mut self) -> Option<Arc<State>> {
+        let Operation { id, epoch, runner, .. } = *self.operation;
+        let epoch = Epoch(self.propose(OperationChange::Claim { epoch, runner }).await?);
+        let read = || async { Ok(self.cluster().read(Consistency::Linearizable).await?) };
+        let state = persist(&self.live, read).await.ok()?.state;
+        self.operation = state.operations.running.get(&id).filter(|it| it.epoch == epoch)?.clone();
+        self.live.send_replace(Live::default());
+        Some(state)
+    }
+
+    /// Returns the error of an attempt. A failed read of private data is audited as that of a request is.
+    async fn audited_attempt(&self, state: Arc<State>) -> Option<Problem> {
+        let attempt = AssertUnwindSafe(self.attempt(state)).catch_unwind();
+        let response =
+            attempt.map(|it| it.unwrap_or_else(|_| Err(internal("an operation panicked"))).into_response());
+        let uri = Uri::from_static("/v1/operations");
+        attempts::observed(self.server.clone(), Method::POST, uri, response).await.extensions_mut().remove()
+    }
+
+    async fn attempt(&self, state: Arc<State>) -> Result<(), Problem> {
+        let call = Call::of_operation(&self.server, state, self.operation.actor)?;
+        attempts::note_caller(&call);
+        let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
+        let mut run = Run::new(call, &self.operation, self.live.clone());
+        let work = async {
+            let _place = self.server.shared.runners.places.acquire().await;
+            run.call.state = self.cluster().read(Consistency::Stale).await?.state;
+            super::execute(&mut run, &self.operation.work).await
+        };
+        tokio::select! {
+            outcome = work => outcome,
+            problem = withdrawn => Err(problem),
+        }
+    }
+
+    /// Returns when the operation has ended, or has a new epoch.
+    async fn superseded(&self) {
+        let Operation { id, epoch, .. } = *self.operation;
+        let is_over = |state: &State| state.operations.running.get(&id).is_none_or(|it| it.epoch > epoch);
+        while !self.cluster().read(Consistency::Stale).await.is_ok_and(|it| is_over(&it.state)) {
+            sleep(POLL_INTERVAL / 4).await;
+        }
+    }
+
+    /// Returns if a report is refused.
+    async fn report_progress(&self) {
+        let Operation { epoch, runner, .. } = *self.operation;
+        let mut reported = self.operation.progress;
+        for round in 1_u64.. {
+            sleep(PROGRESS_INTERVAL).await;
+            let progress = self.live.borrow().progress;
+            if (std::mem::replace(&mut reported, progress) != progress || round % SILENT_INTERVALS_MAX == 0)
+                && self.propose(OperationChange::Progress { epoch, runner, progress }).await.is_none()
+            {
+                return;
+            }
+        }
+    }
+}
+
+fn stored(problem: Problem) -> OperationError {
+    let json = |problem: &Problem| serde_json::to_string(problem).expect("a problem is plain data");
+    let whole = Some(json(&problem)).filter(|text| text.len() <= OPERATION_ERROR_BYTES_MAX);
+    OperationError::Step(whole.unwrap_or_else(|| {
+        // JSON needs up to six bytes for a character.
+        let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
+        json(&Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) })
+    }))
+}

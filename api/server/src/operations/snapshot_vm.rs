@@ -1,0 +1,123 @@
+//! The steps of a VM's snapshot. Each disk becomes an image as soon as it is copied; the last command groups the images.
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use scp_cluster::{ByteStream, ClusterError};
+use scp_model::{
+    Command, Level, Name, Rejection, ResourceId, Subject, Timestamp,
+    command::{Access, CreateImage, RecordVmSnapshot},
+    image::Visibility,
+    operation::{BackupReference, SnapshotVm},
+    vm_snapshot::{SnapshotConsistency, SourceVolume},
+};
+
+use super::Run;
+use crate::{
+    routes::{
+        image::{About, worth_sending},
+        resource::backup,
+        vm_snapshot::may_snapshot,
+    },
+    v1::Problem,
+};
+
+/// Disks of one instant, before they are copied.
+struct Taken {
+    at: Timestamp,
+    consistency: SnapshotConsistency,
+    disks: Vec<Disk>,
+}
+
+struct Disk {
+    source: SourceVolume,
+    image: About,
+    size_bytes: u64,
+    /// Awaited when the disk's turn comes.
+    contents: BoxFuture<'static, Result<ByteStream, ClusterError>>,
+}
+
+pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Problem> {
+    may_snapshot(&run.call, work.project)?;
+    let Taken { at: taken_at, consistency, disks } = match work.backup {
+        Some(backup) => restore(run, work, backup).await?,
+        None => capture(run, work).await?,
+    };
+    run.expect_bytes(disks.iter().map(|disk| disk.size_bytes).sum());
+    let (cluster, mut images) = (run.call.server.shared.cluster.clone(), BTreeMap::new());
+    for Disk { source, image, contents, .. } in disks {
+        let id = image.id;
+        let content = cluster.take_disk(id, run.counted(contents.await?)).await?;
+        let firmware = cluster.firmware(id).await.and_then(Result::ok).unwrap_or_default();
+        let create = CreateImage { firmware, ..image.create(content, cluster.node()) };
+        run.create_image(create).await?;
+        images.insert(id, source);
+    }
+    let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
+    run.finish(Command::RecordVmSnapshot(Box::new(record))).await
+}
+
+/// One image for each volume. Whatever would be refused later is refused before the guest is frozen.
+fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<About>, Problem> {
+    let call = &run.call;
+    if !call.state.vm_snapshot(work.vm, &work.name).is_empty() {
+        return Err(Rejection::NameTaken { kind: "snapshot".into(), name: work.name.to_string() }.into());
+    }
+    call.needs_level(Level::THIRD)?;
+    let image = |source: &SourceVolume| {
+        let name = format!("{}-{}", work.name, source.name);
+        let name = Name::new(&name)
+            .map_err(|error| Problem::invalid_field("name", format!("image {name}: {error}")))?;
+        let about =
+            About { id: run.image_id(), project: work.project, name, visibility: Visibility::Private };
+        worth_sending(call, &about, sources.len() as u64).map(|()| about)
+    };
+    sources.iter().map(image).collect()
+}
+
+async fn capture(run: &Run, work: &SnapshotVm) -> Result<Taken, Problem> {
+    let call = &run.call;
+    if !call.state.compute.vms.contains_key(&work.vm) {
+        return Err(Rejection::NotFound { subject: Subject::Vm(work.vm) }.into());
+    }
+    if call.state.root_of(work.vm).is_none() {
+        let why = "the VM's disk is a file of its server, which has no snapshots".to_owned();
+        let problem = Problem::from(ClusterError::Refused { why });
+        return Err(problem.remedy("Its other disks can be taken singly: scpctl volume snapshot VOLUME NAME"));
+    }
+    let volumes = call.state.volumes_of(work.vm);
+    let sources: Vec<SourceVolume> = volumes
+        .map(|(it, volume)| SourceVolume { id: it.id, name: it.name.clone(), is_root: volume.is_root })
+        .collect();
+    let images = images(run, work, &sources)?;
+    call.look(Access::Content, Subject::Vm(work.vm)).await?;
+    let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
+    let capture = call.cluster().capture_vm(work.vm, &ids).await?;
+    let disks = sources.into_iter().zip(images).zip(capture.disks).map(|((source, image), disk)| Disk {
+        source,
+        image,
+        size_bytes: disk.size_bytes,
+        contents: Box::pin(async { Ok(disk.contents) }),
+    });
+    Ok(Taken { at: capture.at, consistency: capture.consistency, disks: disks.collect() })
+}
+
+async fn restore(run: &Run, work: &SnapshotVm, reference: BackupReference) -> Result<Taken, Problem> {
+    let call = &run.call;
+    let backup::Found { backup, set } = backup::find(call, reference).await?;
+    let Some(about) = backup.set.filter(|about| about.disks == set.len() as u64) else {
+        let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
+        return Err(Problem::invalid_field("backup", why));
+    };
+    let sources: Vec<SourceVolume> = set
+        .iter()
+        .map(|it| SourceVolume { id: it.volume, name: it.name.clone(), is_root: it.boots })
+        .collect();
+    let images = images(run, work, &sources)?;
+    let disks = sources.into_iter().zip(images).zip(set).map(|((source, image), saved)| {
+        let (cluster, size_bytes) = (call.server.shared.cluster.clone(), saved.size_bytes);
+        let contents = Box::pin(async move { Ok(cluster.read_backup(reference.schedule, saved).await?.1) });
+        Disk { source, image, size_bytes, contents }
+    });
+    Ok(Taken { at: backup.at, consistency: about.consistency, disks: disks.collect() })
+}

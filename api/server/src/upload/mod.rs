@@ -1,0 +1,84 @@
+//! Receives the files that clients upload: images, packages and staged archives.
+
+mod resume;
+
+use std::{io, ops::RangeInclusive, time::Duration};
+
+use axum::{
+    body::{Body, BodyDataStream, Bytes},
+    extract::Request,
+    http::{Method, header},
+};
+use futures::{Stream, StreamExt, stream};
+use scp_cluster::ByteStream;
+use scp_model::image::IMAGE_BYTES_MAX;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+
+pub(crate) use self::resume::{Resumable, Sessions, resumable};
+use crate::{Code, call::Call, v1::Problem};
+
+/// A resumable upload waits this long for its next byte: time to restart a router, or to carry a laptop to another room.
+const RESUMED_WITHIN: Duration = Duration::from_secs(900);
+
+pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
+    *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
+        || *method == Method::POST && route == "/v1/packages"
+}
+
+/// The bytes of an upload, and its place among the node's uploads.
+pub(crate) fn receive(call: &Call, request: Request) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
+    let (length, place) = (content_length(&request)?, upload_place(call)?);
+    let idle = request
+        .extensions()
+        .get()
+        .map_or(call.server.shared.options.idle_timeout, |Resumable| RESUMED_WITHIN);
+    Ok((place, Box::pin(bounded(request.into_body(), length..=length, idle))))
+}
+
+pub fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
+    call.server.shared.uploads.clone().try_acquire_owned().map_err(|_| {
+        call.server.shared.resumable.evict();
+        Problem::new(Code::Overloaded, "too many uploads are in progress on this node")
+            .remedy("Try again in a minute, or ask another node.")
+    })
+}
+
+pub(crate) fn content_length(request: &Request) -> Result<u64, Problem> {
+    let header = request.headers().get(header::CONTENT_LENGTH);
+    let length = header.and_then(|value| value.to_str().ok()).and_then(|text| text.parse::<u64>().ok());
+    match length {
+        None => Err(Problem::new(Code::LengthRequired, "an upload says its Content-Length")
+            .remedy("Send the file, not a stream of unknown length.")),
+        Some(0) => Err(Problem::new(Code::BadContent, "the file is empty")),
+        Some(length) if length > IMAGE_BYTES_MAX => {
+            Err(Problem::new(Code::TooLarge, format!("an image has at most {IMAGE_BYTES_MAX} bytes")))
+        }
+        Some(length) => Ok(length),
+    }
+}
+
+/// The body as it arrives. It ends with an error if it stalls, breaks off, or has a length outside the range.
+pub fn bounded(
+    body: Body,
+    length: RangeInclusive<u64>,
+    idle: Duration,
+) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    let optional = length.end() - length.start();
+    let start = Some((body.into_data_stream(), *length.end()));
+    stream::unfold(start, move |rest: Option<(BodyDataStream, u64)>| async move {
+        let (mut body, left) = rest?;
+        let error = match timeout(idle, body.next()).await {
+            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the upload stalled"),
+            Ok(None) if left <= optional => return None,
+            Ok(None) => {
+                io::Error::new(io::ErrorKind::UnexpectedEof, format!("{} bytes are missing", left - optional))
+            }
+            Ok(Some(Err(error))) => io::Error::other(error),
+            Ok(Some(Ok(bytes))) => match left.checked_sub(bytes.len() as u64) {
+                Some(left) => return Some((Ok(bytes), Some((body, left)))),
+                None => io::Error::new(io::ErrorKind::InvalidData, "more bytes than announced"),
+            },
+        };
+        Some((Err(error), None))
+    })
+}

@@ -1,0 +1,120 @@
+//! Operations as the API shows them. Their stored errors are worded here.
+
+use scp_model::{
+    Actor, Subject,
+    operation::{CopySource, Operation, OperationChange, OperationError, OperationPhase, Work},
+};
+use scp_state::State;
+
+use super::{Names, node_reference, project_reference};
+use crate::{
+    Code,
+    call::Call,
+    errors::internal,
+    v1::{self, Problem},
+};
+
+pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
+    call.actor().without_address() == operation.actor.without_address()
+}
+
+pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
+    match operation.phase {
+        OperationPhase::Running => v1::OperationPhase::Running,
+        OperationPhase::Succeeded => v1::OperationPhase::Succeeded,
+        OperationPhase::Failed(_) => v1::OperationPhase::Failed,
+        OperationPhase::Cancelled => v1::OperationPhase::Cancelled,
+    }
+}
+
+fn kind(work: &Work) -> &'static str {
+    match work {
+        Work::CopyImage(it) => match it.source {
+            CopySource::Volume(_) => "volume_snapshot",
+            CopySource::Backup(_) => "volume_restore",
+            CopySource::City(_) => "image_pull",
+        },
+        Work::SnapshotVm(it) => it.backup.map_or("vm_snapshot", |_| "vm_restore"),
+    }
+}
+
+/// The action of an audit entry.
+pub(super) fn verb(change: &OperationChange) -> &'static str {
+    match change {
+        OperationChange::Start { .. } => "start operation on",
+        OperationChange::Assign { .. } => "move operation on",
+        OperationChange::Claim { .. } | OperationChange::Progress { .. } => "run operation on",
+        OperationChange::Fail { .. } => "end failed operation on",
+        OperationChange::Cancel => "cancel operation on",
+    }
+}
+
+fn name(state: &State, subject: Subject) -> String {
+    state.name_of(subject).map_or_else(|| subject.id(), ToString::to_string)
+}
+
+/// Why an operation has ended without its result.
+pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
+    let ended = |why: String| Problem::new(Code::WrongState, why);
+    let servers = "Check the servers, and repeat the command: scpctl status";
+    Some(match &operation.phase {
+        OperationPhase::Running | OperationPhase::Succeeded => return None,
+        OperationPhase::Cancelled => {
+            ended("the operation was cancelled".into()).remedy("See by whom: scpctl audit list")
+        }
+        OperationPhase::Failed(OperationError::TooManyAttempts) => {
+            ended(format!("the operation was interrupted {} times", operation.attempts)).remedy(servers)
+        }
+        OperationPhase::Failed(OperationError::NoRunner) => {
+            ended("the operation's server has failed, and no other server is up that may see the data".into())
+                .remedy(servers)
+        }
+        OperationPhase::Failed(OperationError::Step(json)) => {
+            let problem: Problem =
+                serde_json::from_str(json).unwrap_or_else(|error| internal(&error.to_string()));
+            // The texts were written for the actor, who may see more than this caller.
+            match is_own(call, operation) || matches!(call.names(), Names::Told) {
+                true => problem,
+                false => Problem {
+                    detail: problem.title.clone(),
+                    reason: None,
+                    remedy: None,
+                    invalid: Vec::new(),
+                    ..problem
+                },
+            }
+        }
+    })
+}
+
+pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
+    let (state, is_running) = (&call.state, operation.phase == OperationPhase::Running);
+    let is_here = is_running && operation.runner == call.cluster().node();
+    let live = call.server.shared.runners.live(operation.id).filter(|_| is_here);
+    let progress = Some(live.as_ref().map_or(operation.progress, |it| it.progress));
+    let object =
+        |it: &Subject| v1::OperationObject { kind: it.kind().into(), id: it.id(), name: name(state, *it) };
+    v1::Operation {
+        id: operation.id.to_string(),
+        kind: kind(&operation.work).into(),
+        name: operation.work.name().to_string(),
+        project: project_reference(state, operation.work.project()),
+        started_by: match operation.actor {
+            Actor::User(user, _) | Actor::Program { user, .. } => name(state, Subject::User(user)),
+            Actor::Node(node) | Actor::Leader(node) | Actor::Local(node) => {
+                format!("root on {}", name(state, Subject::Node(node)))
+            }
+        },
+        phase: phase(operation),
+        runner: node_reference(state, operation.runner),
+        attempts: operation.attempts,
+        progress: progress
+            .filter(|it| is_running && it.total_bytes > 0)
+            .map(|it| v1::OperationProgress { done_bytes: it.done_bytes, total_bytes: it.total_bytes }),
+        obstacle: live.and_then(|it| it.obstacle),
+        error: error(call, operation),
+        created: operation.created.iter().map(object).collect(),
+        started_at: operation.started_at.into(),
+        ended_at: operation.ended_at.map(Into::into),
+    }
+}

@@ -1,0 +1,102 @@
+//! The images, volumes and backups of the test cluster.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::body::Bytes;
+use futures::StreamExt;
+use scp_api::cluster::{
+    ByteStream, CapturedDisk, ClusterError, Consensus, OpenFolder, OpenedFolder, SavedVolume, Storage,
+    VmCapture,
+};
+use scp_model::{
+    Digest, ImageId, ResourceId, ResourceKey, VmId,
+    image::{Firmware, Image, ImageContent, ImageFormat},
+    vm_snapshot::SnapshotConsistency,
+};
+use sha2::Digest as _;
+
+use crate::cluster::TestCluster;
+
+#[async_trait]
+impl Storage for TestCluster {
+    async fn take_image(&self, image: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = body.next().await {
+            let broken = |error: std::io::Error| ClusterError::BadContent {
+                code: "broken_off",
+                why: error.to_string(),
+            };
+            bytes.extend_from_slice(&chunk.map_err(broken)?);
+        }
+        if bytes.starts_with(b"lies") {
+            let why = "has a backing file, which could be any file of the server".to_owned();
+            return Err(ClusterError::BadContent { code: "backing_file", why });
+        }
+        let digest = Digest(sha2::Sha256::digest(&bytes).into());
+        let size_bytes = bytes.len() as u64;
+        self.images.lock().expect("no panic").insert(image, bytes.into());
+        let format = ImageFormat::Raw;
+        let manifest = Digest(sha2::Sha256::digest(digest.0).into());
+        Ok(ImageContent { format, size_bytes, virtual_size_bytes: size_bytes, digest, manifest })
+    }
+
+    async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError> {
+        self.take_image(image, body).await
+    }
+
+    /// Each image is one chunk.
+    async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
+        Ok(match piece == image.content.manifest {
+            true => Bytes::copy_from_slice(&image.content.digest.0),
+            false => self.images.lock().expect("no panic")[&image.id].clone(),
+        })
+    }
+
+    async fn firmware(&self, _: ImageId) -> Option<Result<Firmware, String>> {
+        None
+    }
+
+    /// A volume named `endless` never comes to its end.
+    async fn read_volume(&self, id: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
+        let key = ResourceKey { kind: scp_model::Kind::Volume, id };
+        if self.snapshot().resources.get(&key).is_some_and(|it| it.name.as_str() == "endless") {
+            let chunk = async |()| {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                Some((Ok(Bytes::from_static(b"disk")), ()))
+            };
+            return Ok((1 << 40, Box::pin(futures::stream::unfold((), chunk))));
+        }
+        Ok((4, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
+    }
+
+    async fn capture_vm(&self, _: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {
+        let mut disks = Vec::new();
+        for volume in volumes {
+            let (size_bytes, contents) = self.read_volume(*volume).await?;
+            disks.push(CapturedDisk { size_bytes, contents });
+        }
+        Ok(VmCapture { at: self.now(), consistency: SnapshotConsistency::Crash, disks })
+    }
+
+    async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError> {
+        match order.folder.as_str() {
+            "/mnt/backup" => {
+                Ok(OpenedFolder { repository: Digest([8; 32]), key: "the key".into(), wrapped_key: None })
+            }
+            other => Err(ClusterError::Refused { why: format!("no server has the folder {other}") }),
+        }
+    }
+
+    async fn backups(&self, _: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
+        Ok(self.backups.lock().expect("no panic").clone())
+    }
+
+    async fn read_backup(
+        &self,
+        _: ResourceId,
+        backup: SavedVolume,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        Ok((backup.size_bytes, Box::pin(futures::stream::iter([Ok(Bytes::from_static(b"disk"))]))))
+    }
+}

@@ -1,0 +1,68 @@
+//! The records of [operations](scp_model::operation), and where they may run.
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use scp_model::{
+    NodeId, OperationId, ProjectId,
+    image::Visibility,
+    node::Node,
+    operation::{Operation, OperationPhase, Work},
+};
+
+use crate::{State, feasibility};
+
+/// Running operations are apart from the history, because the scheduler and every node search them.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct OperationTables {
+    pub running: OrdMap<OperationId, Arc<Operation>>,
+    pub ended: OrdMap<OperationId, Arc<Operation>>,
+}
+
+impl OperationTables {
+    pub fn get(&self, id: OperationId) -> Option<&Arc<Operation>> {
+        self.running.get(&id).or_else(|| self.ended.get(&id))
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Operation>> {
+        self.running.values().chain(self.ended.values())
+    }
+
+    pub fn running_on(&self, node: NodeId) -> impl Iterator<Item = &Arc<Operation>> {
+        self.running.values().filter(move |it| it.runner == node)
+    }
+
+    /// A running operation whose result would have the same name.
+    pub fn rival_of(&self, work: &Work) -> Option<&Arc<Operation>> {
+        self.running.values().find(|it| (it.work.subject(), it.work.name()) == (work.subject(), work.name()))
+    }
+
+    /// Stores a record in the table of its phase. Returns whether its id is new.
+    pub(crate) fn store(&mut self, operation: Operation) -> bool {
+        let id = operation.id;
+        let is_new = self.running.remove(&id).or_else(|| self.ended.remove(&id)).is_none();
+        let table =
+            if operation.phase == OperationPhase::Running { &mut self.running } else { &mut self.ended };
+        table.insert(id, Arc::new(operation));
+        is_new
+    }
+
+    /// The records hold names, which must not outlast their project.
+    pub(crate) fn forget_project(&mut self, project: ProjectId) {
+        for table in [&mut self.running, &mut self.ended] {
+            *table = table.clone().into_iter().filter(|(_, it)| it.work.project() != project).collect();
+        }
+    }
+}
+
+impl State {
+    /// Whether the data rules let a node read the work's source and store its result.
+    pub fn may_run(&self, work: &Work, node: &Node) -> bool {
+        let visibility = match work {
+            Work::CopyImage(it) => it.visibility,
+            Work::SnapshotVm(_) => Visibility::Private,
+        };
+        feasibility::ban_of_new_image(self, work.project(), visibility, node).is_none()
+            && work.source().is_none_or(|source| self.forbids_transit(source, node, self.time).is_none())
+    }
+}

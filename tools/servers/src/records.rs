@@ -20,7 +20,8 @@ pub const RECORDER: &str = include_str!("recorder.sh");
 /// Where on its disk the records are, as the script has it: offset and length in bytes.
 pub const AREA: (u64, u64) = (1_000_000 * 512, 100_000 * 512);
 /// A record takes some 20 ms under emulation, and a start of the guest ten seconds, on an idle machine.
-const NEXT_WITHIN: Duration = Duration::from_secs(90);
+/// Beside a second city and a browser on two cores, a start takes about 90 s.
+const NEXT_WITHIN: Duration = Duration::from_secs(240);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// Of a run's signature. A shorter one is the rest of a line that was cut.
 const SIGNATURE_BYTES: usize = 8;

@@ -133,6 +133,8 @@ async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
             }
             _ = terminate.recv() => {
                 web::stop(instance, prepared).await;
+                // The process's last output precedes the note.
+                prepared.sandbox.kill_processes().await;
                 instance.log.note("stopped");
                 None
             }

@@ -235,8 +235,10 @@ async fn logs_are_masked_merged_and_bounded() {
         bytes < 9 << 20 && fs::metadata(dir.join("instances.log.1")).unwrap().len() >= 4 << 20,
         "{bytes}"
     );
-    let newest = node.driver.logs(node.app, 0, 2);
-    assert!(newest[0].text.contains("[scp] dropped") && newest[1].text.contains("exited"), "{newest:?}");
+    // The limit is for each second, so up to 1 MiB of lines can follow the last note.
+    let newest = node.driver.logs(node.app, 0, 1 << 14);
+    assert!(newest.iter().any(|line| line.text.contains("[scp] dropped")));
+    assert!(newest.last().unwrap().text.contains("exited"), "{:?}", newest.last());
 }
 
 async fn retain_deletes_only_what_is_neither_named_nor_used() {

@@ -54,12 +54,21 @@ pub struct App {
     client: OnceCell<Client>,
     /// What slow work has added to the default of `--timeout`.
     extra_wait_s: AtomicU64,
+    /// The spinner of the current wait.
+    pub waiting: std::sync::Mutex<Option<indicatif::ProgressBar>>,
 }
 
 impl App {
     pub fn new(global: Global, city: Option<String>) -> Self {
         let out = Out { format: global.output, quiet: global.quiet, verbose: global.verbose };
-        Self { global, out, city, client: OnceCell::new(), extra_wait_s: AtomicU64::new(0) }
+        Self {
+            global,
+            out,
+            city,
+            client: OnceCell::new(),
+            extra_wait_s: AtomicU64::new(0),
+            waiting: None.into(),
+        }
     }
 
     /// The same, for another city.

@@ -1,8 +1,10 @@
 //! Reads files named on the command line. `-` means standard input wherever a file is read.
 
 use std::{
+    ffi::OsString,
     fs::File,
     io::{self, IsTerminal, Read},
+    os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
 };
 
@@ -14,6 +16,16 @@ use crate::error::{CliError, Result};
 /// What a file is called in a message.
 pub fn shown(path: &Path) -> String {
     if is_stdin(path) { "standard input".into() } else { path.display().to_string() }
+}
+
+/// A path as a workflow's file. The name need not be UTF-8, so each of its bytes becomes one character.
+pub fn reference(path: &Path) -> String {
+    path.as_os_str().as_encoded_bytes().iter().copied().map(char::from).collect()
+}
+
+/// The path of a [`reference`].
+pub fn path_of(reference: &str) -> PathBuf {
+    OsString::from_vec(reference.chars().map(|it| it as u8).collect()).into()
 }
 
 pub fn is_stdin(path: &Path) -> bool {

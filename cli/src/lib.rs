@@ -24,13 +24,13 @@ mod everywhere;
 mod files;
 mod flags;
 mod habits;
+mod host;
 mod local;
 mod moment;
 #[cfg(test)]
 mod named;
 mod option_names;
 mod output;
-mod problem;
 mod quantity;
 mod sshkey;
 mod terminal;
@@ -43,6 +43,7 @@ mod writer;
 use std::io::Write;
 
 use clap::{CommandFactory, FromArgMatches};
+use scp_workflow::problem;
 
 use crate::{
     app::App,

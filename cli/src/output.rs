@@ -5,6 +5,7 @@ use std::io::{IsTerminal, Write};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, presets};
 pub use scp_client::health::{count, duration_ms};
+pub use scp_workflow::text::{bytes, clean, mib, quoted};
 use serde::Serialize;
 
 use crate::{
@@ -71,6 +72,11 @@ impl Out {
         }
     }
 
+    /// A workflow's remark. Its warnings can be about data, so they are printed with `--quiet` too.
+    pub fn note(self, text: &str) {
+        Self { quiet: self.quiet && !text.starts_with("warning: "), ..self }.talk(text);
+    }
+
     /// Said with `-v` only.
     pub fn detail(self, text: impl AsRef<str>) {
         if self.verbose > 0 {
@@ -81,28 +87,6 @@ impl Out {
     /// Whether bars and spinners have somebody to look at them.
     pub fn animated(self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
-    }
-}
-
-/// Text from elsewhere (names, messages of drivers, details of errors), made harmless for a terminal:
-/// control characters other than the newline become `\u{..}`.
-pub fn clean(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() && c != '\n' {
-            out.extend(c.escape_unicode());
-        } else {
-            out.push(c);
-        }
-    }
-    out
-}
-
-/// A word as a shell needs it.
-pub fn quoted(word: &str) -> String {
-    match !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 
@@ -140,28 +124,6 @@ fn finish(table: &mut comfy_table::Table) -> String {
         text.push('\n');
     }
     text
-}
-
-/// `512 MiB`, `2 GiB`, `1.5 TiB`.
-pub fn mib(amount: u64) -> String {
-    bytes(amount.saturating_mul(1 << 20))
-}
-
-/// A size in the largest binary unit that keeps at least one digit before the point.
-pub fn bytes(amount: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut unit = 0;
-    let mut scale = 1u64;
-    while unit + 1 < UNITS.len() && amount / scale >= 1024 {
-        unit += 1;
-        scale *= 1024;
-    }
-    let tenths = u128::from(amount) * 10 / u128::from(scale);
-    if tenths.is_multiple_of(10) {
-        format!("{} {}", tenths / 10, UNITS[unit])
-    } else {
-        format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
-    }
 }
 
 #[cfg(test)]

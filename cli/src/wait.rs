@@ -2,29 +2,23 @@
 //! another check, so a lost event costs only a second.
 
 mod drain;
-mod probe;
 
 use std::time::Duration;
 
-use indicatif::ProgressBar;
 use scp_client::{
     client::{Client, Watch, collect},
     v1::{self, VmPhase},
 };
+use scp_workflow::wait::{LOOK, Looked, Progress, SLOW_WORK_S, probe};
+pub use scp_workflow::wait::{database, timeout, volume, works};
 use tokio::time::{Instant, timeout_at};
 
 pub use self::drain::{drained, emptied, migrated, warn_of_forced_stops};
-pub use self::probe::works;
 use crate::{
     app::App,
     commands::{explain, restart, vm::known_phase},
     error::{CliError, Exit, Result},
 };
-
-/// Extends the default wait for work that grows with the data, or includes a reboot.
-const SLOW_WORK_S: u64 = 3600;
-/// The longest time between two looks.
-const LOOK: Duration = Duration::from_secs(1);
 
 /// What a VM is waited for to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,12 +168,6 @@ async fn pause(watch: &mut Watch, deadline: Instant) {
     }
 }
 
-pub fn timeout(app: &App, what: &str) -> CliError {
-    let seconds = app.wait_limit().as_secs();
-    CliError::new(Exit::Timeout, "timeout", format!("timed out after {seconds} s: {what}"))
-        .because("the operation continues in the background")
-}
-
 /// The error, after the VM's explanation on stderr.
 async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
@@ -253,59 +241,6 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
     .await
 }
 
-/// Waits until a volume has as many current replicas as it should, or as the servers can take. A share also has to answer.
-pub async fn volume(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Volume>> {
-    let volume = until(app, "the volume", &format!("scpctl volume explain {id}"), async || {
-        let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
-        let volume = client.get_resource::<v1::Volume>(id, None).await?;
-        let current = volume.spec.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
-        let wanted = usize::from(volume.spec.wanted_replicas);
-        let possible = verdicts.iter().filter(|verdict| verdict.feasible).count().clamp(1, wanted);
-        Ok(if current >= possible { Ok(volume) } else { Err(format!("on {current} of {wanted} nodes")) })
-    })
-    .await?;
-    works(app, client, &volume).await.map(|()| volume)
-}
-
-/// Waits until a database takes writes, with everything that was asked for.
-pub async fn database(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
-    let refusal = |database: &v1::Database| {
-        let mut messages = database.members.iter().filter_map(|it| it.message.clone());
-        let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
-        messages.find(|message| message.starts_with("the restore is refused")).or_else(unbuilt)
-    };
-    if client.get_resource::<v1::Database>(id, None).await.is_ok_and(|it| it.spec.awaited_runtime.is_some()) {
-        app.extend_wait(SLOW_WORK_S);
-    }
-    let database = until(app, "the database", &format!("scpctl db show {id}"), async || {
-        let database = client.get_resource::<v1::Database>(id, None).await?;
-        let phases = database.spec.members.iter().map(|it| {
-            let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-            format!("{} is {}{message}", it.node.name, it.phase)
-        });
-        let phases: Vec<String> = phases.collect();
-        let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };
-        let what = match &database.spec.obstacle {
-            Some(obstacle) => format!("{what}: {obstacle}"),
-            None => what,
-        };
-        if refusal(&database.spec).is_some() {
-            return Ok(Ok(database));
-        }
-        if !database.spec.ready {
-            return Ok(Err(what));
-        }
-        Ok(probe::problem(app, client, "databases", id)
-            .await?
-            .map_or(Ok(database), |found| Err(found.reason)))
-    })
-    .await?;
-    match refusal(&database.spec) {
-        Some(why) => Err(CliError::failed(why).remedy(format!("scpctl db delete {}", database.name))),
-        None => Ok(database),
-    }
-}
-
 /// Waits until a database takes writes, and each member on a server that is up runs again.
 pub async fn database_restarted(app: &App, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
     until(app, "the database", &format!("scpctl db show {id}"), async || {
@@ -360,74 +295,9 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Looks once a second until the look gives what is waited for.
-pub async fn until<T>(
-    app: &App,
-    name: &str,
-    remedy: &str,
-    look: impl AsyncFn() -> std::result::Result<std::result::Result<T, String>, scp_client::client::ClientError>,
-) -> Result<T> {
-    let deadline = Instant::now() + app.wait_limit();
-    let mut progress = Progress::new(app, name.to_owned());
-    loop {
-        match look().await {
-            Ok(Ok(found)) => {
-                progress.done();
-                return Ok(found);
-            }
-            Ok(Err(what)) => progress.say(&what),
-            Err(error) => {
-                let error = CliError::from(error);
-                if error.exit != Exit::Unavailable {
-                    progress.done();
-                    return Err(error);
-                }
-                progress.say(&error.what);
-            }
-        }
-        if Instant::now() >= deadline {
-            progress.done();
-            return Err(timeout(app, &format!("{name}: {}", progress.last)).remedy(remedy));
-        }
-        tokio::time::sleep_until(deadline.min(Instant::now() + LOOK)).await;
-    }
-}
-
-/// A spinner where somebody watches; otherwise a line whenever something changes.
-struct Progress<'a> {
-    app: &'a App,
-    name: String,
-    last: String,
-    bar: Option<ProgressBar>,
-}
-
-impl<'a> Progress<'a> {
-    fn new(app: &'a App, name: String) -> Self {
-        let bar = app.out.animated().then(|| {
-            let bar = ProgressBar::new_spinner();
-            bar.enable_steady_tick(Duration::from_millis(100));
-            bar
-        });
-        Self { app, name, last: String::new(), bar }
-    }
-
-    fn say(&mut self, what: &str) {
-        if self.last == what {
-            return;
-        }
-        what.clone_into(&mut self.last);
-        let line = crate::output::clean(&format!("{}: {what}", self.name));
-        match &self.bar {
-            Some(bar) => bar.set_message(line),
-            None => self.app.out.talk(line),
-        }
-    }
-
-    fn done(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
+/// [`scp_workflow::wait::until`] for an async closure.
+pub async fn until<T>(app: &App, name: &str, remedy: &str, look: impl AsyncFn() -> Looked<T>) -> Result<T> {
+    scp_workflow::wait::until(app, name, remedy, || look()).await
 }
 
 #[cfg(test)]

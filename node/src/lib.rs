@@ -47,4 +47,4 @@ pub use workloads::{
 
 use identity::{erase, succession};
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, leftovers, vm_capture, volumes};
+use workloads::{database_certificates, disks, firmware, jobs, leftovers, vm_capture, volumes};

@@ -17,6 +17,7 @@ use scp_node::{
     serve,
 };
 use scp_raft::TooNew;
+use scp_workflow::job::sandboxed;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
@@ -62,6 +63,9 @@ fn main() -> Result<ExitCode> {
     }
     if arguments == [reader::COMMAND] {
         return Ok(reader::main().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS));
+    }
+    if arguments == [sandboxed::COMMAND] {
+        return sandboxed::main().map(|()| ExitCode::SUCCESS).context("the job of an operation failed");
     }
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");

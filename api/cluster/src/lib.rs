@@ -29,7 +29,10 @@ use serde::{Deserialize, Serialize};
 pub use crate::{
     folders::{BackupSet, CapturedDisk, OpenFolder, OpenedFolder, SavedVolume, VmCapture},
     problems::internal,
-    subjects::{Cluster, Connections, Consensus, Credentials, Federation, Nodes, Placement, Storage},
+    subjects::{
+        Cluster, Connections, Consensus, Credentials, Federation, JobConnections, Jobs, Nodes, Placement,
+        Storage,
+    },
 };
 
 /// How fresh a read must be.

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use axum::{body::Body, http};
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::{future::join_all, stream::BoxStream};
 use scp_model::{
     Answer, Digest, ImageId, JoinTokenId, NodeId, Proposal, ResourceId, ResourceKey, Timestamp, VmId,
     alert::Alert,
@@ -105,6 +105,10 @@ pub trait Credentials: Send + Sync + 'static {
             false => Ok(value.to_vec()),
         }
     }
+    /// The form in which the state may store a secret: encrypted, if the city has encryption.
+    async fn seal_secret(&self, _key: KeyName, value: String) -> Result<String, ClusterError> {
+        Ok(value)
+    }
     /// The certificate (PEM) by which the city's authority vouches for that key.
     fn certificate(&self) -> Result<String, ClusterError>;
     /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
@@ -185,6 +189,17 @@ pub trait Federation: Send + Sync + 'static {
     ) -> Result<SignedTreaty, ClusterError>;
     /// Asks another city, over whichever of its servers can be reached.
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError>;
+}
+
+/// The connections that a job opens to its runner. They end with the job, and dropping them kills it.
+pub type JobConnections = BoxStream<'static, std::io::Result<Box<dyn Duplex>>>;
+
+/// Runs the jobs of operations, which read tenants' files with programs such as psql, in sandboxes without a network.
+#[async_trait]
+pub trait Jobs: std::fmt::Debug + Send + Sync + 'static {
+    /// The Debian package that this server lacks for jobs, if any.
+    fn missing_package(&self) -> Option<&'static str>;
+    async fn start(&self) -> std::io::Result<JobConnections>;
 }
 
 /// All subjects together. Work on one particular node is a [`Request`], and needs no method.

@@ -270,6 +270,13 @@ impl Call {
         Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
     }
 
+    /// Continues with the current state, and with the caller's current roles.
+    pub(crate) async fn renew(&mut self, consistency: Consistency) -> Result<(), Problem> {
+        self.state = self.cluster().read(consistency).await?.state;
+        self.identity = identify(&self.proof, &self.state, &self.server, Check::Again)?;
+        Ok(())
+    }
+
     /// An id for what the client gave none: a repeat with the same key gets the same.
     pub(crate) fn made_id(&self) -> Uuid {
         derived(self.request().0, &[b"id"])

@@ -48,7 +48,7 @@ mod meter;
 mod naming;
 pub mod native;
 mod openapi;
-mod operations;
+pub mod operations;
 mod page;
 pub mod password;
 mod probes;

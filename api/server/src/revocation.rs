@@ -57,7 +57,10 @@ impl Permit {
     }
 
     pub(crate) fn record(&self, action: Action, scope: Scope) {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner).push((action, scope));
+        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        if !used.contains(&(action, scope)) {
+            used.push((action, scope));
+        }
     }
 
     pub(crate) fn record_access(&self, actor: Actor, access: Command) {

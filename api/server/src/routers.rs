@@ -1,6 +1,9 @@
 //! Assembles the routes and their middleware into one router for each listener.
 
-use std::{marker::PhantomData, sync::Arc};
+use std::{
+    marker::PhantomData,
+    sync::{Arc, LazyLock},
+};
 
 use axum::{Router, extract::DefaultBodyLimit, middleware, routing::get};
 use scp_cluster::Cluster;
@@ -11,6 +14,10 @@ use crate::{
     operations, problem, routes, upload,
     v1::{BODY_BYTES_MAX, Problem},
 };
+
+/// The routes of `/v1` without middleware, and their description.
+pub(crate) static V1: LazyLock<(Router<Server>, utoipa::openapi::OpenApi)> =
+    LazyLock::new(|| routes::all().split_for_parts());
 
 /// One node's API: a router for the network and one for the local socket, over the same bounds.
 #[derive(Clone)]
@@ -60,7 +67,7 @@ impl<T: Translation + Default> Api<T> {
 
 fn assemble(server: Server, console: Option<Bundle>) -> Router {
     let door = server.door;
-    let (router, mut document) = routes::all().split_for_parts();
+    let (router, mut document) = V1.clone();
     let (of_many, document_of_many) = routes::of_many().split_for_parts();
     document.merge(document_of_many);
     let document: Arc<str> = openapi::finish(document).into();

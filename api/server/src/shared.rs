@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use scp_cluster::Cluster;
+use scp_cluster::{Cluster, Jobs};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -42,6 +42,8 @@ pub struct Options {
     pub staging_dir: PathBuf,
     /// Starts the process that reads tenants' files. None: a thread of this process reads them.
     pub reader: Option<reader::Program>,
+    /// None: this node runs no imports and exports of dumps.
+    pub jobs: Option<Arc<dyn Jobs>>,
 }
 
 impl Default for Options {
@@ -57,6 +59,7 @@ impl Default for Options {
             open_metrics: false,
             staging_dir: std::env::temp_dir(),
             reader: None,
+            jobs: None,
         }
     }
 }

@@ -92,7 +92,7 @@ impl Staging {
         spawn_blocking(move || drop(removed));
     }
 
-    async fn spare_bytes(&self) -> Result<u64, Problem> {
+    pub(crate) async fn spare_bytes(&self) -> Result<u64, Problem> {
         let directory = self.reader.directory.clone();
         let disk = spawn_blocking(move || rustix::fs::statvfs(&directory)).await;
         let disk =

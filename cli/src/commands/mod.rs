@@ -58,3 +58,4 @@ pub mod vm_control;
 pub mod vm_import;
 pub mod vm_migrate;
 pub mod vm_snapshot;
+pub mod workflow;

@@ -1,21 +1,24 @@
 //! `scpctl operation`: long work on the servers, and the progress bar of every command that starts some.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::PathBuf;
 
 use indicatif::ProgressBar;
 use scp_client::{
     client::{self, Client, collect},
     v1::{self, Operation, OperationPhase},
 };
+use scp_workflow::{Host, job::Outcome};
+use tokio::time::Instant;
 
 use crate::{
     app::App,
-    commands::image::bar,
+    commands::{image::bar, workflow},
     error::{CliError, Result},
     output::{Out, bytes, fields, table},
+    wait,
 };
 
-/// Snapshots, restores and copies that run on the servers
+/// Pushes, imports, exports, snapshots and other long work that runs on the servers
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Running and recent operations, the oldest first
@@ -32,7 +35,13 @@ pub enum Command {
     #[command(visible_aliases = ["get", "info"])]
     Show(Which),
     /// Wait until an operation ends; fails if the operation does
-    Wait(Which),
+    Wait {
+        #[command(flatten)]
+        which: Which,
+        /// Download the dump of an export to this file
+        #[arg(long, value_name = "FILE")]
+        save: Option<PathBuf>,
+    },
     /// Stop an operation, and delete what it has created
     Cancel(Which),
 }
@@ -54,9 +63,16 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             });
         }
         Command::Show(which) => find(which, app).await?,
-        Command::Wait(which) => {
+        Command::Wait { which, save } => {
             let operation = find(which, app).await?;
-            follow(app, async |client| client.wait_for_operation(operation).await).await?
+            let ended = follow(app, async |client| client.wait_for_operation(operation).await).await?;
+            if let Some(path) = save {
+                let file = workflow::result(ended.report.result.clone()).ok().and_then(|it: Outcome| it.file);
+                let file =
+                    file.ok_or_else(|| CliError::usage("this operation has written no dump for you"))?;
+                workflow::write_file(path, async |part| workflow::download(&file, part, app).await).await?;
+            }
+            ended
         }
         Command::Cancel(which) => app.client().await?.cancel_operation(&find(which, app).await?.id).await?,
     };
@@ -94,40 +110,98 @@ pub(crate) async fn follow<T>(
     app: &App,
     request: impl AsyncFnOnce(&Client) -> client::Result<T>,
 ) -> Result<T> {
-    let (out, bar) = (app.out, if app.out.animated() { bar(0) } else { ProgressBar::hidden() });
-    let last: Arc<Mutex<Option<Operation>>> = Arc::default();
-    let (shown, seen) = (bar.clone(), last.clone());
-    let client = app.client().await?.clone().with_observer(move |operation| {
-        let before = seen.lock().unwrap_or_else(PoisonError::into_inner).replace(operation.clone());
-        report(out, &shown, before.as_ref(), operation);
-    });
-    let outcome = request(&client).await.map_err(CliError::from);
-    bar.finish_and_clear();
-    let last = last.lock().unwrap_or_else(PoisonError::into_inner).take();
-    outcome.map_err(|error| match last {
-        Some(it) if it.phase == OperationPhase::Running => error
-            .because("the operation continues on the servers")
-            .remedy(format!("follow it again: scpctl operation wait {}", it.id)),
-        Some(it) if !it.created.is_empty() => error.because(format!("these remain: {}", created(&it))),
-        Some(_) | None => error,
+    let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let client = app.client().await?.clone().with_observer(move |it| drop(sender.send(it.clone())));
+    let mut shown = Shown { app, bar: None, last: None, working_at: Instant::now() };
+    let mut request = std::pin::pin!(request(&client));
+    let outcome = loop {
+        tokio::select! {
+            outcome = &mut request => break outcome.map_err(CliError::from),
+            Some(operation) = seen.recv() => if let Err(late) = shown.update(operation) { break Err(late) },
+        }
+    };
+    while let Ok(operation) = seen.try_recv() {
+        let _ = shown.update(operation);
+    }
+    shown.bar.iter().for_each(ProgressBar::finish_and_clear);
+    app.waiting(None);
+    outcome.map_err(|error| match shown.last {
+        Some(it) => explained(error, &it),
+        None => error,
     })
 }
 
-fn report(out: Out, bar: &ProgressBar, before: Option<&Operation>, operation: &Operation) {
-    let Operation { id, runner, .. } = operation;
-    match before {
-        _ if operation.phase != OperationPhase::Running => {}
-        None => out.talk(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {id}")),
-        Some(before) if before.progress.is_some() && operation.progress.is_none() => {
-            bar.suspend(|| out.talk(format!("It was interrupted, and starts again on {}.", runner.name)));
-            bar.reset();
+/// Adds what has become of the operation.
+fn explained(mut error: CliError, operation: &Operation) -> CliError {
+    if operation.phase == OperationPhase::Running {
+        if error.exit != Exit::Timeout {
+            error.why.push("the operation continues on the servers".into());
         }
-        Some(_) => {}
+        return error.remedy(format!("follow it again: scpctl operation wait {}", operation.id));
     }
-    if let Some(v1::OperationProgress { done_bytes, total_bytes }) = operation.progress {
-        bar.set_length(total_bytes);
-        bar.set_position(done_bytes);
-        bar.set_message(if done_bytes >= total_bytes { "being checked" } else { "" });
+    if let Some(late) = operation.error.as_ref().filter(|it| it.code == "timeout") {
+        (error.exit, error.remedy) = (Exit::Timeout, late.remedy.clone());
+    }
+    match operation.created.is_empty() {
+        true if operation.report.notes.iter().any(|it| it.starts_with("Created ")) => {
+            error.because("what the operation had created is deleted again")
+        }
+        true => error,
+        false => error.because(format!("these remain: {}", created(operation))),
+    }
+}
+
+/// A bar with rate and remaining time, where somebody watches.
+pub(crate) fn progress(out: Out, length: u64) -> ProgressBar {
+    if out.animated() { bar(length) } else { ProgressBar::hidden() }
+}
+
+/// What has been printed of an operation.
+struct Shown<'a> {
+    app: &'a App,
+    bar: Option<ProgressBar>,
+    last: Option<Operation>,
+    /// When the operation was last seen not to wait.
+    working_at: Instant,
+}
+
+impl Shown<'_> {
+    /// Fails if the operation has waited for longer than an explicit `--timeout`.
+    fn update(&mut self, operation: Operation) -> Result<()> {
+        let (app, before) = (self.app, self.last.replace(operation.clone()));
+        let Operation { id, runner, report, attempts, .. } = operation;
+        let mut lines = Vec::from_iter(match &before {
+            _ if operation.phase != OperationPhase::Running => None,
+            None => Some(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {id}")),
+            Some(before) => (1..attempts)
+                .contains(&before.attempts)
+                .then(|| format!("It was interrupted, and starts again on {}.", runner.name)),
+        });
+        let before = before.map(|it| it.report).unwrap_or_default();
+        let known = report.notes.iter().zip(&before.notes).take_while(|(new, old)| new == old).count();
+        lines.extend_from_slice(&report.notes[known..]);
+        if let Some(bar) = self.bar.take_if(|_| operation.progress.is_none()) {
+            bar.finish_and_clear();
+        }
+        for line in lines {
+            self.bar.clone().unwrap_or_else(ProgressBar::hidden).suspend(|| app.say(line));
+        }
+        if report.waiting_for != before.waiting_for {
+            app.waiting(report.waiting_for.clone());
+        }
+        if let Some(v1::OperationProgress { done_bytes, total_bytes }) = operation.progress {
+            let bar = self.bar.get_or_insert_with(|| progress(app.out, 0));
+            bar.set_length(total_bytes);
+            bar.set_position(done_bytes);
+        }
+        match report.waiting_for.filter(|_| !app.global.is_timeout_default) {
+            Some(what) if self.working_at.elapsed() >= app.wait_limit() => {
+                return Err(wait::timeout(app, &what));
+            }
+            Some(_) => {}
+            None => self.working_at = Instant::now(),
+        }
+        Ok(())
     }
 }
 
@@ -161,12 +235,14 @@ fn row(it: &Operation) -> [String; 6] {
 fn show(it: &Operation) -> String {
     let error = it.error.as_ref().filter(|_| it.phase == OperationPhase::Failed);
     let further = [
-        ("project", Some(it.project.name.clone())),
+        ("project", it.project.as_ref().map(|it| it.name.clone())),
         ("started by", Some(it.started_by.clone())),
         ("attempts", (it.attempts > 1).then(|| it.attempts.to_string())),
         ("ended", it.ended_at.map(|at| at.to_string())),
-        ("waits because", it.obstacle.as_ref().map(ToString::to_string)),
+        ("waits because", it.obstacle.as_ref().map(ToString::to_string).or(it.report.waiting_for.clone())),
+        ("notes", Some(it.report.notes.join("\n")).filter(|text| !text.is_empty())),
         ("error", error.map(ToString::to_string)),
+        ("why", error.and_then(|it| it.reason.clone())),
         ("remedy", error.and_then(|it| it.remedy.clone())),
         ("created", Some(created(it)).filter(|text| !text.is_empty())),
     ];

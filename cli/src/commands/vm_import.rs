@@ -85,18 +85,6 @@ pub struct Import {
     pub hardware: hardware::Options,
 }
 
-impl From<ovf::Error> for CliError {
-    fn from(error: ovf::Error) -> Self {
-        let ovf::Error { kind, what, why, remedy } = error;
-        let told = match kind {
-            ovf::ErrorKind::Invalid => Self::usage(what),
-            ovf::ErrorKind::Unpacking => Self::failed(what),
-            ovf::ErrorKind::File(kind) => Self { what, ..Self::file(Path::new(""), &kind.into()) },
-        };
-        Self { why: why.into_iter().collect(), remedy, ..told }
-    }
-}
-
 impl Observer for Out {
     fn say(&self, line: String) {
         self.talk(line);

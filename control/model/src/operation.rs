@@ -6,7 +6,9 @@
 //!             │            ├─ Cancel ─▶ undo ─▶ Cancelled
 //!           Assign ◀───────┘ the runner is lost
 //! ```
-//! A record holds no secret. [`Work`] only gains variants at its end.
+//! The API [seals](crate::secret) a record's parameters, report and error. [`Work`] only gains variants at its end.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +35,14 @@ pub struct Operation {
     pub progress: OperationProgress,
     /// Objects that the operation has created, in order. After an undo: those that were in use, and remain.
     pub created: Vec<Subject>,
+    /// Users that the operation has added to databases. An undo removes them.
+    pub database_users: Vec<(ResourceId, String)>,
+    /// The result may be in use, so the operation is neither cancelled nor undone any more.
+    pub is_published: bool,
+    /// What an attempt has saved for the later ones.
+    pub checkpoints: BTreeMap<String, String>,
+    /// The runner's notes and its result, as JSON.
+    pub report: String,
     pub phase: OperationPhase,
     pub started_at: Timestamp,
     /// Time of the last change. A runner reports at least once a minute.
@@ -70,6 +80,25 @@ pub struct OperationProgress {
 pub enum Work {
     CopyImage(CopyImage),
     SnapshotVm(SnapshotVm),
+    Workflow(Workflow),
+}
+
+/// A sequence of requests to the API. Only the API knows its steps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workflow {
+    /// A code such as `dump_import`.
+    pub kind: String,
+    /// None: work on the city's servers.
+    pub project: Option<ProjectId>,
+    /// The project, or the existing object that the work reads or changes.
+    pub subject: Subject,
+    pub name: Name,
+    /// No two running operations have the same lock.
+    pub lock: Option<String>,
+    /// JSON. It is removed when the operation ends.
+    pub parameters: String,
+    /// Uploaded archives. Those that nothing uses are deleted when the operation ends.
+    pub files: Vec<ImageId>,
 }
 
 /// Creates an image from data that the servers can read by themselves.
@@ -108,10 +137,20 @@ pub struct SnapshotVm {
 }
 
 impl Work {
-    pub fn project(&self) -> ProjectId {
+    pub fn project(&self) -> Option<ProjectId> {
         match self {
-            Self::CopyImage(it) => it.project,
-            Self::SnapshotVm(it) => it.project,
+            Self::CopyImage(it) => Some(it.project),
+            Self::SnapshotVm(it) => Some(it.project),
+            Self::Workflow(it) => it.project,
+        }
+    }
+
+    /// Whether the two must not run at the same time.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Workflow(own), Self::Workflow(other)) => own.lock.is_some() && own.lock == other.lock,
+            (Self::Workflow(_), _) | (_, Self::Workflow(_)) => false,
+            _ => (self.subject(), self.name()) == (other.subject(), other.name()),
         }
     }
 
@@ -120,6 +159,7 @@ impl Work {
         match self {
             Self::CopyImage(it) => Subject::Project(it.project),
             Self::SnapshotVm(it) => Subject::Vm(it.vm),
+            Self::Workflow(it) => it.subject,
         }
     }
 
@@ -128,6 +168,7 @@ impl Work {
         match self {
             Self::CopyImage(it) => &it.name,
             Self::SnapshotVm(it) => &it.name,
+            Self::Workflow(it) => &it.name,
         }
     }
 
@@ -142,13 +183,16 @@ impl Work {
             }
             Self::CopyImage(CopyImage { source: CopySource::City(_), .. }) => None,
             Self::SnapshotVm(it) => Some(Subject::Vm(it.vm)),
+            Self::Workflow(it) => {
+                Some(it.subject).filter(|it| !matches!(it, Subject::Project(_) | Subject::Node(_)))
+            }
         }
     }
 
     /// Whether a new attempt undoes the earlier one. The disks of a snapshot must be from one instant.
     pub fn starts_over(&self) -> bool {
         match self {
-            Self::CopyImage(_) => false,
+            Self::CopyImage(_) | Self::Workflow(_) => false,
             Self::SnapshotVm(_) => true,
         }
     }
@@ -161,6 +205,8 @@ pub struct OperationFence {
     pub epoch: Epoch,
     /// The operation succeeds in the same commit.
     pub is_last: bool,
+    /// The operation [is published](Operation::is_published) in the same commit.
+    pub publishes: bool,
 }
 
 /// Changes an operation's record.
@@ -175,7 +221,7 @@ pub struct ChangeOperation {
 /// A change with an epoch is refused unless the operation runs at that epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperationChange {
-    /// A repeat changes nothing, except that a failed operation starts again.
+    /// A repeat changes nothing, except that a failed copy starts again.
     Start {
         work: Work,
         runner: NodeId,
@@ -190,17 +236,31 @@ pub enum OperationChange {
         epoch: Epoch,
         runner: NodeId,
     },
-    Progress {
+    Update {
         epoch: Epoch,
         runner: NodeId,
-        progress: OperationProgress,
+        update: OperationUpdate,
     },
     Fail {
         epoch: Epoch,
         runner: NodeId,
         error: OperationError,
     },
+    /// Changes nothing once the operation is published.
     Cancel,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OperationUpdate {
+    Progress(OperationProgress),
+    Report(String),
+    Checkpoint {
+        name: String,
+        value: String,
+    },
+    Publish,
+    /// With the last report.
+    Succeed(String),
 }
 
 impl Operation {
@@ -212,6 +272,13 @@ impl Operation {
     /// Whether the runner may have stored data under this id. A [`CopyImage`] has the id of its image.
     pub fn may_store(&self, image: ImageId) -> bool {
         u32::try_from(self.id.0.as_u128() ^ image.0.as_u128()).is_ok()
+    }
+
+    /// The archives and images that the operation reads or has written.
+    pub fn files(&self) -> impl Iterator<Item = ImageId> {
+        let uploaded = if let Work::Workflow(it) = &self.work { &it.files[..] } else { &[] };
+        let image = |it: &Subject| if let Subject::Image(id) = it { Some(*id) } else { None };
+        uploaded.iter().copied().chain(self.created.iter().filter_map(image))
     }
 
     pub fn command(&self, change: OperationChange) -> Command {

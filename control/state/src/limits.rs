@@ -183,3 +183,5 @@ pub const OPERATIONS_OF_PROJECT_MAX: usize = 64;
 pub const OPERATIONS_ENDED_MAX: usize = 1_000;
 /// The error of a failed operation, with its reason and remedy.
 pub const OPERATION_ERROR_BYTES_MAX: usize = 8 << 10;
+/// The notes and the result of an operation. An imported project can differ in some hundred points.
+pub const OPERATION_REPORT_BYTES_MAX: usize = 64 << 10;

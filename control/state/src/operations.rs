@@ -32,9 +32,9 @@ impl OperationTables {
         self.running.values().filter(move |it| it.runner == node)
     }
 
-    /// A running operation whose result would have the same name.
+    /// A running operation that excludes this work.
     pub fn rival_of(&self, work: &Work) -> Option<&Arc<Operation>> {
-        self.running.values().find(|it| (it.work.subject(), it.work.name()) == (work.subject(), work.name()))
+        self.running.values().find(|it| it.work.conflicts_with(work))
     }
 
     /// Stores a record in the table of its phase. Returns whether its id is new.
@@ -50,7 +50,7 @@ impl OperationTables {
     /// The records hold names, which must not outlast their project.
     pub(crate) fn forget_project(&mut self, project: ProjectId) {
         for table in [&mut self.running, &mut self.ended] {
-            *table = table.clone().into_iter().filter(|(_, it)| it.work.project() != project).collect();
+            *table = table.clone().into_iter().filter(|(_, it)| it.work.project() != Some(project)).collect();
         }
     }
 }
@@ -60,9 +60,9 @@ impl State {
     pub fn may_run(&self, work: &Work, node: &Node) -> bool {
         let visibility = match work {
             Work::CopyImage(it) => it.visibility,
-            Work::SnapshotVm(_) => Visibility::Private,
+            Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,
         };
-        feasibility::ban_of_new_image(self, work.project(), visibility, node).is_none()
+        work.project().and_then(|it| feasibility::ban_of_new_image(self, it, visibility, node)).is_none()
             && work.source().is_none_or(|source| self.forbids_transit(source, node, self.time).is_none())
     }
 }

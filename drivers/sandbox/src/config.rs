@@ -6,7 +6,7 @@ use rustix::process::Pid;
 use scp_host::priority::ControlGroup;
 use serde_json::{Value, json};
 
-use crate::{Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
+use crate::{Bind, Custom, IDS, Sandbox, USER, root::PIECES, seccomp};
 
 /// Reaps what others leave behind, and does nothing else.
 const FIRST: &str = "while [ -x /bin/sleep ]; do sleep 3600 & wait; done";
@@ -139,9 +139,11 @@ pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
     }
 }
 
-pub(crate) fn config(sandbox: &Sandbox, root: &Path) -> io::Result<Value> {
+pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind]) -> io::Result<Value> {
     let Sandbox { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
-    common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts(sandbox))
+    let mut mounts = mounts(sandbox);
+    mounts.extend(binds.iter().flat_map(|it| bind(&it.from, &it.to)));
+    common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts)
 }
 
 pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {

@@ -23,7 +23,15 @@ pub fn read<T>(path: &Path, engine: Engine, consume: Consumer<'_, T>) -> Result<
     if path.join("toc.dat").is_file() {
         return from_archive(Archive::Directory(path), engine, consume);
     }
-    let mut file = File::open(path).map_err(DumpError::Read)?;
+    read_from(File::open(path).map_err(DumpError::Read)?, engine, consume)
+}
+
+/// The same for a file that is open.
+pub fn read_from<T>(
+    mut file: impl Read + Seek + Send,
+    engine: Engine,
+    consume: Consumer<'_, T>,
+) -> Result<T> {
     let is_zip = signature(&mut file)?.starts_with(b"PK\x03\x04");
     file.rewind().map_err(DumpError::Read)?;
     if !is_zip {

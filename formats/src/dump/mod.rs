@@ -31,8 +31,8 @@ use std::{
     path::Path,
 };
 
-pub use self::container::read as unpack;
-pub use self::program::{postgres_program, program_name};
+pub use self::container::{read as unpack, read_from as unpack_from};
+pub use self::program::{ROOTS, postgres_program, program_name};
 use self::{
     ending::Endings,
     script::{Piece, Script},
@@ -42,7 +42,7 @@ use self::{
 /// MariaDB's own databases in a dump of a whole server.
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Engine {
     Postgres,
     MariaDb,

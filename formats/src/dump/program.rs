@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use scp_model::{database::Engine, root::Software};
 
 /// Where a server links the roots that it has unpacked.
-const ROOTS: &str = "/run/scp/roots";
+pub const ROOTS: &str = "/run/scp/roots";
 const LOADER: &str = "ld-linux-x86-64.so.2";
 
 /// The machine's own program, unless that is older than `version`, and the machine is a server with the city's root of that
@@ -18,7 +18,7 @@ pub fn postgres_program(program: &str, version: Option<&str>) -> Command {
             break;
         }
         let root =
-            fs::read_link(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
+            fs::canonicalize(Path::new(ROOTS).join(recipe.name().as_str())).ok().filter(|root| root.is_dir());
         if let Some(root) = root.filter(|_| version.is_none_or(|it| it == recipe.version)) {
             let libraries = root.join("usr/lib/x86_64-linux-gnu");
             let mut command = Command::new(libraries.join(LOADER));

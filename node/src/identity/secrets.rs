@@ -167,6 +167,18 @@ pub(crate) async fn sealed(proposer: &Proposer, command: &Command) -> Result<Opt
     Ok(Some(command))
 }
 
+/// Seals one value for a record whose secrets the API handles itself.
+pub(crate) async fn sealed_value(
+    proposer: &Proposer,
+    key: KeyName,
+    value: String,
+) -> Result<String, Unreadable> {
+    let custody = proposer.custody.as_ref().filter(|_| proposer.published.state().seals_secrets());
+    let Some(custody) = custody else { return Ok(value) };
+    Box::pin(await_project_key(proposer, custody, key.project)).await;
+    Ok(seal(&custody.keyring(), key, value.as_bytes())?)
+}
+
 /// The command that seals what a record has in the clear.
 pub(super) fn sealing(
     state: &State,

@@ -288,6 +288,14 @@ impl Credentials for ClusterAccess {
         Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
     }
 
+    async fn seal_secret(
+        &self,
+        key: scp_model::keys::KeyName,
+        value: String,
+    ) -> Result<String, ClusterError> {
+        Ok(crate::secrets::sealed_value(&self.proposer, key, value).await?)
+    }
+
     fn certificate(&self) -> Result<String, ClusterError> {
         // From its file: it is renewed every few days.
         let identity = self.issuer.directory.load().map_err(|error| internal(error.to_string()))?;

@@ -125,6 +125,7 @@ impl Member {
         let options = Options {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
+            jobs: crate::jobs::open(&start.config).await,
             ..Options::default()
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);

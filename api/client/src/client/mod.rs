@@ -55,6 +55,7 @@ use self::batcher::Batcher;
 pub use self::{
     calls::collect,
     console::{Console, ConsoleInput, ConsoleOutput},
+    operations::Routes,
     tls::client_config,
     upload::{FilePart, Upload},
     watch::{Watch, Watched},
@@ -76,6 +77,7 @@ pub struct Client {
     request: Option<RequestId>,
     city: Option<Arc<str>>,
     observer: Option<operations::Observer>,
+    routes: Option<Arc<dyn Routes>>,
 }
 
 struct Shared {
@@ -207,6 +209,7 @@ impl Client {
             request: None,
             city: None,
             observer: None,
+            routes: None,
         })
     }
 

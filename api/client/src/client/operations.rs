@@ -1,15 +1,17 @@
 //! Starts, follows and cancels operations.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
+use bytes::Bytes;
+use futures::{Stream, future::BoxFuture};
 use reqwest::{Method, StatusCode};
 use scp_model::{RequestId, backoff::Backoff};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Client, ClientError, Result,
-    send::{Call, understood},
+    Client, ClientError, FilePart, Result,
+    send::{Call, pairs, understood},
 };
 use crate::v1::{self, List, ListQuery, Operation, OperationPhase};
 
@@ -19,7 +21,56 @@ const UNAVAILABLE_DEADLINES: u32 = 4;
 
 pub(super) type Observer = Arc<dyn Fn(&Operation) + Send + Sync>;
 
+/// The routes of `/v1` in this process, which an operation's runner calls as the operation's user.
+pub trait Routes: Send + Sync {
+    /// Returns the body of the response. `target` is a path with its query.
+    fn call(&self, method: Method, target: String, body: Bytes) -> BoxFuture<'_, Result<Bytes, v1::Problem>>;
+}
+
 impl Client {
+    /// A client without a network. It has no streams, and its deadline and retries are those of `routes`.
+    pub fn in_process(routes: Arc<dyn Routes>) -> Result<Self> {
+        Ok(Self { routes: Some(routes), ..Self::unix("")? })
+    }
+
+    /// Fails if the workflow could not start after an upload of that size.
+    pub async fn check_operation(&self, request: &impl Serialize, size_bytes: u64) -> Result<()> {
+        let query = v1::OperationQuery { dry_run: Some(true), size_bytes: Some(size_bytes) };
+        self.bytes(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await.map(drop)
+    }
+
+    /// Starts a workflow, and does not wait for it.
+    pub async fn start_operation(&self, request: &impl Serialize) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "operations"]).body(request)).await
+    }
+
+    /// Stores the input of a workflow, such as a dump, and returns its id.
+    pub async fn upload_file(
+        &self,
+        project: Option<String>,
+        file: &Path,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<String> {
+        let (path, query) =
+            (["v1", "files", &Self::new_image_id().to_string()], v1::OneQuery { project, consistency: None });
+        let call = Call::new(Method::PUT, &path).query(&query);
+        let stored: v1::Reference = self.upload(call, &[FilePart::whole(file)], Arc::new(progress)).await?;
+        Ok(stored.id)
+    }
+
+    /// The bytes from `offset` on of a file that a workflow has written, and their number.
+    pub async fn read_file(
+        &self,
+        id: &str,
+        offset: u64,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        self.download(&["v1", "files", id], pairs(&v1::FileQuery { offset: Some(offset) })).await
+    }
+
+    pub async fn delete_file(&self, id: &str) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", "files", id])).await.map(drop)
+    }
+
     /// `observer` gets each state of the operations that this client waits for.
     pub fn with_observer(mut self, observer: impl Fn(&Operation) + Send + Sync + 'static) -> Self {
         self.observer = Some(Arc::new(observer));
@@ -82,12 +133,7 @@ impl Client {
         .await
     }
 
-    async fn start(
-        &self,
-        call: &Call<'_>,
-        key: RequestId,
-        round: usize,
-    ) -> Result<(StatusCode, bytes::Bytes)> {
+    async fn start(&self, call: &Call<'_>, key: RequestId, round: usize) -> Result<(StatusCode, Bytes)> {
         let address = self.address(round);
         let mut url = self.url(&address, call.path)?;
         url.query_pairs_mut().extend_pairs(&call.query);

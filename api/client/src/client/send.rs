@@ -141,6 +141,13 @@ impl Client {
 
     /// Sends the call and reads its answer, whatever it is.
     pub(super) async fn bytes(&self, call: Call<'_>) -> Result<Bytes> {
+        if let Some(routes) = &self.routes {
+            let mut url = self.url("", call.path)?;
+            url.query_pairs_mut().extend_pairs(&call.query);
+            let target = format!("{}?{}", url.path(), url.query().unwrap_or_default());
+            let response = routes.call(call.method, target, call.body.unwrap_or_default()).await;
+            return response.map_err(|problem| ClientError::Problem(Box::new(problem)));
+        }
         let key =
             (call.method != Method::GET).then(|| self.request.unwrap_or_else(|| RequestId(Uuid::now_v7())));
         let deadline = Instant::now() + self.deadline;

@@ -77,6 +77,7 @@ codes! {
     MediaType = "media_type", 415, "The body has an unsupported media type";
     Invalid = "invalid", 422, "Some fields are not valid";
     BadContent = "bad_content", 422, "The bytes are not what they should be";
+    Failed = "failed", 422, "The work was tried, and has failed";
     CityUnreachable = "city_unreachable", 424, "Another city does not answer";
     KeyReused = "key_reused", 422, "The idempotency key belongs to another request";
     TooManyLogins = "too_many_logins", 429, "Too many failed logins";

@@ -1,7 +1,7 @@
 //! Operations: long work that outlasts its client and its server.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::{Problem, Reference, Time};
 
@@ -22,17 +22,22 @@ pub enum OperationPhase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Operation {
     pub id: String,
-    /// `volume_snapshot`, `volume_restore`, `vm_snapshot`, `vm_restore` or `image_pull`. Later releases add kinds.
+    /// Such as `vm_snapshot`, `push` or `dump_import`. Later releases add kinds.
     pub kind: String,
     /// The name of the result.
     pub name: String,
-    pub project: Reference,
+    /// Absent for work on a server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<Reference>,
     pub started_by: String,
     pub phase: OperationPhase,
     /// The node that runs the operation, or ran it last.
     pub runner: Reference,
     /// More than 1 after an interruption.
     pub attempts: u32,
+    /// False once the result may be in use.
+    pub may_cancel: bool,
+    pub report: OperationReport,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<OperationProgress>,
     /// Why a running operation cannot commit at the moment. Only its runner knows.
@@ -59,4 +64,36 @@ pub struct OperationObject {
     pub kind: String,
     pub id: String,
     pub name: String,
+}
+
+/// What the runner reports. Only the user who started the operation sees the notes and the result.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct OperationReport {
+    /// Finished steps and warnings, the oldest first.
+    pub notes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting_for: Option<String>,
+    /// Its fields depend on the operation's kind.
+    #[serde(skip_serializing_if = "serde_json::Value::is_null")]
+    #[schema(value_type = Object)]
+    pub result: serde_json::Value,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct OperationQuery {
+    /// Only check that the operation could start. Its files need not be uploaded yet.
+    pub dry_run: Option<bool>,
+    /// For a dry run: the total size of those files.
+    pub size_bytes: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]
+#[serde(default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct FileQuery {
+    /// Continues an interrupted download at this byte.
+    pub offset: Option<u64>,
 }

@@ -177,6 +177,9 @@ pub struct PackageDeploy {
     /// `mysql` or `postgres` to create a database, or the name of an existing one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
+    /// The id from `PUT /v1/files` of a dump, which is imported if the database has no tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dump: Option<String>,
     /// The number of instances, or with `max_instances` the least.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u8>,

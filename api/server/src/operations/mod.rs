@@ -5,7 +5,8 @@
 //!                                    ▼
 //!              runner.rs: Claim ─▶ the steps of the work, through `Run` ─▶ the last command, or Fail
 //! ```
-//! To add a kind of work, write its steps in a file beside this one, and add it to `KINDS` in the API's test of operations.
+//! Work that only calls `/v1` belongs to [`scp_workflow`], and is admitted in `workflow.rs`. Other steps are in a file beside this one.
+//! Every kind is in the API's test of operations.
 //!
 //! # Guarantees
 //! - Steps run with the actor's current roles, quotas and approvals, and are audited under the actor's name.
@@ -15,9 +16,13 @@
 //! A city below level 4 cannot store the record. There the same steps run inside the request, and end with it.
 
 mod copy_image;
+pub(crate) mod files;
+mod host;
+mod job;
 mod run;
 mod runner;
 mod snapshot_vm;
+pub mod workflow;
 
 use std::{convert::Infallible, time::Duration};
 
@@ -28,15 +33,13 @@ use axum::{
 };
 use scp_cluster::Consistency;
 use scp_model::{
-    Command, Level, OperationId,
+    Command, Level, NodeId, OperationId, Subject,
     operation::{ChangeOperation, OperationChange, OperationPhase, Work},
 };
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::{
-    run::Run,
-    runner::{Runners, run_assigned},
-};
+pub(crate) use self::runner::{Runners, run_assigned};
+pub use self::{host::Runner, run::Run};
 use crate::{
     Code,
     call::Call,
@@ -51,7 +54,7 @@ const BLOCKED_MAX: Duration = Duration::from_secs(60);
 
 /// Whether the client waits for the result in its request. RFC 7240 defines the header.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Prefer {
+pub enum Prefer {
     Wait,
     RespondAsync,
 }
@@ -67,10 +70,12 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
     }
 }
 
+/// A copy succeeds with its last command, and a workflow when it returns.
 async fn execute(run: &mut Run, work: &Work) -> Result<(), Problem> {
     match work {
         Work::CopyImage(it) => copy_image::execute(run, it).await,
         Work::SnapshotVm(it) => snapshot_vm::execute(run, it).await,
+        Work::Workflow(it) => workflow::execute(run, it).await,
     }
 }
 
@@ -85,21 +90,19 @@ pub(crate) async fn perform(
         let (_place, mut run) = (upload_place(call)?, Run::unrecorded(call.clone()));
         let outcome = execute(&mut run, &work).await;
         run.undo_unrecorded().await;
-        call.state = run.call.state.clone();
+        call.state = run.call.cluster().read(Consistency::Stale).await?.state;
         return outcome.map(|()| None);
     }
     let known = call.state.operations.get(id);
-    if known.is_some_and(|it| it.work == work && !matches!(it.phase, OperationPhase::Failed(_))) {
+    // A failed copy starts again. A failed workflow may have had effects, and has lost its files.
+    let is_workflow = matches!(work, Work::Workflow(_));
+    if known
+        .is_some_and(|it| is_workflow || it.work == work && !matches!(it.phase, OperationPhase::Failed(_)))
+    {
         return join(call, id, prefer).await;
     }
-    if let Some(rival) = call.state.operations.rival_of(&work).filter(|it| it.id != id) {
-        return Err(Problem::new(
-            Code::NameTaken,
-            format!("an operation is already creating {}", work.name()),
-        )
-        .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)));
-    }
-    let (subject, runner) = (work.subject(), call.cluster().node());
+    has_no_rival(call, id, &work)?;
+    let (subject, runner) = (work.subject(), first_runner(call, &work));
     let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
     // The stored answer to the first request would not restart a failed operation.
     if call.repeated().is_some() {
@@ -110,8 +113,27 @@ pub(crate) async fn perform(
     join(call, id, prefer).await
 }
 
+/// This node, unless the work is about this node, or its data may not be here.
+fn first_runner(call: &Call, work: &Work) -> NodeId {
+    let (state, here) = (&call.state, call.cluster().node());
+    let suitable = state.nodes_up().filter(|it| matches!(work, Work::Workflow(_)) && state.may_run(work, it));
+    let rank = |id: &NodeId| (work.subject() == Subject::Node(*id), *id != here);
+    suitable.map(|it| it.id).min_by_key(rank).unwrap_or(here)
+}
+
+pub(crate) fn has_no_rival(call: &Call, id: OperationId, work: &Work) -> Result<(), Problem> {
+    let Some(rival) = call.state.operations.rival_of(work).filter(|it| it.id != id) else { return Ok(()) };
+    let doing = if matches!(work, Work::Workflow(_)) { "working on" } else { "creating" };
+    Err(Problem::new(Code::NameTaken, format!("an operation is already {doing} {}", rival.work.name()))
+        .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)))
+}
+
 /// Returns none when the operation has succeeded, and the call's state shows its result. A client that does not wait gets a response.
-async fn join(call: &mut Call, id: OperationId, prefer: Prefer) -> Result<Option<Response>, Problem> {
+pub(crate) async fn join(
+    call: &mut Call,
+    id: OperationId,
+    prefer: Prefer,
+) -> Result<Option<Response>, Problem> {
     let mut unblocked_at = Instant::now();
     loop {
         let operation = call.made(call.state.operations.get(id))?;

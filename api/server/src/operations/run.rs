@@ -7,7 +7,7 @@ use scp_cluster::{ByteStream, Cluster};
 use scp_model::{
     Actor, Command, ImageId, Proposal, RequestId,
     command::{CreateImage, DeleteImage},
-    operation::{Operation, OperationFence, OperationProgress},
+    operation::{Operation, OperationChange, OperationFence, OperationProgress, OperationUpdate},
 };
 use tokio::{
     sync::watch,
@@ -15,10 +15,17 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use crate::{call::Call, v1::Problem};
+use crate::{
+    call::Call,
+    v1::{OperationReport, Problem},
+};
 
 /// A source that delivers no byte for this long has hung. A sleeping NAS or a treaty's rate limit pauses for a minute or two.
 const STALLED_AFTER: Duration = Duration::from_secs(900);
+
+/// Notes take a part of the record's report, whose rest is for the result.
+const NOTES_BYTES_MAX: usize = 16 << 10;
+const MORE_NOTES: &str = "warning: further notes are left out";
 
 /// What only the runner knows of its operation.
 #[derive(Clone, Default)]
@@ -26,13 +33,14 @@ pub(crate) struct Live {
     pub(crate) progress: OperationProgress,
     /// Why the runner cannot commit at the moment.
     pub(crate) obstacle: Option<Problem>,
+    pub(crate) report: OperationReport,
 }
 
-pub(crate) struct Run {
-    /// Its state includes all commands of this attempt.
-    pub(crate) call: Call,
+pub struct Run {
+    /// Its state includes what this attempt has committed through [`Self::commit`].
+    pub call: Call,
     fence: Option<OperationFence>,
-    live: watch::Sender<Live>,
+    pub(super) live: watch::Sender<Live>,
     /// The images to delete if an attempt without a record ends early.
     unrecorded: Vec<ImageId>,
 }
@@ -56,9 +64,30 @@ pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
     }
 }
 
+/// Proposes a change of the record as its runner, and returns the change's index.
+pub(super) async fn propose(
+    cluster: &dyn Cluster,
+    live: &watch::Sender<Live>,
+    command: Command,
+) -> Result<u64, Problem> {
+    let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Node(cluster.node()));
+    let send = || async {
+        Ok(cluster
+            .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
+            .await?)
+    };
+    let answer = persist(live, send).await?;
+    Ok(answer.result.map(|()| answer.index)?)
+}
+
 impl Run {
     pub(super) fn new(call: Call, operation: &Operation, live: watch::Sender<Live>) -> Self {
-        let fence = Some(OperationFence { operation: operation.id, epoch: operation.epoch, is_last: false });
+        let fence = Some(OperationFence {
+            operation: operation.id,
+            epoch: operation.epoch,
+            is_last: false,
+            publishes: false,
+        });
         Self { call, fence, live, unrecorded: Vec::new() }
     }
 
@@ -68,8 +97,43 @@ impl Run {
     }
 
     /// The operation's record, as of the last command.
-    pub(super) fn record(&self) -> Option<&Operation> {
+    pub fn record(&self) -> Option<&Operation> {
         self.call.state.operations.get(self.fence?.operation).map(|it| &**it)
+    }
+
+    /// A call whose commands are steps of the operation, as are those of its own [steps](Call::step).
+    pub fn step(&self) -> Call {
+        let mut step = self.call.step();
+        step.fence = self.fence;
+        step
+    }
+
+    /// The same for commands that [publish](Operation::is_published) the operation.
+    pub fn publishing_step(&self) -> Call {
+        let mut step = self.step();
+        step.fence.iter_mut().for_each(|it| it.publishes = true);
+        step
+    }
+
+    /// Changes the record, if there is one. Fails if this attempt has been cancelled or replaced.
+    pub async fn update(&self, update: OperationUpdate) -> Result<(), Problem> {
+        let Some((record, OperationFence { epoch, .. })) = self.record().zip(self.fence) else {
+            return Ok(());
+        };
+        let change = OperationChange::Update { epoch, runner: self.call.cluster().node(), update };
+        propose(self.call.cluster(), &self.live, record.command(change)).await.map(drop)
+    }
+
+    /// Adds a note for the user.
+    pub fn say(&self, text: String) {
+        self.live.send_modify(|live| {
+            let notes = &mut live.report.notes;
+            if notes.iter().chain([&text]).map(|it| it.len() + 8).sum::<usize>() <= NOTES_BYTES_MAX {
+                notes.push(text);
+            } else if notes.last().is_none_or(|it| it != MORE_NOTES) {
+                notes.push(MORE_NOTES.into());
+            }
+        });
     }
 
     /// An id for a new image.
@@ -85,7 +149,7 @@ impl Run {
     }
 
     /// Commits a step that is undone if the operation does not succeed.
-    pub(super) async fn commit(&mut self, command: Command) -> Result<(), Problem> {
+    pub async fn commit(&mut self, command: Command) -> Result<(), Problem> {
         self.send(self.call.step(), self.fence, command).await
     }
 
@@ -117,12 +181,12 @@ impl Run {
         Ok(())
     }
 
-    pub(crate) fn expect_bytes(&self, total_bytes: u64) {
+    pub fn expect_bytes(&self, total_bytes: u64) {
         self.live.send_modify(|it| it.progress.total_bytes = total_bytes);
     }
 
     /// Counts a source's bytes as progress, and fails if it stalls.
-    pub(crate) fn counted(&self, bytes: ByteStream) -> ByteStream {
+    pub fn counted(&self, bytes: ByteStream) -> ByteStream {
         Box::pin(stream::try_unfold((bytes, self.live.clone()), async |(mut bytes, live)| {
             let stalled =
                 |_| io::Error::other(format!("its source sent nothing for {} s", STALLED_AFTER.as_secs()));

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    mem::take,
     panic::AssertUnwindSafe,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -14,24 +15,31 @@ use axum::{
 use futures::FutureExt;
 use scp_cluster::{Cluster, Consistency};
 use scp_model::{
-    Actor, Epoch, OperationId, Proposal, RequestId,
+    Epoch, OperationId,
     backoff::Backoff,
-    operation::{ATTEMPTS_MAX, Operation, OperationChange, OperationError},
+    operation::{ATTEMPTS_MAX, Operation, OperationChange, OperationError, OperationUpdate, Work},
 };
 use scp_state::{State, limits::OPERATION_ERROR_BYTES_MAX};
+use serde_json::json;
 use tokio::{
     sync::{Semaphore, watch},
     time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
-use uuid::Uuid;
 
 use super::{
     POLL_INTERVAL,
-    run::{Live, Run, persist},
+    run::{Live, Run, persist, propose},
+    workflow::{open, seal},
 };
-use crate::{Code, Server, attempts, call::Call, errors::internal, revocation::Expiry, v1::Problem};
+use crate::{
+    Code, Server, attempts,
+    call::Call,
+    errors::internal,
+    revocation::Expiry,
+    v1::{OperationReport, Problem},
+};
 
 /// A busy city applies thousands of commands a second; loops that follow them pause for this long.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -39,13 +47,15 @@ pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The attempts after a takeover span about four minutes, which outlasts the failover of their source.
 const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
+/// A workflow starts again after a failover of its database, but not for ever if its own dump crashes the engine.
+const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
 /// Without progress, a runner still reports once in so many intervals, so that the scheduler keeps it.
 const SILENT_INTERVALS_MAX: u64 = 6;
 /// Each operation writes to the system disk as fast as it can. Further ones wait.
 const CONCURRENT_MAX: usize = 8;
 
 pub(crate) struct Runners {
-    places: Semaphore,
+    pub(super) places: Semaphore,
     tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
     stop: CancellationToken,
 }
@@ -132,19 +142,18 @@ impl Runner {
                 () = self.report_progress() => return None,
             };
             if !self.is_worth_retrying(&problem) {
-                let Operation { epoch, runner, .. } = *self.operation;
-                return self
-                    .propose(OperationChange::Fail { epoch, runner, error: stored(problem) })
-                    .await
-                    .map(drop);
+                return self.fail(problem).await;
             }
-            tracing::info!(%problem, "an operation cannot open its source yet");
+            tracing::info!(code = problem.code, "an operation starts again");
             sleep(*pause.insert(RETRY.after(pause))).await;
         }
     }
 
     /// The lost runner may have served the source too, or still have a snapshot open there.
     fn is_worth_retrying(&self, problem: &Problem) -> bool {
+        if let Work::Workflow(_) = self.operation.work {
+            return matches!(problem.status, 502 | 503) && self.operation.attempts < WORKFLOW_ATTEMPTS_MAX;
+        }
         let is_transient = [Code::InUse, Code::WrongState].iter().any(|code| problem.code == code.text())
             || matches!(problem.status, 500..=504);
         is_transient
@@ -154,15 +163,37 @@ impl Runner {
 
     /// Returns the index of the change; none: it was refused.
     async fn propose(&self, change: OperationChange) -> Option<u64> {
-        let (cluster, command) = (self.cluster(), self.operation.command(change));
-        let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Node(cluster.node()));
-        let send = || async {
-            Ok(cluster
-                .propose(Proposal { request, actor, time: cluster.now(), command: command.clone() })
-                .await?)
-        };
-        let answer = persist(&self.live, send).await.ok()?;
-        answer.result.ok().map(|()| answer.index)
+        propose(self.cluster(), &self.live, self.operation.command(change)).await.ok()
+    }
+
+    /// Returns none if the update is refused.
+    async fn update(&self, update: OperationUpdate) -> Option<u64> {
+        let Operation { epoch, runner, .. } = *self.operation;
+        self.propose(OperationChange::Update { epoch, runner, update }).await
+    }
+
+    /// Commits the notes if they differ from `committed`.
+    async fn report(&self, committed: &mut OperationReport) {
+        let report = self.live.borrow().report.clone();
+        if std::mem::replace(committed, report.clone()) != report
+            && let Ok(sealed) = seal(self.cluster(), self.operation.work.project(), &report).await
+        {
+            self.update(OperationUpdate::Report(sealed)).await;
+        }
+    }
+
+    async fn fail(&self, mut problem: Problem) -> Option<()> {
+        self.report(&mut OperationReport::default()).await;
+        if json!(problem).to_string().len() > OPERATION_ERROR_BYTES_MAX {
+            // JSON needs up to six bytes for a character.
+            let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
+            problem = Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) };
+        }
+        // A locked server stores why it cannot seal, which holds no tenant's data.
+        let sealed = seal(self.cluster(), self.operation.work.project(), &problem).await;
+        let error = OperationError::Step(sealed.unwrap_or_else(|locked| json!(locked).to_string()));
+        let Operation { epoch, runner, .. } = *self.operation;
+        self.propose(OperationChange::Fail { epoch, runner, error }).await.map(drop)
     }
 
     async fn claim(&mut self) -> Option<Arc<State>> {
@@ -171,7 +202,16 @@ impl Runner {
         let read = || async { Ok(self.cluster().read(Consistency::Linearizable).await?) };
         let state = persist(&self.live, read).await.ok()?.state;
         self.operation = state.operations.running.get(&id).filter(|it| it.epoch == epoch)?.clone();
-        self.live.send_replace(Live::default());
+        let stored: Result<OperationReport, _> =
+            open(self.cluster(), self.operation.work.project(), &self.operation.report);
+        self.live.send_modify(|live| {
+            let notes = std::cmp::max_by_key(
+                stored.unwrap_or_default().notes,
+                take(&mut live.report.notes),
+                Vec::len,
+            );
+            *live = Live { report: OperationReport { notes, ..Default::default() }, ..Live::default() };
+        });
         Some(state)
     }
 
@@ -190,7 +230,9 @@ impl Runner {
         let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
-            let _place = self.server.shared.runners.places.acquire().await;
+            // A workflow mostly waits, and takes a place for each of its jobs.
+            let count = u32::from(!matches!(self.operation.work, Work::Workflow(_)));
+            let _place = self.server.shared.runners.places.acquire_many(count).await;
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;
             super::execute(&mut run, &self.operation.work).await
         };
@@ -211,26 +253,16 @@ impl Runner {
 
     /// Returns if a report is refused.
     async fn report_progress(&self) {
-        let Operation { epoch, runner, .. } = *self.operation;
-        let mut reported = self.operation.progress;
+        let (mut reported, mut report) = (self.operation.progress, OperationReport::default());
         for round in 1_u64.. {
             sleep(PROGRESS_INTERVAL).await;
+            self.report(&mut report).await;
             let progress = self.live.borrow().progress;
             if (std::mem::replace(&mut reported, progress) != progress || round % SILENT_INTERVALS_MAX == 0)
-                && self.propose(OperationChange::Progress { epoch, runner, progress }).await.is_none()
+                && self.update(OperationUpdate::Progress(progress)).await.is_none()
             {
                 return;
             }
         }
     }
-}
-
-fn stored(problem: Problem) -> OperationError {
-    let json = |problem: &Problem| serde_json::to_string(problem).expect("a problem is plain data");
-    let whole = Some(json(&problem)).filter(|text| text.len() <= OPERATION_ERROR_BYTES_MAX);
-    OperationError::Step(whole.unwrap_or_else(|| {
-        // JSON needs up to six bytes for a character.
-        let detail: String = problem.detail.chars().take(OPERATION_ERROR_BYTES_MAX / 8).collect();
-        json(&Problem { status: problem.status, ..Problem::new(Code::WrongState, detail) })
-    }))
 }

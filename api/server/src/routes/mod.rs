@@ -13,6 +13,7 @@ mod disk;
 mod encryption;
 mod erasure;
 mod event;
+mod file;
 mod flavor;
 mod hardware;
 mod history;
@@ -168,7 +169,8 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(image::change_image))
         .routes(routes!(image::conversion))
         .routes(routes!(upload::show_upload, upload::resume_upload))
-        .routes(routes!(operation::list_operations))
+        .routes(routes!(operation::list_operations, operation::start_operation))
+        .routes(routes!(file::upload_file, file::download_file, file::delete_file))
         .routes(routes!(operation::show_operation))
         .routes(routes!(operation::cancel_operation))
         .routes(routes!(image::show, image::upload, image::delete, label::image))

@@ -1,18 +1,20 @@
-//! Routes that show and cancel operations. The route of each kind of work starts them.
+//! Routes that start, show and cancel operations. Some kinds of work are started by a route of their own.
 
 use std::collections::BTreeMap;
 
-use axum::extract::Path;
+use axum::{extract::Path, http::StatusCode};
 use scp_model::{
-    OperationId,
-    operation::{Operation, OperationChange, OperationPhase},
+    Level, OperationId,
+    operation::{Operation, OperationChange, OperationPhase, Work},
 };
+use scp_workflow::Request;
 
 use crate::{
     Code,
     authorize::{Action, Scope},
-    body::Params,
+    body::{Body, Params},
     call::{Answer, Call},
+    operations::{self, Prefer, files, workflow},
     page::{ByProject, Filter},
     v1::{self, Problem},
     view::operation as view,
@@ -21,12 +23,15 @@ use crate::{
 /// An operator who copies a public image has no role in its project.
 fn is_own_public_image(call: &Call, operation: &Operation) -> bool {
     view::is_own(call, operation)
-        && call.allowed(Action::ImagePublish, Scope::Project(operation.work.project()))
+        && matches!(&operation.work, Work::CopyImage(it) if call.allowed(Action::ImagePublish, Scope::Project(it.project)))
 }
 
 fn is_visible(call: &Call, operation: &Operation) -> bool {
-    call.allowed(Action::VmRead, Scope::Project(operation.work.project()))
-        || is_own_public_image(call, operation)
+    let (action, scope) = operation
+        .work
+        .project()
+        .map_or((Action::NodeRead, Scope::City), |it| (Action::VmRead, Scope::Project(it)));
+    call.allowed(action, scope) || is_own_public_image(call, operation)
 }
 
 fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Operation, Problem> {
@@ -43,11 +48,45 @@ pub(crate) async fn list_operations(call: Call, Params(query): Params<v1::ListQu
     let filter: Filter<OperationId, v1::OperationPhase> = Filter::new(&call, &query, ByProject::Yes)?;
     let kept = call.state.operations.all().filter(|it| {
         is_visible(&call, it)
-            && filter.keeps(it.work.subject(), it.work.name(), Some(it.work.project()))
+            && filter.keeps(it.work.subject(), it.work.name(), it.work.project())
             && filter.phase.is_none_or(|wanted| wanted == view::phase(it))
     });
     let by_id: BTreeMap<_, _> = kept.map(|it| (it.id, it)).collect();
     call.ok(&filter.page_over(by_id.into_iter(), |it| Some(view::operation(&call, it))))
+}
+
+/// Start a workflow, such as a push or the import of a dump. The response does not wait for it.
+#[utoipa::path(post, path = "/v1/operations", tag = "resources", params(v1::OperationQuery), request_body = Request,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = 204, description = "a dry run found no obstacle"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn start_operation(
+    mut call: Call,
+    Params(query): Params<v1::OperationQuery>,
+    Body(mut request): Body<Request>,
+) -> Answer {
+    let id = workflow::id(&call);
+    if call.state.operations.get(id).is_none() {
+        let workflow::Admitted { mut work, output_bytes } = workflow::admit(&call, &mut request)?;
+        call.needs_level(Level::FOURTH)?;
+        operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
+        if let (Some(project), size_bytes @ 1..) =
+            (work.project, output_bytes.max(query.size_bytes.unwrap_or(0)))
+        {
+            files::has_room(&call, project, size_bytes).await?;
+        }
+        if query.dry_run == Some(true) {
+            return call.no_content();
+        }
+        workflow::attach_files(&call, &mut request, &mut work)?;
+        let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
+        // The error of an operation that has failed at once is in its record.
+        if call.state.operations.get(id).is_none() {
+            started?;
+        }
+    }
+    call.answer(StatusCode::ACCEPTED, &view::operation(&call, find(&call, &id.to_string())?))
 }
 
 /// One operation, with its progress or its error.
@@ -59,7 +98,7 @@ pub(crate) async fn show_operation(call: Call, Path(id): Path<String>) -> Answer
     call.ok(&view::operation(&call, find(&call, &id)?))
 }
 
-/// Stop an operation, and delete what it has created. Refused if it has succeeded.
+/// Stop an operation, and delete what it has created. Refused once its result may be in use.
 #[utoipa::path(post, path = "/v1/operations/{id}/cancel", tag = "resources", params(("id", description = "id")),
     responses(
         (status = 200, body = v1::Operation),
@@ -67,7 +106,10 @@ pub(crate) async fn show_operation(call: Call, Path(id): Path<String>) -> Answer
 pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> Answer {
     let operation = find(&call, &id)?;
     if !is_own_public_image(&call, operation) {
-        call.may(Action::ResourceManage, Scope::Project(operation.work.project()))?;
+        match operation.work.project() {
+            Some(project) => call.may(Action::ResourceManage, Scope::Project(project))?,
+            None => call.may(Action::NodeManage, Scope::City)?,
+        }
     }
     if operation.phase == OperationPhase::Running {
         call.commit(operation.command(OperationChange::Cancel)).await?;
@@ -76,6 +118,10 @@ pub(crate) async fn cancel_operation(mut call: Call, Path(id): Path<String>) -> 
         Operation { id, phase: OperationPhase::Succeeded, .. } => {
             Err(Problem::new(Code::WrongState, "the operation has already succeeded")
                 .remedy(format!("See what it has created: scpctl operation show {id}")))
+        }
+        Operation { id, phase: OperationPhase::Running, .. } => {
+            Err(Problem::new(Code::WrongState, "the operation can no longer be undone")
+                .remedy(format!("Wait for its end: scpctl operation wait {id}")))
         }
         operation => call.ok(&view::operation(&call, operation)),
     }

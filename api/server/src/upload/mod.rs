@@ -1,4 +1,4 @@
-//! Receives the files that clients upload: images, packages and staged archives.
+//! Receives the files that clients upload: images, packages, dumps and staged archives.
 
 mod resume;
 
@@ -21,7 +21,7 @@ use crate::{Code, call::Call, v1::Problem};
 const RESUMED_WITHIN: Duration = Duration::from_secs(900);
 
 pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
-    *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}")
+    *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}" | "/v1/files/{id}")
         || *method == Method::POST && route == "/v1/packages"
 }
 

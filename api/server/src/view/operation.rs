@@ -10,12 +10,13 @@ use super::{Names, node_reference, project_reference};
 use crate::{
     Code,
     call::Call,
-    errors::internal,
+    operations::workflow::open,
     v1::{self, Problem},
 };
 
 pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
-    call.actor().without_address() == operation.actor.without_address()
+    matches!((call.actor(), operation.actor), (Actor::Local(_), Actor::Local(_)))
+        || call.actor().without_address() == operation.actor.without_address()
 }
 
 pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
@@ -27,7 +28,7 @@ pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
     }
 }
 
-fn kind(work: &Work) -> &'static str {
+fn kind(work: &Work) -> &str {
     match work {
         Work::CopyImage(it) => match it.source {
             CopySource::Volume(_) => "volume_snapshot",
@@ -35,6 +36,7 @@ fn kind(work: &Work) -> &'static str {
             CopySource::City(_) => "image_pull",
         },
         Work::SnapshotVm(it) => it.backup.map_or("vm_snapshot", |_| "vm_restore"),
+        Work::Workflow(it) => &it.kind,
     }
 }
 
@@ -43,7 +45,7 @@ pub(super) fn verb(change: &OperationChange) -> &'static str {
     match change {
         OperationChange::Start { .. } => "start operation on",
         OperationChange::Assign { .. } => "move operation on",
-        OperationChange::Claim { .. } | OperationChange::Progress { .. } => "run operation on",
+        OperationChange::Claim { .. } | OperationChange::Update { .. } => "run operation on",
         OperationChange::Fail { .. } => "end failed operation on",
         OperationChange::Cancel => "cancel operation on",
     }
@@ -71,10 +73,11 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         }
         OperationPhase::Failed(OperationError::Step(json)) => {
             let problem: Problem =
-                serde_json::from_str(json).unwrap_or_else(|error| internal(&error.to_string()));
+                open(call.cluster(), operation.work.project(), json).unwrap_or_else(|locked| locked);
             // The texts were written for the actor, who may see more than this caller.
             match is_own(call, operation) || matches!(call.names(), Names::Told) {
-                true => problem,
+                // The reason can quote a row.
+                true => Problem { reason: problem.reason.filter(|_| is_own(call, operation)), ..problem },
                 false => Problem {
                     detail: problem.title.clone(),
                     reason: None,
@@ -92,13 +95,19 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let is_here = is_running && operation.runner == call.cluster().node();
     let live = call.server.shared.runners.live(operation.id).filter(|_| is_here);
     let progress = Some(live.as_ref().map_or(operation.progress, |it| it.progress));
+    let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
+    let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |it| it.report.clone());
+    report.waiting_for.take_if(|_| !is_running);
+    if !is_own(call, operation) {
+        report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
+    }
     let object =
         |it: &Subject| v1::OperationObject { kind: it.kind().into(), id: it.id(), name: name(state, *it) };
     v1::Operation {
         id: operation.id.to_string(),
         kind: kind(&operation.work).into(),
         name: operation.work.name().to_string(),
-        project: project_reference(state, operation.work.project()),
+        project: operation.work.project().map(|it| project_reference(state, it)),
         started_by: match operation.actor {
             Actor::User(user, _) | Actor::Program { user, .. } => name(state, Subject::User(user)),
             Actor::Node(node) | Actor::Leader(node) | Actor::Local(node) => {
@@ -108,9 +117,14 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
         phase: phase(operation),
         runner: node_reference(state, operation.runner),
         attempts: operation.attempts,
-        progress: progress
-            .filter(|it| is_running && it.total_bytes > 0)
-            .map(|it| v1::OperationProgress { done_bytes: it.done_bytes, total_bytes: it.total_bytes }),
+        may_cancel: is_running && !operation.is_published,
+        report,
+        progress: progress.filter(|it| is_running && *it != Default::default()).map(|it| {
+            v1::OperationProgress {
+                done_bytes: it.done_bytes,
+                total_bytes: it.total_bytes.max(it.done_bytes),
+            }
+        }),
         obstacle: live.and_then(|it| it.obstacle),
         error: error(call, operation),
         created: operation.created.iter().map(object).collect(),

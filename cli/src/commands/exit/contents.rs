@@ -11,11 +11,12 @@ use data_encoding::HEXLOWER;
 use scp_client::v1::{self, DatabaseChange, DatabaseUser, Resource};
 use scp_model::image::CHUNK_BYTES;
 use scp_package::push::new_password;
+use scp_workflow::dump::{self, DatabaseLogin, DumpExport};
 
 use super::{Tool, blocking, checksums, create_private, description::Item, share_tar};
 use crate::{
     app::App,
-    commands::resource::{application, copies, database},
+    commands::resource::{application, copies},
     error::{CliError, Result},
     wait,
 };
@@ -68,8 +69,12 @@ pub async fn download(item: Item<'_>, scratch: &Path, login: &DatabaseUser, app:
         Item::Dump(it, inner) => {
             add_login(it, login, app).await?;
             let silence_max = copies::silence_max(app);
+            let request = DumpExport {
+                from: DatabaseLogin::of(it, inner, login),
+                path: crate::files::reference(&scratch.join(OUTPUT)),
+            };
             tokio::select! {
-                dumped = database::dump(it, inner, login, output, app) => dumped,
+                dumped = dump::export(&request, app) => dumped.map(drop),
                 () = until_unchanged(scratch.join(OUTPUT), silence_max) => Err(copies::stalled(silence_max)),
             }
         }

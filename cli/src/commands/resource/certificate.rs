@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use scp_client::v1::{
     self, Certificate, CertificateCreate, CertificateFiles, LoadBalancer, Reference, Resource,
 };
-use scp_package::push::CertificateSource;
+pub use scp_workflow::push::provide_certificate as provide;
 
 use super::{Shown, Verb, run as run_verb, show};
 use crate::{
@@ -181,39 +181,6 @@ async fn all<T: v1::ResourceKind>(project: Option<&Reference>, app: &App) -> Res
 
 pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Resource<Certificate>>> {
     all(project, app).await
-}
-
-/// Gives a route's host the uploaded certificate, or else leaves it the one that it has, or else orders one by ACME. Returns
-/// none if the city's own serves.
-pub async fn provide(
-    host: &str,
-    project: Option<&Reference>,
-    files: Option<CertificateFiles>,
-    app: &App,
-) -> Result<Option<Resource<Certificate>>> {
-    let client = app.client().await?;
-    if files.is_none() {
-        let existing = of_project(project, app).await?.into_iter().find(|it| it.spec.host == host);
-        match CertificateSource::of(host, existing.as_ref().map(|it| &it.spec), &client.app_settings().await?)
-        {
-            CertificateSource::Existing => return Ok(existing),
-            CertificateSource::Wildcard => return Ok(None),
-            CertificateSource::CityAuthority => {
-                app.out.talk(format!(
-                    "The city has no ACME, so its own CA signs {host}. Clients must trust it: scpctl app ca --browsers --domain {host}"
-                ));
-                return Ok(None);
-            }
-            CertificateSource::Acme => {}
-        }
-    }
-    let order =
-        CertificateCreate { id: None, name: host.into(), project: project.map(|it| it.id.clone()), files };
-    let set = client.create_resource::<Certificate>(&order).await?;
-    if set.spec.acme {
-        app.out.talk(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
-    }
-    Ok(Some(set))
 }
 
 /// Waits until ACME has issued it, or has failed.

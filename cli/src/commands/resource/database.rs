@@ -2,12 +2,8 @@
 
 mod backups;
 mod changes;
-mod definition;
-mod exact;
-mod export;
-mod import;
-mod programs;
-mod seed;
+mod connect;
+pub mod dumps;
 mod settings;
 mod shown;
 mod upgrade;
@@ -18,12 +14,9 @@ use scp_client::v1::{
     Resource, Time,
 };
 use scp_package::push::new_password;
+use scp_workflow::dump::DatabaseLogin;
 
-use self::{changes::Changed, programs::Who, users::UserCommand};
-pub use self::{
-    export::dump,
-    seed::{Interrupted, Seed, seed, seed_settings},
-};
+use self::{changes::Changed, users::UserCommand};
 use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
@@ -175,9 +168,9 @@ pub enum Command {
     Upgrade(upgrade::Args),
     /// Write a dump of it to a file that only you can read
     #[command(visible_alias = "dump")]
-    Export(export::Args),
+    Export(dumps::Export),
     /// Import a dump made by pg_dump, mysqldump, phpMyAdmin or Adminer, also as zip, gzip, xz or zstd
-    Import(import::Args),
+    Import(dumps::Import),
     /// Users of a database
     #[command(subcommand)]
     User(UserCommand),
@@ -335,8 +328,9 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             backups::restore(name, *to, *aside, new.as_deref(), *storage, *members, app).await
         }
         Command::Connect { name, user, database, listen, arguments } => {
-            let who = Who { name, user: user.as_deref(), database: database.as_deref(), imports: false };
-            programs::connect(who, *listen, arguments, app).await
+            let (user, database, project) = (user.clone(), database.clone(), app.within(name));
+            let login = DatabaseLogin { name: name.clone(), project, database, user, password: None };
+            connect::run(login, *listen, arguments, app).await
         }
         Command::Url { name } => show_url(name, app).await,
         Command::Ca { name } => {
@@ -348,8 +342,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Explain { name } => explain::copies::<Database>(name, app).await,
         Command::Logs { name, server } => logs(name, server.as_deref(), app).await,
         Command::Upgrade(args) => upgrade::run(args, app).await,
-        Command::Export(args) => export::run(args, app).await,
-        Command::Import(args) => import::run(args, app).await,
+        Command::Export(args) => dumps::export(args, app).await,
+        Command::Import(args) => dumps::import(args, app).await,
         Command::User(command) => users::run(command, app).await,
     }
 }

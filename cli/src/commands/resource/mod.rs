@@ -188,10 +188,7 @@ async fn find_if_any<T: ResourceKind>(
     name: &str,
     project: Option<&str>,
 ) -> Result<Option<Resource<T>>> {
-    match app.client().await?.get_resource(name, project).await.map_err(CliError::from) {
-        Err(error) if error.exit == Exit::NotFound => Ok(None),
-        found => found.map(Some),
-    }
+    scp_workflow::problem::found(app.client().await?.get_resource(name, project).await)
 }
 
 /// The project in which to look a name up.

@@ -1,10 +1,10 @@
 //! Archives: packages, results of builds and runtimes, which are stored and replicated as images are.
 
 use scp_model::{
-    ImageId, ProjectId, Rejection, Subject,
+    Actor, ImageId, Level, ProjectId, Rejection, Subject,
     command::{CreateArchive, DeleteArchive},
     holding::Holding,
-    image::{Image, ReplicaStatus},
+    image::{IMAGE_BYTES_MAX, Image, ReplicaStatus},
 };
 
 use super::{
@@ -43,13 +43,16 @@ impl Effect for DeleteArchive {
     }
 }
 
-fn has_valid_size(archive: &CreateArchive) -> bool {
-    (1..=ARCHIVE_BYTES_MAX).contains(&archive.content.size_bytes)
-}
-
 impl Change<'_> {
+    /// From level 4 on, users also store dumps as archives. The API limits their packages.
+    fn has_valid_size(&self, archive: &CreateArchive) -> bool {
+        let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
+        (1..=if may_be_dump { IMAGE_BYTES_MAX } else { ARCHIVE_BYTES_MAX })
+            .contains(&archive.content.size_bytes)
+    }
+
     pub(super) fn create_archive(&mut self, asked: &CreateArchive) -> Verdict {
-        if !self.state.compute.images.contains_key(&asked.id) && has_valid_size(asked) {
+        if !self.state.compute.images.contains_key(&asked.id) && self.has_valid_size(asked) {
             self.state.known_project(asked.project)?;
         }
         self.store_archive(asked)
@@ -62,7 +65,7 @@ impl Change<'_> {
             let is_same = there.is_archive && there.project == project && there.content == content;
             return if is_same { Ok(()) } else { Err(Rejection::IdTaken { subject: Subject::Image(id) }) };
         }
-        if !has_valid_size(asked) {
+        if !self.has_valid_size(asked) {
             return Err(invalid("package", format!("has 1 to {ARCHIVE_BYTES_MAX} bytes, compressed")));
         }
         let node = self.state.known_node(held_by)?;

@@ -4,14 +4,18 @@
 //! - A runner's command takes effect only while the operation runs at the runner's epoch.
 //! - The last command and the success are one commit, so a cancellation never removes a finished result.
 //! - A failure or cancellation deletes what the operation has created in the same commit. That needs no runner and no role.
+//! - A published operation only goes forward.
 
 use scp_model::{
-    Command, Epoch, NodeId, OperationId, Rejection, Subject,
-    command::DeleteImage,
+    Command, Epoch, Kind, NodeId, OperationId, Rejection, ResourceId, ResourceKey, Subject,
+    command::{ChangeResource, DeleteArchive, DeleteImage, DeleteKeypair, DeleteResource, DeleteVm},
+    database::Database,
     operation::{
         ATTEMPTS_MAX, ChangeOperation, Operation, OperationChange, OperationError, OperationFence,
-        OperationPhase, OperationProgress, Work,
+        OperationPhase, OperationProgress, OperationUpdate, Work,
     },
+    resource::Spec,
+    secret::plain_len,
 };
 
 use super::{
@@ -20,7 +24,10 @@ use super::{
 };
 use crate::{
     State, audit,
-    limits::{OPERATION_ERROR_BYTES_MAX, OPERATIONS_ENDED_MAX, OPERATIONS_OF_PROJECT_MAX},
+    limits::{
+        OPERATION_ERROR_BYTES_MAX, OPERATION_REPORT_BYTES_MAX, OPERATIONS_ENDED_MAX,
+        OPERATIONS_OF_PROJECT_MAX,
+    },
 };
 
 impl Effect for ChangeOperation {
@@ -55,23 +62,39 @@ impl Effect for ChangeOperation {
                     },
                 }
             }
-            OperationChange::Progress { epoch, runner, progress } => {
-                Operation { progress, ..state.operation_of(id, epoch, runner)? }
+            OperationChange::Update { epoch, runner, update } => {
+                updated(state.operation_of(id, epoch, runner)?, update)?
             }
             OperationChange::Fail { epoch, runner, error } => {
                 if let OperationError::Step(text) = &error {
-                    bytes_within("error", text.len(), OPERATION_ERROR_BYTES_MAX)?;
+                    bytes_within("error", plain_len(text.as_bytes()), OPERATION_ERROR_BYTES_MAX)?;
                 }
                 Operation { phase: OperationPhase::Failed(error), ..state.operation_of(id, epoch, runner)? }
             }
             OperationChange::Cancel => {
-                let Some(operation) = state.operations.running.get(&id) else { return Ok(()) };
+                let Some(operation) = state.operations.running.get(&id).filter(|it| !it.is_published) else {
+                    return Ok(());
+                };
                 Operation { phase: OperationPhase::Cancelled, ..Operation::clone(operation) }
             }
         };
         change.store_operation(changed);
         Ok(())
     }
+}
+
+fn updated(mut operation: Operation, update: OperationUpdate) -> Result<Operation, Rejection> {
+    match update {
+        OperationUpdate::Progress(progress) => operation.progress = progress,
+        OperationUpdate::Report(report) => operation.report = report,
+        OperationUpdate::Checkpoint { name, value } => drop(operation.checkpoints.insert(name, value)),
+        OperationUpdate::Publish => operation.is_published = true,
+        OperationUpdate::Succeed(report) => {
+            (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
+        }
+    }
+    bytes_within("report", plain_len(operation.report.as_bytes()), OPERATION_REPORT_BYTES_MAX)?;
+    Ok(operation)
 }
 
 impl State {
@@ -96,10 +119,14 @@ impl State {
 impl Change<'_> {
     fn start_operation(&mut self, id: OperationId, work: Work, runner: NodeId) -> Verdict {
         let operations = &self.state.operations;
+        // A workflow's id follows from its request, and its sealed parameters cannot be compared.
+        if matches!(work, Work::Workflow(_)) && operations.get(id).is_some() {
+            return Ok(());
+        }
         if let Some(known) = operations.get(id).filter(|it| !matches!(it.phase, OperationPhase::Failed(_))) {
             return if known.work == work { Ok(()) } else { Err(Rejection::KeyReused) };
         }
-        self.state.known_project(work.project())?;
+        work.project().map(|it| self.state.known_project(it)).transpose()?;
         self.state.known_node(runner)?;
         if operations.rival_of(&work).is_some() {
             return Err(Rejection::NameTaken { kind: "operation".into(), name: work.name().to_string() });
@@ -115,6 +142,10 @@ impl Change<'_> {
             attempts: 0,
             progress: OperationProgress::default(),
             created: Vec::new(),
+            database_users: Vec::new(),
+            is_published: false,
+            checkpoints: Default::default(),
+            report: String::new(),
             phase: OperationPhase::Running,
             started_at: self.now(),
             changed_at: self.now(),
@@ -133,7 +164,14 @@ impl Change<'_> {
         let mut operation = self.state.operation_at(fence.operation, fence.epoch)?;
         let created = command.filter(|it| audit::created(it).is_some()).map(audit::subject_of);
         operation.created.extend(created.filter(|it| self.state.name_of(*it).is_none()));
+        if let Some(Command::ChangeResource(it)) = command
+            && let (Spec::Database(new), Some(old)) = (&it.spec, self.state.spec_of::<Database>(it.id))
+        {
+            let added = new.users.keys().filter(|name| !old.users.contains_key(*name));
+            operation.database_users.extend(added.map(|name| (it.id, name.to_string())));
+        }
         step(self)?;
+        operation.is_published |= fence.publishes;
         if fence.is_last {
             operation.phase = OperationPhase::Succeeded;
         }
@@ -143,11 +181,21 @@ impl Change<'_> {
 
     fn store_operation(&mut self, mut operation: Operation) {
         operation.changed_at = self.now();
-        if matches!(operation.phase, OperationPhase::Failed(_) | OperationPhase::Cancelled) {
+        if matches!(operation.phase, OperationPhase::Failed(_) | OperationPhase::Cancelled)
+            && !operation.is_published
+        {
             self.undo(&mut operation);
         }
         if operation.phase != OperationPhase::Running {
             operation.ended_at = Some(self.now());
+            operation.checkpoints.clear();
+            if let Work::Workflow(work) = &mut operation.work {
+                work.parameters.clear();
+                for id in std::mem::take(&mut work.files) {
+                    // A package that a release uses stays.
+                    let _ = DeleteArchive { id }.apply(self);
+                }
+            }
             let ended = &mut self.state.operations.ended;
             let oldest = ended.values().min_by_key(|it| it.ended_at).map(|it| it.id);
             if let Some(oldest) = oldest.filter(|_| ended.len() >= OPERATIONS_ENDED_MAX) {
@@ -160,15 +208,37 @@ impl Change<'_> {
     /// Deletes the operation's objects, the newest first. An object that somebody uses or has protected stays in its list.
     fn undo(&mut self, operation: &mut Operation) {
         for subject in std::mem::take(&mut operation.created).into_iter().rev() {
-            let is_gone = match subject {
-                Subject::Image(id) => {
-                    matches!(DeleteImage { id }.apply(self), Ok(()) | Err(Rejection::NotFound { .. }))
-                }
-                _ => false,
-            };
-            if !is_gone {
+            if !self.delete_created(subject) {
                 operation.created.insert(0, subject);
             }
         }
+        for (database, user) in std::mem::take(&mut operation.database_users) {
+            self.remove_database_user(database, &user);
+        }
+    }
+
+    /// Returns whether the object is gone, or is being deleted.
+    fn delete_created(&mut self, subject: Subject) -> bool {
+        let deleted = match subject {
+            Subject::Image(id) => {
+                DeleteArchive { id }.apply(self).or_else(|_| DeleteImage { id }.apply(self))
+            }
+            Subject::Resource(key) => DeleteResource { key }.apply(self),
+            Subject::Vm(vm) => DeleteVm { vm }.apply(self),
+            Subject::Keypair(id) => DeleteKeypair { id }.apply(self),
+            _ => return false,
+        };
+        matches!(deleted, Ok(()) | Err(Rejection::NotFound { .. }))
+    }
+
+    /// A user that an application has been bound with meanwhile stays.
+    fn remove_database_user(&mut self, id: ResourceId, user: &str) -> Option<()> {
+        let mut bindings = self.state.apps().filter_map(|app| app.spec.template.databases.get(&id));
+        let is_unused = bindings.all(|it| it.user.as_str() != user);
+        drop(bindings);
+        let basis = self.state.resources.get(&ResourceKey { kind: Kind::Database, id })?.generation;
+        let mut database = self.state.spec_of::<Database>(id).filter(|_| is_unused)?.clone();
+        database.users.retain(|name, _| name.as_str() != user);
+        ChangeResource { id, basis, spec: Spec::Database(database) }.apply(self).ok()
     }
 }

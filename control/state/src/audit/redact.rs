@@ -2,7 +2,7 @@
 //!
 //! | from level | what | becomes |
 //! |---|---|---|
-//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state | empty |
+//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
 //! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
 //!
@@ -18,8 +18,9 @@ use scp_model::{
         App, CronJob, Program,
         settings::{AppSettings, without_login},
     },
-    command::{Amend, ChangeDirectory, SealSecrets, SetTotp},
+    command::{Amend, ChangeDirectory, ChangeOperation, SealSecrets, SetTotp},
     keys::Wrapped,
+    operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
     resource::Spec,
     tenancy::TotpSecret,
     vm_control::VmAction,
@@ -85,12 +86,27 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             add.key.wrapped = Wrapped::default();
             Some(Command::AddProjectKey(add))
         }
+        Command::ChangeOperation(it) => emptied_operation(it.clone()).map(Command::ChangeOperation),
         Command::Amend(amend) => {
             let command = Some(emptied(amend.command.as_ref()?)?);
             Some(Command::Amend(Box::new(Amend { command, ..Amend::clone(amend) })))
         }
         _ => None,
     }
+}
+
+/// An engine's error can quote a row.
+fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOperation>> {
+    match &mut command.change {
+        OperationChange::Start { work: Work::Workflow(Workflow { parameters: text, .. }), .. }
+        | OperationChange::Update {
+            update: OperationUpdate::Report(text) | OperationUpdate::Succeed(text),
+            ..
+        }
+        | OperationChange::Fail { error: OperationError::Step(text), .. } => text.clear(),
+        _ => return None,
+    }
+    Some(command)
 }
 
 /// Replaces values with digests. The request's id is their salt, so equal values look equal only within one entry.

@@ -14,7 +14,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
             matches!(it.step, AppStep::RunCron { .. } | AppStep::Place { job: Job::Task(_), .. })
         }
         (Actor::Node(_), Command::ChangeOperation(it)) => {
-            matches!(it.change, OperationChange::Claim { .. } | OperationChange::Progress { .. })
+            matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
         _ => false,
     }

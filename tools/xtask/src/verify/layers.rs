@@ -31,7 +31,16 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-cluster", &["scp-model", "scp-codec", "scp-state", "scp-client"]),
     (
         "scp-server",
-        &["scp-mutant", "scp-model", "scp-codec", "scp-state", "scp-client", "scp-cluster", "scp-package"],
+        &[
+            "scp-mutant",
+            "scp-model",
+            "scp-codec",
+            "scp-state",
+            "scp-client",
+            "scp-cluster",
+            "scp-package",
+            "scp-workflow",
+        ],
     ),
     ("scp-openstack", &["scp-model", "scp-state", "scp-client", "scp-cluster", "scp-server"]),
     ("scp-api", &["scp-client", "scp-cluster", "scp-server", "scp-openstack"]),
@@ -58,11 +67,13 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-app",
             "scp-client",
             "scp-cluster",
+            "scp-workflow",
             "scp-api",
             "scp-web",
         ],
     ),
-    ("scp-cli", &["scp-model", "scp-client", "scp-package"]),
+    ("scp-workflow", &["scp-model", "scp-client", "scp-package"]),
+    ("scp-cli", &["scp-model", "scp-client", "scp-package", "scp-workflow"]),
     (
         "scp-sim",
         &[

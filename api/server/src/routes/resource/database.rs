@@ -2,7 +2,7 @@
 
 pub(super) mod activity;
 pub(super) mod extensions;
-mod import;
+pub(crate) mod import;
 mod restore;
 mod settings;
 pub(super) mod upgrade;

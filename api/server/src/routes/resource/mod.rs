@@ -6,7 +6,7 @@ mod app;
 pub(crate) mod backup;
 mod certificate;
 mod console_certificate;
-mod database;
+pub(crate) mod database;
 mod egress;
 mod explain;
 mod external;

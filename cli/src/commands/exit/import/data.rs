@@ -5,13 +5,13 @@ use scp_client::{
     v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource},
 };
 use scp_package::push::new_password;
+use scp_workflow::dump::{self, DatabaseLogin, Purpose};
 
 use super::{Head, Import, Progress, found};
 use crate::{
     commands::{
         exit::{checksums, description::Item},
         image,
-        resource::database::{Interrupted, Seed, seed, seed_settings},
     },
     error::Result,
     wait,
@@ -139,10 +139,11 @@ impl Import<'_> {
         let made = wait::database(self.app, client, &made.id).await?;
         for schema in &it.databases {
             let file = self.export.file(Item::Dump(source, schema))?;
-            let interrupted = Interrupted::Replace;
-            let dump = Seed { database: &made, schema, user: &owner, file: &file, interrupted };
-            seed(dump, self.app).await?;
-            for setting in seed_settings(dump, self.app).await? {
+            let (file, login) = (
+                crate::commands::resource::database::dumps::open(&file)?.0,
+                DatabaseLogin::of(&made, schema, &owner),
+            );
+            for setting in dump::load(&login, &file, Purpose::Restore, self.app).await?.refused_settings {
                 self.note(format!("database {name}: {schema} lacks the setting {setting}"));
             }
         }

@@ -6,11 +6,12 @@ use scp_package::{
     Instances,
     push::{Owner, bounds},
 };
+use scp_workflow::push::{bind, create_shares};
 
 use super::{
     super::show,
     Application, find, persistent, push, rollout,
-    services::{self, BindOptions, BindingSpec, DatabaseOptions},
+    services::{self, BindOptions, DatabaseOptions},
 };
 use crate::{
     app::App,
@@ -139,8 +140,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Bind { name, database, options } => {
             let (found, binding) = (find(name, app).await?, options.clone());
             let options = DatabaseOptions::default();
-            let wanted = BindingSpec { name: database.clone(), engine: None, binding, options, dump: None };
-            (name, AppChange { bind: vec![services::bind(&owner(&found), &wanted, app).await?], ..none })
+            let wanted = services::database(database.clone(), None, binding, options);
+            (name, AppChange { bind: vec![bind(&owner(&found), &wanted, app).await?], ..none })
         }
         Command::Unbind { name, database } => (name, AppChange { unbind: vec![database.clone()], ..none }),
         Command::Mount(mount) => {
@@ -206,8 +207,7 @@ async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
         }
         None => {
             let own = owner.mounts(&[scp_package::SharedDirectory { path, share: None }], &found.spec.mounts);
-            services::create_shares(&owner, own.iter().map(|it| it.share.clone()).collect(), None, app)
-                .await?;
+            create_shares(&owner, own.iter().map(|it| it.share.clone()).collect(), None, app).await?;
             mounts.extend(own);
         }
     }

@@ -16,7 +16,6 @@ use super::{
     find,
     pipe::Pipe,
     push::temporary_file,
-    services,
 };
 use crate::{
     app::App,
@@ -237,7 +236,8 @@ async fn convert(args: &ModeArgs, app: &App) -> Result<()> {
             terminal::confirm(&question, args.yes)?;
             let owner = Owner::new(name, Some(&found), None, &it.program);
             let size_mib = args.share_size.unwrap_or(persistent_share_mib(&it.program, 0, 0));
-            services::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app).await?;
+            scp_workflow::push::create_shares(&owner, [owner.own_share()].into(), Some(size_mib), app)
+                .await?;
             owner.own_share()
         }
         (Mode::Disposable, Some(share)) => {

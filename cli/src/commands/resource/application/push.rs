@@ -1,4 +1,4 @@
-//! `scpctl app push`: reads the package, uploads it while its databases and shares are prepared, and rolls it out.
+//! `scpctl app push`: reads the package, uploads it, starts the push, and follows its rollout.
 
 use std::path::{Path, PathBuf};
 
@@ -12,18 +12,22 @@ use scp_model::{
     app::{HealthKind, persistence::Conflicts},
 };
 use scp_package::{
-    ErrorKind, Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
+    Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
     push::{Mode, Owner, Plan, RESETTABLE, check_runtime},
+};
+use scp_workflow::{
+    dump::Dump,
+    push::{AppPush, PushDatabase, Pushed, check_capacity},
 };
 
 use super::{
-    super::{certificate, find_if_any},
+    super::{database::dumps, find_if_any},
     Application, pull, rollout,
-    services::{self, BindOptions, BindingSpec, DatabaseOptions},
+    services::{self, BindOptions, DatabaseOptions},
 };
 use crate::{
     app::App,
-    commands::image::bar,
+    commands::{image::bar, workflow},
     error::{CliError, Result},
     files,
     output::{bytes, count},
@@ -143,15 +147,6 @@ fn overlay(text: &str) -> std::result::Result<(String, PathBuf), &'static str> {
     Ok((path.into(), file.into()))
 }
 
-impl From<scp_package::Error> for CliError {
-    fn from(error: scp_package::Error) -> Self {
-        match error.kind {
-            ErrorKind::Io => Self::failed(error.message),
-            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::usage(error.message),
-        }
-    }
-}
-
 impl Args {
     fn request(&self) -> Request {
         let shared = self.shared.iter().filter(|path| !path.is_empty());
@@ -190,7 +185,12 @@ impl Args {
     }
 
     /// The flags about a database are for the first one.
-    fn databases(&self, settings: &Settings, owner: &Owner<'_>) -> Result<Vec<BindingSpec<'_>>> {
+    fn databases(
+        &self,
+        settings: &Settings,
+        owner: &Owner<'_>,
+        mut dump: Option<Dump>,
+    ) -> Result<Vec<PushDatabase>> {
         let has_flags = self.import.is_some()
             || !self.database.db_setting.is_empty()
             || self.binding.db_name.is_some()
@@ -210,22 +210,16 @@ impl Args {
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
             let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
             let db_setting = if is_first { self.database.db_setting.clone() } else { Vec::new() };
-            BindingSpec {
-                name: it.name,
-                engine: it.engine,
-                binding: BindOptions { db_name: flags.db_name, any_login, scheme },
-                options: DatabaseOptions { db_setting, ..self.database },
-                dump: self.import.as_deref().filter(|_| is_first),
-            }
+            let binding = BindOptions { db_name: flags.db_name, any_login, scheme };
+            let options = DatabaseOptions { db_setting, ..self.database };
+            PushDatabase { dump: dump.take(), ..services::database(it.name, it.engine, binding, options) }
         });
         Ok(wanted.collect())
     }
 }
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
-    if let Some(dump) = args.import.as_ref().filter(|dump| !files::is_stdin(dump)) {
-        std::fs::File::open(dump).map_err(|error| CliError::file(dump, &error))?;
-    }
+    let (dump, _spooled) = args.import.as_deref().map(dumps::open).transpose()?.unzip();
     let mut request = args.request();
     let _package = args.pull.apply(&mut request, app.out)?;
     let prepared = scp_package::prepare(&request)?;
@@ -246,23 +240,18 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     selected.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
     let mut owner = Owner::new(&name, existing.as_ref(), app.project(), &plan.program);
     owner.network = owner.network.or(args.network.clone());
-    let databases = args.databases(&plan.settings, &owner)?;
-    owner.city = services::check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
+    let databases = args.databases(&plan.settings, &owner, dump)?;
+    owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
     let plan = settle_files(plan, &owner, before, app);
-    // Not `try_join`: a failed upload must not interrupt an import.
-    let (bind, shares, package) = tokio::join!(
-        futures::future::join_all(databases.iter().map(|it| services::bind(&owner, it, app))),
-        services::create_shares(&owner, plan.shares(&owner, before), plan.share_size_mib(), app),
-        pack_and_upload(prepared, &owner, app),
-    );
+    let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
     let change = AppChange {
-        package: Some(shares.and(package)?.id),
+        package: Some(pack_and_upload(prepared, &owner, app).await?.id),
         conflicts: args.merge.conflicts.clone(),
-        bind: bind.into_iter().collect::<Result<_>>()?,
         allow_http: args.allow_http.then_some(true),
         ..plan.into_change(&owner, before)
     };
-    let pushed = submit(existing.as_ref(), owner, change, app).await?;
+    let pushed =
+        submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
     report(&pushed, app)
 }
@@ -292,45 +281,13 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
     plan
 }
 
-pub async fn submit(
-    existing: Option<&Application>,
-    owner: Owner<'_>,
-    change: AppChange,
-    app: &App,
-) -> Result<Application> {
-    let (client, routes) = (app.client().await?, change.add_routes.clone());
-    let send = async |change: AppChange| -> Result<Application> {
-        Ok(match existing {
-            Some(existing) => client.change_resource(&existing.id, None, &change).await?,
-            None => {
-                let (id, name) = (Some(uuid::Uuid::now_v7().to_string()), owner.name.into());
-                let (project, network) = (owner.project.clone(), owner.network.clone());
-                client
-                    .create_resource(&v1::AppCreate { id, name, project, network, settings: change })
-                    .await?
-            }
-        })
-    };
-    let has_login = change.serving.as_ref().is_some_and(|it| it.login_file.is_some());
-    let pushed = match send(change.clone()).await {
-        Err(error) if !has_login && is_from_release_0_3(&error) => {
-            app.out.talk("warning: this server has release 0.3, which serves private files. Push again after its upgrade");
-            send(AppChange { serving: None, stated: None, ..change }).await?
-        }
-        outcome => outcome?,
-    };
-    for host in routes.iter().map(|route| certificate::host(route)) {
-        // The city's CA signs meanwhile, so the release is of use without it.
-        if let Err(error) = certificate::provide(&host, pushed.project.as_ref(), None, app).await {
-            app.out.talk(format!("warning: no certificate is ordered for {host}: {}", error.what));
-        }
-    }
-    Ok(pushed)
-}
-
-/// That release refuses the fields that it does not know.
-fn is_from_release_0_3(error: &CliError) -> bool {
-    error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
+/// Returns the application with the new release as its next one, although that may be live or have failed by now.
+pub async fn submit(push: AppPush, app: &App) -> Result<Application> {
+    let project = push.project.clone();
+    let pushed: Pushed = workflow::perform(scp_workflow::Request::Push(push), project, app).await?;
+    let mut application: Application = app.client().await?.get_resource(&pushed.app, None).await?;
+    application.spec.next_release = pushed.release;
+    Ok(application)
 }
 
 /// Prints how the settings were found.

@@ -80,6 +80,8 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
     let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
     let start = Instant::now();
     let (mut now, mut progress) = (changed, Progress::new(&id, release, app));
+    // The release may have been staged already.
+    progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
     // Why the last request got no answer, such as a city without a leader.
     let mut outage: Option<CliError> = None;
     loop {
@@ -99,6 +101,7 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
             Verdict::Reached => {
                 warn_if_degraded(&now, app);
                 wait::works(app, &client, &now).await?;
+                now.spec.next_release.take_if(|next| Some(*next) == release);
                 return Ok(now);
             }
             Verdict::Hopeless(why) => return Err(failure(&now, release, why, &client).await),

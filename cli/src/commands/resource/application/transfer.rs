@@ -18,17 +18,21 @@ use scp_package::{
     SharedDirectory,
     push::{Owner, persistent_share_mib},
 };
+use scp_workflow::{
+    dump::Dump,
+    push::{AppPush, PushDatabase, check_capacity},
+};
 use tempfile::NamedTempFile;
 
 use super::{
-    super::find_if_any,
+    super::{database::dumps, find_if_any},
     Application, find, push, rollout,
-    services::{self, BindOptions, BindingSpec, DatabaseOptions},
+    services::{self, BindOptions, DatabaseOptions},
 };
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
-    files, quantity,
+    quantity,
 };
 
 /// A node that sends nothing for so long has hung.
@@ -204,7 +208,12 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
 
 impl Target {
     /// The databases to bind. One that is bound already stays as it is, unless a flag is about it.
-    fn databases(&self, needed: &[v1::CatalogDatabase], owner: &Owner<'_>) -> Result<Vec<BindingSpec<'_>>> {
+    fn databases(
+        &self,
+        needed: &[v1::CatalogDatabase],
+        owner: &Owner<'_>,
+        mut dump: Option<Dump>,
+    ) -> Result<Vec<PushDatabase>> {
         let stated = self.db.clone().unwrap_or_default();
         let has_flags = self.db.is_some() || self.import.is_some() || !self.database.db_setting.is_empty();
         let is_needed = |engine: Engine| needed.iter().any(|it| it.engine == engine.word());
@@ -229,35 +238,33 @@ impl Target {
             let db_setting = if is_flagged { self.database.db_setting.clone() } else { Vec::new() };
             // An existing database has its data under its own name.
             let db_name = (named.is_none() && !is_bound).then(|| it.schema.clone());
-            wanted.push(BindingSpec {
-                engine: Some(engine).filter(|_| named.is_none()),
-                name: named.unwrap_or_else(|| owner.database_name(engine, at == 0)),
-                binding: BindOptions { db_name, any_login: Some(it.any_login), scheme: it.scheme.clone() },
-                options: DatabaseOptions { db_setting, ..self.database },
-                dump: self.import.as_deref().filter(|_| is_flagged),
-            });
+            let database = services::database(
+                named.clone().unwrap_or_else(|| owner.database_name(engine, at == 0)),
+                Some(engine).filter(|_| named.is_none()),
+                BindOptions { db_name, any_login: Some(it.any_login), scheme: it.scheme.clone() },
+                DatabaseOptions { db_setting, ..self.database },
+            );
+            wanted.push(PushDatabase { dump: dump.take_if(|_| is_flagged), ..database });
         }
         Ok(wanted)
     }
 
     /// Creates the application, or rolls out a release of it. An existing one keeps its bindings, variables, routes and size.
     pub async fn deploy(&self, blueprint: Blueprint, project: Option<String>, app: &App) -> Result<()> {
-        if let Some(dump) = self.import.as_ref().filter(|dump| !files::is_stdin(dump)) {
-            std::fs::File::open(dump).map_err(|error| CliError::file(dump, &error))?;
-        }
+        let (dump, _spooled) = self.import.as_deref().map(dumps::open).transpose()?.unzip();
         push::require_runtime(&blueprint.program, app).await?;
         let name = blueprint.name;
         let existing = find_if_any::<v1::App>(app, &name, project.as_deref()).await?;
         let before = existing.as_ref().map(|it| &it.spec);
         let mut owner = Owner::new(&name, existing.as_ref(), project, &blueprint.program);
-        let databases = self.databases(&blueprint.databases, &owner)?;
+        let databases = self.databases(&blueprint.databases, &owner, dump)?;
         let wants_persistence = blueprint.is_persistent && before.is_none();
         let demand = v1::CapacityQuery {
             instances: wants_persistence.into(),
             instance_memory_mib: blueprint.memory_mib,
             ..Default::default()
         };
-        owner.city = services::check_capacity(&owner, &databases, demand, app).await?;
+        owner.city = check_capacity(&owner, &databases, demand, app).await?;
         let persistent_share = (wants_persistence && owner.city.persistent).then(|| owner.own_share());
         let is_set = |name: &String| {
             self.env.iter().any(|(given, _)| given == name) || before.is_some_and(|it| it.env.contains(name))
@@ -273,10 +280,7 @@ impl Target {
         let shares = mounts.iter().map(|it| it.share.clone()).chain(persistent_share.clone()).collect();
         // Compression leaves about a quarter of a package's size.
         let needed = || persistent_share_mib(&blueprint.program, 4 * package.size_bytes, 0);
-        let size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
-        services::create_shares(&owner, shares, size_mib, app).await?;
-        let bind =
-            futures::future::join_all(databases.iter().map(|it| services::bind(&owner, it, app))).await;
+        let share_size_mib = self.share_size.or_else(|| persistent_share.is_some().then(needed));
         let mut cron = blueprint.cron;
         cron.retain(|job, _| before.is_none_or(|it| !it.cron.contains_key(job)));
         let change = AppChange {
@@ -290,7 +294,6 @@ impl Target {
             env: self.env.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
             memory_mib: before.is_none().then_some(blueprint.memory_mib),
             vcpus: before.is_none().then_some(blueprint.vcpus),
-            bind: bind.into_iter().collect::<Result<_>>()?,
             mounts: Some(mounts),
             persistent_share,
             conflicts: self.merge.conflicts.clone(),
@@ -298,7 +301,9 @@ impl Target {
             cron,
             ..AppChange::default()
         };
-        let changed = push::submit(existing.as_ref(), owner, change, app).await?;
+        let changed =
+            push::submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app)
+                .await?;
         push::report(&rollout::follow(changed, app).await?, app)
     }
 }

@@ -19,7 +19,7 @@ fn id_and_epoch(world: &mut World, line: &Line<'_>, name: &str) -> (OperationId,
 /// `step-of=OPERATION` on any command, and `last=yes`.
 pub(super) fn fence(world: &mut World, line: &Line<'_>) -> Option<OperationFence> {
     let (operation, epoch) = id_and_epoch(world, line, line.setting("step-of")?);
-    Some(OperationFence { operation, epoch, is_last: line.setting("last").is_some() })
+    Some(OperationFence { operation, epoch, is_last: line.setting("last").is_some(), publishes: false })
 }
 
 /// `operation NAME start`, or with `assign`, `claim`, `fail` or `cancel`; `runner=` is the node a by default.

@@ -1,9 +1,6 @@
-//! Deploys a staged archive: executes [`scp_package::push`] with the routes that `scpctl app push` calls.
-//!
-//! Each step is a request of the caller, with its own checks, quota and entry in the audit log. The step that changes the
-//! application carries the caller's Idempotency-Key; the others reuse what exists.
+//! Deploys a staged archive: plans as `scpctl app push` does, stores the package, and starts the same [workflow](scp_workflow::push).
 
-use std::{fs::File, io::Seek, sync::Arc, time::Duration};
+use std::{fs::File, io::Seek, sync::Arc};
 
 use axum::extract::Path;
 use scp_cluster::Consistency;
@@ -12,22 +9,21 @@ use scp_model::{
     app::{App, INSTANCES_MAX},
     database::Database,
     image::Visibility,
-    site::{Certificate, Route},
-    volume::Volume,
 };
 use scp_package::{
     Instances, Settings, SharedDirectory,
-    push::{CertificateSource, Owner, Plan, Refusal, ShareStep, WantedDatabase},
+    push::{Owner, Plan, WantedDatabase},
 };
-use tokio::time::{sleep, timeout};
+use scp_workflow::{
+    Request,
+    dump::Dump,
+    push::{AppPush, PushDatabase},
+};
 use tokio_util::io::ReaderStream;
 use uuid::Uuid;
 
 use super::{
-    super::{
-        certificate, create, shown_as,
-        steps::{after, change_as_step, change_by, create_as_step, unlabelled},
-    },
+    super::shown_as,
     capacity, package,
     stage::{find, user_of},
 };
@@ -37,6 +33,7 @@ use crate::{
     call::{Answer, Call, derived},
     errors::internal,
     invalid::{Invalid, valid},
+    operations::{self, Prefer, workflow},
     problem::{Code, shown},
     reader::jobs::Job,
     routes::image::About,
@@ -45,87 +42,91 @@ use crate::{
     view,
 };
 
-/// A new database takes some ten seconds.
-const DATABASE_READY_WITHIN: Duration = Duration::from_secs(300);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
 const READ_BYTES: usize = 256 << 10;
 
 /// Create an application from a staged package, or give one a new release, as `scpctl app push` does. The response waits for
-/// a new database, but not for the rollout.
+/// a new database and its dump, but not for the rollout.
 #[utoipa::path(post, path = "/v1/packages/{id}/deploy", tag = "resources",
     params(("id", description = "from POST /v1/packages, at the same node")), request_body = v1::PackageDeploy,
     responses(
         (status = 200, body = ref("#/components/schemas/AppResource"), description = "the application"),
+        (status = 202, body = v1::Operation, description = "with the header Prefer: respond-async"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn deploy_package(
     mut call: Call,
     Path(id): Path<String>,
+    prefer: Prefer,
     Body(body): Body<v1::PackageDeploy>,
 ) -> Answer {
-    if let Some(answer) = call.repeated() {
-        answer?;
-        let project = call.made(call.state.compute.images.get(&package_id(&call)))?.project;
+    let (operation, package) = (workflow::id(&call), package_id(&call));
+    let started = call.state.operations.get(operation).and_then(|it| it.work.project());
+    // A city without operations recognises a repeated request by its package.
+    let released = || {
+        call.state.compute.images.get(&package).filter(|_| call.state.archives_in_use().contains(&package))
+    };
+    if let Some(project) = started.or_else(|| Some(released()?.project)) {
         call.may(Action::ResourceManage, Scope::Project(project))?;
-        return application(&call, project, &body.name);
+        let accepted =
+            if started.is_some() { operations::join(&mut call, operation, prefer).await? } else { None };
+        return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
     }
     let (id, staged) = staged(&call, &id)?;
     let project = staged.project;
     call.may(Action::ResourceManage, Scope::Project(project))?;
     staging::may_be_on(&call.state, call.cluster().node(), project, &staged.file_name)?;
     let (name, flags) = flags(&body)?;
-    let existing = find::<App>(&call.state, project, name.as_str());
-    let before = existing.as_ref().map(|it| &it.spec);
-    let (mut plan, packed) = pack(&call, &staged, flags, before.cloned()).await?;
-    plan.select_version(before, &view::app_settings(&call.state)).map_err(refused(Code::NotFound))?;
+    let (push, mut packed) = plan(&call, &staged, &body, flags).await?;
+    if !call.state.compute.images.contains_key(&package) {
+        packed.rewind().map_err(|error| internal(&error.to_string()))?;
+        let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(packed), READ_BYTES);
+        let about = About { id: package, project, name, visibility: Visibility::Private };
+        package::store(call.step(), about, Box::pin(bytes)).await?;
+        call.renew(Consistency::Stale).await?;
+    }
+    let mut request = Request::Push(push);
+    let mut work = workflow::admit(&call, &mut request)?.work;
+    workflow::attach_files(&call, &mut request, &mut work)?;
+    if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
+        return Ok(accepted);
+    }
+    call.server.shared.staging.remove(id);
+    application(&call, project, &body.name)
+}
 
-    let mut owner = Owner::new(name.as_str(), existing.as_ref(), Some(project.to_string()), &plan.program);
+/// Returns the push with its package, if the city has room for it.
+async fn plan(
+    call: &Call,
+    staged: &Staged,
+    body: &v1::PackageDeploy,
+    flags: Settings,
+) -> Result<(AppPush, File), Problem> {
+    let (project, name) = (staged.project, body.name.as_str());
+    let existing = find::<App>(&call.state, project, name);
+    let before = existing.as_ref().map(|it| &it.spec);
+    let (mut plan, packed) = pack(call, staged, flags, before.cloned()).await?;
+    plan.select_version(before, &view::app_settings(&call.state))
+        .map_err(|it| Problem::new(Code::NotFound, it.what).remedy(it.remedy))?;
+    let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
     let is_allowed = body.persistent && capacity::has_persistence(&call.state);
     let plan = if is_allowed { plan } else { plan.without_new_persistence() };
-    let (mut bind, mut steps) = (Vec::new(), Steps { call: call.step(), project, changed: Vec::new() });
-    let databases = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
-    let missing = databases.iter().filter(|it| steps.database(&it.name).is_err());
-    if let Some(query) = owner.capacity_query(missing, plan.demand(name.as_str(), before)) {
-        owner.city = capacity::check(&call, project, &query)?;
+    let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
+    let missing = wanted.iter().filter(|it| find::<Database>(&call.state, project, &it.name).is_none());
+    if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
+        owner.city = capacity::check(call, project, &query)?;
     }
-    for wanted in databases {
-        bind.push(steps.bind(&owner, &wanted).await?);
-    }
-    for share in plan.shares(&owner, before) {
-        steps.provide_share(&owner, &share, plan.share_size_mib()).await?;
-    }
-    let package = package_id(&call);
-    steps
-        .store(About { id: package, project, name: name.clone(), visibility: Visibility::Private }, packed)
-        .await?;
-    for database in std::mem::take(&mut steps.changed) {
-        steps.await_database(&database).await?;
-    }
-
-    let settings = AppChange {
-        package: Some(package.to_string()),
-        bind,
-        conflicts: body.conflicts.clone(),
-        ..plan.into_change(&owner, before)
+    let mut dump = body.dump.clone().map(|file| Dump { file, ..Dump::default() });
+    let database = |WantedDatabase { name, engine, any_login, scheme, .. }| {
+        let engine = engine.map(|it| it.word().into());
+        PushDatabase { name, engine, any_login, scheme, dump: dump.take(), ..PushDatabase::default() }
     };
-    let routes = settings.add_routes.clone();
-    call.state = steps.call.state.clone();
-    match &existing {
-        Some(existing) => change_by::<App>(call, &existing.id, settings).await?,
-        None => {
-            let Owner { project, network, .. } = owner;
-            let order = v1::AppCreate { id: None, name: name.to_string(), project, network, settings };
-            create::<App>(call, unlabelled(order)).await?
-        }
-    };
-    steps.call.server.shared.staging.remove(id);
-    steps.refresh(Consistency::Stale).await?;
-    for route in routes.iter().flat_map(|route| route.parse::<Route>()).collect::<Vec<_>>() {
-        // The city's CA signs meanwhile, so the release is of use without it.
-        if let Err(problem) = steps.provide_certificate(&route.host).await {
-            tracing::warn!(host = route.host, %problem, "no certificate is ordered");
-        }
+    let databases = wanted.into_iter().map(database).collect();
+    if dump.is_some() {
+        return Err(Problem::invalid_field("database", "is needed for a dump"));
     }
-    application(&steps.call, project, name.as_str())
+    let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
+    let (package, conflicts) = (Some(package_id(call).to_string()), body.conflicts.clone());
+    let change = AppChange { package, conflicts, ..plan.into_change(&owner, before) };
+    Ok((AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, packed))
 }
 
 fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
@@ -204,102 +205,4 @@ async fn pack(
     let packed = staging.new_file().await?;
     let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new) };
     Ok((staging.read(job, Some(&staged.file), Some(&packed)).await?, packed))
-}
-
-fn refused(code: Code) -> impl Fn(Refusal) -> Problem {
-    move |refusal| Problem::new(code, refusal.what).remedy(refusal.remedy)
-}
-
-/// The requests before and after the change of the application. Each sees the effect of those before it.
-struct Steps {
-    call: Call,
-    project: ProjectId,
-    /// The ids of the databases that have yet to apply a change.
-    changed: Vec<String>,
-}
-
-impl Steps {
-    async fn refresh(&mut self, consistency: Consistency) -> Result<(), Problem> {
-        self.call.state = self.call.cluster().read(consistency).await?.state;
-        Ok(())
-    }
-
-    fn database(&self, name: &str) -> Result<v1::Resource<v1::Database>, Problem> {
-        let state = self.call.state.at(self.call.cluster().now());
-        find::<Database>(&state, self.project, name)
-            .ok_or_else(|| Problem::not_found(Kind::Database.word(), name))
-    }
-
-    async fn bind(&mut self, owner: &Owner<'_>, wanted: &WantedDatabase) -> Result<v1::AppBind, Problem> {
-        let found = self.database(&wanted.name).ok().map(|it| it.spec);
-        if let Some(order) = owner.database_order(wanted, found.as_ref()).map_err(refused(Code::NameTaken))? {
-            create_as_step::<Database>(&mut self.call, order).await?;
-        }
-        let binding = owner.binding(wanted, &self.database(&wanted.name)?);
-        if let Some(change) = binding.change {
-            change_as_step::<Database>(&mut self.call, &binding.bind.database, change).await?;
-            self.changed.push(binding.bind.database.clone());
-        }
-        Ok(binding.bind)
-    }
-
-    async fn await_database(&mut self, id: &str) -> Result<(), Problem> {
-        let ready = async {
-            while !self.database(id)?.spec.ready {
-                sleep(LOOK_EVERY).await;
-                self.refresh(Consistency::Stale).await?;
-            }
-            Ok(())
-        };
-        if let Ok(outcome) = timeout(DATABASE_READY_WITHIN, ready).await {
-            return outcome;
-        }
-        let (v1::Resource { name, spec, .. }, seconds) =
-            (self.database(id)?, DATABASE_READY_WITHIN.as_secs());
-        let late = Problem::new(Code::Timeout, format!("the database {name} is not ready after {seconds} s"))
-            .remedy(format!("Deploy again when it is. See what it waits for: scpctl db show {name}"));
-        Err(Problem { reason: spec.obstacle, ..late })
-    }
-
-    async fn provide_share(
-        &mut self,
-        owner: &Owner<'_>,
-        name: &str,
-        size_mib: Option<u64>,
-    ) -> Result<(), Problem> {
-        let (id, found) =
-            find::<Volume>(&self.call.state, self.project, name).map(|it| (it.id, it.spec)).unzip();
-        match owner.share_step(name, found.as_ref(), size_mib) {
-            ShareStep::Create(order) => create_as_step::<Volume>(&mut self.call, order).await,
-            ShareStep::Grow(change) => {
-                change_as_step::<Volume>(&mut self.call, &id.unwrap_or_default(), change).await
-            }
-            ShareStep::Keep => Ok(()),
-        }
-    }
-
-    async fn store(&mut self, about: About, mut packed: File) -> Result<(), Problem> {
-        if self.call.state.compute.images.contains_key(&about.id) {
-            return Ok(());
-        }
-        packed.rewind().map_err(|error| internal(&error.to_string()))?;
-        let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(packed), READ_BYTES);
-        let answer = package::store(self.call.step(), about, Box::pin(bytes)).await;
-        after(&mut self.call, answer).await
-    }
-
-    async fn provide_certificate(&mut self, host: &str) -> Result<(), Problem> {
-        let state = &self.call.state;
-        let existing = state.certificate_of(host).filter(|(it, _)| it.project == Some(self.project));
-        let existing = existing.and_then(|(it, _)| shown_as::<Certificate>(state, it)).map(|it| it.spec);
-        if CertificateSource::of(host, existing.as_ref(), &view::app_settings(state))
-            != CertificateSource::Acme
-        {
-            return Ok(());
-        }
-        let project = Some(self.project.to_string());
-        let order = v1::CertificateCreate { id: None, name: host.into(), project, files: None };
-        let answer = certificate::set(self.call.step(), unlabelled(order)).await;
-        after(&mut self.call, answer).await
-    }
 }

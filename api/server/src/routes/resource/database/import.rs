@@ -11,7 +11,7 @@ use crate::call::Call;
 const ALLOWANCE_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 64 << 10;
 
-pub(super) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
+pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {
         let ((mut from_client, mut to_client), (mut from_database, mut to_database)) =

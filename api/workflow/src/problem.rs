@@ -1,12 +1,15 @@
 //! Converts API problem details and connection failures to readable error messages.
 
+use std::path::Path;
+
 use scp_client::{
     client::ClientError,
     problem::Code,
     v1::{InvalidField, PROBLEM_JSON, Problem},
 };
+use scp_package::{ErrorKind, ovf};
 
-use crate::error::{CliError, Exit};
+use crate::error::{Error, Exit};
 
 /// The exit code for an HTTP status.
 fn exit(status: u16) -> Exit {
@@ -20,9 +23,10 @@ fn exit(status: u16) -> Exit {
     }
 }
 
-pub fn from_problem(problem: Problem) -> CliError {
-    let mut error = CliError::new(exit(problem.status), &problem.code, sentence(&problem));
-    error.why.extend(problem.reason.clone());
+pub fn from_problem(problem: Problem) -> Error {
+    let exit = if problem.code == Code::Failed.text() { Exit::Failed } else { exit(problem.status) };
+    let mut error = Error::new(exit, &problem.code, sentence(&problem));
+    error.why.extend(problem.reason.iter().flat_map(|it| it.lines()).map(String::from));
     error.why.extend(problem.invalid.iter().map(field_line));
     let of_field = || problem.invalid.iter().find_map(|it| it.remedy.clone());
     let remedy = own_remedy(&problem.code).or_else(|| problem.remedy.clone());
@@ -69,17 +73,15 @@ fn default_remedy(status: u16) -> Option<String> {
 }
 
 /// An answer of the local socket that is not a success.
-pub fn from_body(status: u16, body: &[u8]) -> CliError {
+pub fn from_body(status: u16, body: &[u8]) -> Error {
     match serde_json::from_slice::<Problem>(body) {
         Ok(problem) => from_problem(problem),
-        Err(_) => {
-            CliError::new(exit(status), "http", format!("scpd answered {status} without {PROBLEM_JSON}"))
-                .because(String::from_utf8_lossy(body).chars().take(200).collect::<String>())
-        }
+        Err(_) => Error::new(exit(status), "http", format!("scpd answered {status} without {PROBLEM_JSON}"))
+            .because(String::from_utf8_lossy(body).chars().take(200).collect::<String>()),
     }
 }
 
-impl From<ClientError> for CliError {
+impl From<ClientError> for Error {
     fn from(error: ClientError) -> Self {
         let code = error.code().to_owned();
         match error {
@@ -113,6 +115,62 @@ impl From<ClientError> for CliError {
                 Self::new(exit, &code, format!("{doing}: {source}"))
             }
         }
+    }
+}
+
+impl From<scp_package::Error> for Error {
+    fn from(error: scp_package::Error) -> Self {
+        match error.kind {
+            ErrorKind::Io => Self::failed(error.message),
+            ErrorKind::Package | ErrorKind::Settings | ErrorKind::Detection => Self::usage(error.message),
+        }
+    }
+}
+
+impl From<ovf::Error> for Error {
+    fn from(error: ovf::Error) -> Self {
+        let ovf::Error { kind, what, why, remedy } = error;
+        let told = match kind {
+            ovf::ErrorKind::Invalid => Self::usage(what),
+            ovf::ErrorKind::Unpacking => Self::failed(what),
+            ovf::ErrorKind::File(kind) => Self { what, ..Self::file(Path::new(""), &kind.into()) },
+        };
+        Self { why: why.into_iter().collect(), remedy, ..told }
+    }
+}
+
+/// The form in which an operation stores its error. [`from_problem`] restores the texts and the exit code.
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        if let Some(original) = error.problem.clone().filter(|it| from_problem(Problem::clone(it)) == error) {
+            return *original;
+        }
+        let similar = match error.exit {
+            Exit::Failed => Code::Failed,
+            Exit::Usage => Code::BadContent,
+            Exit::NotFound => Code::NotFound,
+            Exit::Denied => Code::Forbidden,
+            Exit::Refused => Code::WrongState,
+            Exit::Unavailable => Code::NodeUnreachable,
+            Exit::Timeout => Code::Timeout,
+        };
+        let code = if error.exit == Exit::Failed { similar.text().into() } else { error.code.into() };
+        let reason = Some(error.why.join("\n")).filter(|it| !it.is_empty());
+        Self { code, reason, remedy: error.remedy, ..Self::new(similar, error.what) }
+    }
+}
+
+impl From<Problem> for Error {
+    fn from(problem: Problem) -> Self {
+        from_problem(problem)
+    }
+}
+
+/// None if the object does not exist.
+pub fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, Error> {
+    match response.map_err(Error::from) {
+        Err(error) if error.exit == Exit::NotFound => Ok(None),
+        other => other.map(Some),
     }
 }
 
@@ -174,7 +232,7 @@ mod tests {
     #[test]
     fn unreachable_nodes_are_named_with_their_reasons() {
         let tried = vec!["10.0.0.1:8443: refused".to_owned(), "10.0.0.2:8443: timed out".to_owned()];
-        let error = CliError::from(ClientError::Unreachable { tried: tried.clone() });
+        let error = Error::from(ClientError::Unreachable { tried: tried.clone() });
         assert_eq!((error.exit, error.why), (Exit::Unavailable, tried));
     }
 

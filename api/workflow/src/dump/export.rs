@@ -1,25 +1,20 @@
-//! `scpctl db export`: writes a dump that `db import` reads back. The file appears only when it is complete.
+//! Writes a dump that an import reads back exactly.
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    io::{self, BufRead, BufReader, BufWriter, Write},
     net::Ipv4Addr,
-    path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
-use scp_client::v1::{Database, DatabaseUser, Resource};
 use scp_package::dump::Engine;
 use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{
     exact,
-    programs::{self, Target, Who},
+    programs::{self, Target},
 };
-use crate::{
-    app::App,
-    error::{CliError, Result},
-};
+use crate::{Error, Result};
 
 /// The `COPY` target of each table that hides rows even from its owner, followed by a tab and its name.
 const FORCED_TABLES: &str = "
@@ -33,81 +28,16 @@ const DUMP_SETTINGS: &str = "
     SET extra_float_digits = 3; SET row_security = off; SET statement_timeout = 0; SET lock_timeout = 0;
     SET idle_in_transaction_session_timeout = 0; SET ROLE NONE";
 
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Name or id of the database
-    name: String,
-    /// The file to write
-    file: PathBuf,
-    /// Which of its databases [default: the one that it was created with]
-    #[arg(long, short = 'd')]
-    database: Option<String>,
-    /// The user [default: the user that it was created with]
-    #[arg(long, short = 'U')]
-    user: Option<String>,
-}
-
-pub async fn run(args: &Args, app: &App) -> Result<()> {
-    let file = &args.file;
-    let failed = |error: io::Error| CliError::file(file, &error);
-    if std::fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
-        return Err(CliError::usage(format!("{} is not a regular file", file.display()))
-            .remedy(format!("name a file: scpctl db export {0} {0}.dump", args.name)));
-    }
-    let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Mode 0600 from the start, and removed on any failure.
-    let part =
-        tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
-    let output = part.as_file().try_clone().map_err(failed)?;
-    let who = Who {
-        name: &args.name,
-        user: args.user.as_deref(),
-        database: args.database.as_deref(),
-        imports: false,
-    };
-    let exporting = programs::through_tunnel(who, app, move |target| export(target, &output));
-    let exported = tokio::select! {
-        exported = exporting => exported,
-        Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
-    };
-    exported.map_err(|error| error.because(format!("{} was not written", file.display())))?;
-    part.as_file().sync_all().map_err(failed)?;
-    part.persist(file).map_err(|error| failed(error.error))?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
-    let inner = args.database.as_ref().map(|database| format!("database {database} of ")).unwrap_or_default();
-    app.out.talk(format!(
-        "Exported {inner}{} to {1}. To import it: scpctl db import NAME {1}",
-        args.name,
-        file.display()
-    ));
-    Ok(())
-}
-
-/// For an export that is a step of another command.
-pub async fn dump(
-    database: &Resource<Database>,
-    inner: &str,
-    user: &DatabaseUser,
-    output: File,
-    app: &App,
-) -> Result<()> {
-    let who = Who { name: &database.id, user: Some(&user.name), database: Some(inner), imports: false };
-    let (name, password) = (database.name.clone(), Some(user.password.clone()));
-    programs::through_tunnel(who, app, move |target| {
-        export(&Target { name, password, ..target.clone() }, &output)
-    })
-    .await
-}
-
-fn export(target: &Target, output: &File) -> Result<()> {
-    match target.engine {
+pub(crate) fn write(target: &Target) -> Result<()> {
+    let output = &target.context.output().map_err(io_failed)?;
+    match target.login.engine {
         Engine::Postgres => export_postgres(target, output),
         Engine::MariaDb => export_mariadb(target, output),
     }
 }
 
-fn io_failed(error: io::Error) -> CliError {
-    CliError::failed(format!("the export failed: {error}"))
+fn io_failed(error: io::Error) -> Error {
+    Error::failed(format!("the export failed: {error}"))
 }
 
 fn stdio(file: &File) -> Result<Stdio> {
@@ -120,23 +50,23 @@ fn export_mariadb(target: &Target, output: &File) -> Result<()> {
     let port = listener.local_addr().map_err(io_failed)?.port();
     let (found, findings) = std::sync::mpsc::channel();
     let relay = runtime.spawn(exact::relay(listener, target.port, found));
-    let mut dump = Target { port, ..target.clone() }.mariadb("mariadb-dump");
+    let mut dump = Target { port, ..*target }.mariadb("mariadb-dump");
     // The relay has to read the queries. The tunnel has its own encryption.
     dump.args(["--skip-ssl", "--skip-compress"]);
     dump.args(["--single-transaction", "--routines", "--triggers", "--events", "--hex-blob"]);
     dump.args(["--max-allowed-packet=1G", "--default-character-set=utf8mb4"]);
     // The old rows of system-versioned tables. Clients before 10.11 ignore the option.
     dump.arg("--loose-dump-history");
-    let dumped = target.spawn(dump.arg(&target.database).stdout(Stdio::piped())).and_then(|mut child| {
-        let text = BufReader::new(child.stdout.take().expect("its output is a pipe"));
-        let copied = exact::copy(text, BufWriter::new(output), &findings);
-        let status = programs::wait(&mut child)?;
-        for warning in copied.map_err(io_failed)? {
-            // Also with --quiet, as the warnings of the client programs are.
-            let _ = writeln!(io::stderr(), "warning: {}", crate::output::clean(&warning));
-        }
-        status.success().then_some(()).ok_or_else(|| CliError::failed("mariadb-dump ended with an error"))
-    });
+    let dumped =
+        target.spawn(dump.arg(&target.login.database).stdout(Stdio::piped())).and_then(|mut child| {
+            let text = BufReader::new(child.stdout.take().expect("its output is a pipe"));
+            let copied = exact::copy(text, BufWriter::new(output), &findings);
+            let status = programs::wait(&mut child)?;
+            for warning in copied.map_err(io_failed)? {
+                target.context.say(&format!("warning: {warning}"));
+            }
+            status.success().then_some(()).ok_or_else(|| Error::failed("mariadb-dump ended with an error"))
+        });
     relay.abort();
     match runtime.block_on(relay) {
         Ok(Err(cause)) => dumped.map_err(|error| error.because(cause.to_string())),
@@ -151,18 +81,11 @@ fn pg_dump(target: &Target, output: &File) -> Result<Command> {
     Ok(command)
 }
 
-fn export_postgres(target: &Target, mut output: &File) -> Result<()> {
-    let mut errors = tempfile::tempfile().map_err(io_failed)?;
-    let dumped = target.run(pg_dump(target, output)?.arg("--format=custom").stderr(stdio(&errors)?));
-    let mut message = Vec::new();
-    errors.rewind().and_then(|()| errors.read_to_end(&mut message)).map_err(io_failed)?;
-    let message = String::from_utf8_lossy(&message);
-    if dumped.is_err() && message.contains("row-level security") {
-        output.set_len(0).and_then(|()| output.rewind()).map_err(io_failed)?;
-        return export_with_forced_row_security(target, output);
+fn export_postgres(target: &Target, output: &File) -> Result<()> {
+    match target.query(FORCED_TABLES)?.is_empty() {
+        true => target.run(pg_dump(target, output)?.arg("--format=custom")),
+        false => export_with_forced_row_security(target, output),
     }
-    let _ = write!(io::stderr(), "{}", crate::output::clean(&message));
-    dumped
 }
 
 /// `pg_dump` cannot read a table with `FORCE ROW LEVEL SECURITY`, and `--enable-row-security` would silently omit rows.
@@ -224,7 +147,7 @@ impl Session {
             answer.write_all(&line).map_err(io_failed)?;
             line.clear();
         }
-        Err(CliError::failed("psql ended with an error"))
+        Err(Error::failed("psql ended with an error"))
     }
 
     fn query(&mut self, sql: &str) -> Result<String> {

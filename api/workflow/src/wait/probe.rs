@@ -7,10 +7,7 @@ use scp_client::{
     v1::{ProbeResult, Resource, ResourceKind, ServiceState},
 };
 
-use crate::{
-    app::App,
-    error::{CliError, Exit, Result},
-};
+use crate::{Error, Exit, Host, Result};
 
 /// Longer than a server waits for a service.
 const PROBE_DEADLINE: Duration = Duration::from_secs(30);
@@ -20,20 +17,20 @@ const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The probe's result, unless the object works, is stopped, or is on a server of a release without probes.
 pub(super) async fn problem(
-    app: &App,
+    host: &dyn Host,
     client: &Client,
     collection: &str,
     id: &str,
 ) -> std::result::Result<Option<ProbeResult>, ClientError> {
-    let client = client.clone().with_deadline(PROBE_DEADLINE.min(Duration::from_secs(app.global.timeout)));
+    let client = client.clone().with_deadline(PROBE_DEADLINE.min(host.wait_limit()));
     let found = client.probe(collection, id).await?;
     Ok(found
         .filter(|it| !matches!(it.state, ServiceState::Working | ServiceState::Stopped) && !it.needs_upgrade))
 }
 
 /// Why a VM that is reported as running does not work. A guest that is booting is no obstacle: it may never write to its disk.
-pub(super) async fn vm_obstacle(app: &App, client: &Client, id: &str) -> Result<Option<String>> {
-    match problem(app, client, "vms", id).await.map_err(CliError::from) {
+pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<Option<String>> {
+    match problem(host, client, "vms", id).await.map_err(Error::from) {
         Ok(found) => Ok(found.filter(|it| it.state != ServiceState::Starting).map(|it| it.reason)),
         Err(error) if error.exit == Exit::Unavailable => Ok(Some(error.what)),
         Err(error) => Err(error),
@@ -41,10 +38,10 @@ pub(super) async fn vm_obstacle(app: &App, client: &Client, id: &str) -> Result<
 }
 
 /// Waits until an application, a share or an exported volume answers.
-pub async fn works<T: ResourceKind>(app: &App, client: &Client, resource: &Resource<T>) -> Result<()> {
-    super::until(app, &resource.name, "see what does not work: scpctl status", async || {
+pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: &Resource<T>) -> Result<()> {
+    super::until(host, &resource.name, "see what does not work: scpctl status", || async {
         let quick_until = tokio::time::Instant::now() + QUICK_RETRY_FOR;
-        while let Some(found) = problem(app, client, T::PATH, &resource.id).await? {
+        while let Some(found) = problem(host, client, T::PATH, &resource.id).await? {
             if tokio::time::Instant::now() >= quick_until {
                 return Ok(Err(found.reason));
             }

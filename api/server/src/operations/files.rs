@@ -1,0 +1,158 @@
+//! The files of operations, such as dumps. The city replicates them as archives, so that another runner can continue.
+//!
+//! ```text
+//! each chunk of the archive = the file's sealed key, padded with blanks | ChaCha20-Poly1305 of the data | tag
+//! ```
+//! The nonce is the chunk's number. The associated data is the file's user, so nobody else imports or downloads it.
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures::{StreamExt, stream};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, Nonce, UnboundKey};
+use scp_cluster::{ByteStream, Consistency, chunks};
+use scp_model::{
+    Actor, Command, ImageId, Kind, Name, ProjectId, Subject,
+    command::CreateArchive,
+    image::{CHUNK_BYTES, IMAGE_BYTES_MAX, Image, ReplicaStatus, Visibility},
+    secret::key_of,
+};
+use scp_state::feasibility::ban_of_new_image;
+use tokio::{
+    io::AsyncReadExt,
+    time::{Instant, sleep},
+};
+use tokio_util::io::StreamReader;
+
+use crate::{Code, call::Call, v1::Problem};
+
+const HEADER_BYTES: usize = 128;
+const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
+const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
+/// A node stores an archive as chunks and as one file, and as much again must stay free.
+const FREE_FACTOR: u64 = 4;
+/// The scheduler assigns replicas within this time, if any node can take one.
+const ASSIGNED_WITHIN: Duration = Duration::from_secs(3);
+/// The slowest replication that is waited for, after [`COPY_STARTS_WITHIN_S`].
+const COPY_BYTES_A_SECOND: u64 = 5 << 20;
+const COPY_STARTS_WITHIN_S: u64 = 20;
+
+fn cipher(key: &[u8]) -> Option<Arc<LessSafeKey>> {
+    Some(Arc::new(LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, key).ok()?)))
+}
+
+fn nonce(number: u64) -> Nonce {
+    Nonce::assume_unique_for_key(
+        *u128::from(number).to_le_bytes().first_chunk().expect("a nonce has 12 bytes"),
+    )
+}
+
+fn owner(call: &Call) -> Aad<[u8; 16]> {
+    Aad::from(if let Actor::User(id, _) = call.actor().without_address() {
+        id.0.into_bytes()
+    } else {
+        [0; 16]
+    })
+}
+
+/// Fails with [`Code::NoRoom`] if the city cannot work with a file of that size. `scpctl` then does the work itself.
+pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -> Result<(), Problem> {
+    let (state, shared) = (&call.state, &call.server.shared);
+    let refused = |why: String| {
+        Err(Problem::new(Code::NoRoom, why)
+            .remedy("Stream the dump from your computer: scpctl db import --help"))
+    };
+    if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |it| it.missing_package()) {
+        return refused(format!("the server lacks the Debian package {package}"));
+    }
+    if size_bytes.saturating_mul(FREE_FACTOR) > shared.staging.spare_bytes().await?.min(IMAGE_BYTES_MAX) {
+        return refused("the server's system disk has too little free space for the file".into());
+    }
+    let mut holders =
+        state.nodes.values().filter(|it| ban_of_new_image(state, project, Visibility::Private, it).is_none());
+    let data = state
+        .resources
+        .values()
+        .filter(|it| it.project == Some(project) && matches!(it.spec.kind(), Kind::Database | Kind::Volume));
+    let data: Vec<Subject> = data.map(|it| Subject::Resource(it.key())).collect();
+    if holders.any(|node| data.iter().any(|it| state.forbids_transit(*it, node, state.time).is_some())) {
+        return refused(
+            "some of the project's data has stricter data rules than its stored files would".into(),
+        );
+    }
+    Ok(())
+}
+
+/// Encrypts a file and stores it on this node. The command then records it.
+pub(crate) async fn store(
+    call: &Call,
+    id: ImageId,
+    project: ProjectId,
+    bytes: ByteStream,
+) -> Result<Command, Problem> {
+    let (cluster, key, owner) = (call.cluster(), rand::random::<[u8; 32]>(), owner(call));
+    let header =
+        format!("{:HEADER_BYTES$}", cluster.seal_secret(key_of(Some(project)), BASE64.encode(&key)).await?);
+    let cipher = cipher(&key).expect("the key has the cipher's length");
+    let encrypted = stream::try_unfold((StreamReader::new(bytes.fuse()), 0), move |(mut reader, number)| {
+        let (mut chunk, cipher) = (header.clone().into_bytes(), cipher.clone());
+        async move {
+            if (&mut reader).take(DATA_BYTES).read_to_end(&mut chunk).await? == 0 && number > 0 {
+                return Ok(None);
+            }
+            let tag = cipher.seal_in_place_separate_tag(nonce(number), owner, &mut chunk[HEADER_BYTES..]);
+            chunk.extend_from_slice(tag.expect("a chunk is within the cipher's limit").as_ref());
+            io::Result::Ok(Some((Bytes::from(chunk), (reader, number + 1))))
+        }
+    });
+    let (content, held_by) = (cluster.take_disk(id, Box::pin(encrypted)).await?, cluster.node());
+    let (name, visibility) = (Name::new("operation-file").expect("it is a name"), Visibility::Private);
+    Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
+}
+
+/// Waits for a second replica, if one is to come. Without it an operation still works, but fails with this server.
+pub(crate) async fn await_replica(call: &Call, id: ImageId) -> Option<()> {
+    let start = Instant::now();
+    loop {
+        let state = call.cluster().read(Consistency::Stale).await.ok()?.state;
+        let file = state.compute.images.get(&id).filter(|it| it.holders().count() < 2)?;
+        state.nodes_up().nth(1)?;
+        let limit = match file.replicas.values().any(|it| *it == ReplicaStatus::Assigned) {
+            true => Duration::from_secs(COPY_STARTS_WITHIN_S + file.content.size_bytes / COPY_BYTES_A_SECOND),
+            false => ASSIGNED_WITHIN,
+        };
+        limit.checked_sub(start.elapsed())?;
+        sleep(super::runner::DEBOUNCE).await;
+    }
+}
+
+pub(crate) fn length(file: &Image) -> u64 {
+    let stored = file.content.size_bytes;
+    stored.saturating_sub(stored.div_ceil(CHUNK_BYTES) * OVERHEAD_BYTES)
+}
+
+/// The file's bytes from an offset on. [`io::ErrorKind::InvalidData`]: it is not one of the caller's.
+pub(crate) async fn read(call: &Call, file: &Image, offset: u64) -> Result<ByteStream, Problem> {
+    let (cluster, file, owner) = (call.server.shared.cluster.clone(), Arc::new(file.clone()), owner(call));
+    let list = cluster.image_piece(&file, file.content.manifest).await?;
+    let wanted: Vec<_> =
+        (0..).zip(chunks(&list)).filter(|(number, _)| *number >= offset / DATA_BYTES).collect();
+    Ok(Box::pin(stream::iter(wanted).then(move |(number, digest)| {
+        let (cluster, file) = (cluster.clone(), file.clone());
+        async move {
+            let foreign =
+                || io::Error::new(io::ErrorKind::InvalidData, "it is not a file that you have uploaded");
+            let mut chunk = Vec::from(cluster.image_piece(&file, digest).await.map_err(io::Error::other)?);
+            let (header, data) = chunk.split_at_mut_checked(HEADER_BYTES).ok_or_else(foreign)?;
+            let key = cluster
+                .open_secret(key_of(Some(file.project)), header.trim_ascii())
+                .map_err(io::Error::other)?;
+            let cipher = BASE64.decode(&key).ok().and_then(|key| cipher(&key)).ok_or_else(foreign)?;
+            let end =
+                HEADER_BYTES + cipher.open_in_place(nonce(number), owner, data).map_err(|_| foreign())?.len();
+            let start = HEADER_BYTES + offset.saturating_sub(number * DATA_BYTES) as usize;
+            Ok(Bytes::from(chunk).slice(start.min(end)..end))
+        }
+    })))
+}

@@ -1,0 +1,163 @@
+//! A runner as the host of a [workflow](scp_workflow): its requests go to this process's routes, with the operation's fence.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use axum::{
+    Router,
+    body::{Body, Bytes, to_bytes},
+    extract::Request,
+    http::{Method, header},
+};
+use futures::future::BoxFuture;
+use scp_client::client::{Client, Routes};
+use scp_cluster::Consistency;
+use scp_model::operation::{OperationUpdate, Workflow};
+use scp_workflow::{
+    Attempt, Host,
+    job::{Job, Outcome},
+};
+use tokio::{sync::watch, time::sleep};
+use tower::ServiceExt;
+
+use super::{POLL_INTERVAL, Run, job, run::Live};
+use crate::{
+    call::{Call, OnBehalfOf},
+    errors::internal,
+    frame, routers,
+    v1::Problem,
+};
+
+/// A wait that ends undoes the operation, so it is longer than a client's.
+const WAIT_S: u64 = 900;
+
+pub struct Runner<'a> {
+    run: &'a Run,
+    work: &'a Workflow,
+    client: Client,
+    publishing: Client,
+    extra_wait_s: AtomicU64,
+}
+
+impl<'a> Runner<'a> {
+    pub fn new(run: &'a Run, work: &'a Workflow) -> scp_workflow::Result<Self> {
+        let router = routers::V1.0.clone().with_state(run.call.server.clone());
+        let client = |call| {
+            Client::in_process(Arc::new(InProcess { router: router.clone(), call, live: run.live.clone() }))
+        };
+        Ok(Self {
+            run,
+            work,
+            client: client(run.step())?,
+            publishing: client(run.publishing_step())?,
+            extra_wait_s: 0.into(),
+        })
+    }
+}
+
+#[async_trait]
+impl Host for Runner<'_> {
+    async fn client(&self) -> scp_workflow::Result<&Client> {
+        Ok(&self.client)
+    }
+
+    fn say(&self, text: String) {
+        self.run.say(text);
+    }
+
+    fn waiting(&self, text: Option<String>) {
+        self.run.live.send_modify(|it| it.report.waiting_for = text);
+    }
+
+    fn wait_limit(&self) -> Duration {
+        Duration::from_secs(WAIT_S + self.extra_wait_s.load(Ordering::Relaxed))
+    }
+
+    fn extend_wait(&self, seconds: u64) {
+        self.extra_wait_s.fetch_max(seconds, Ordering::Relaxed);
+    }
+
+    async fn run_job(&self, job: Job, file: &str) -> scp_workflow::Result<Outcome> {
+        let outcome = job::run(self.run, self.work, job, file).await;
+        self.run.live.send_modify(|it| it.progress = Default::default());
+        outcome
+    }
+
+    fn attempt(&self) -> Option<Attempt> {
+        self.run.record().map(|it| Attempt { operation: it.id.0, number: it.attempts })
+    }
+
+    fn checkpoint(&self, name: &str) -> Option<String> {
+        self.run.record()?.checkpoints.get(name).cloned()
+    }
+
+    async fn save(&self, name: &str, value: &str) -> scp_workflow::Result<()> {
+        Ok(self.run.update(OperationUpdate::Checkpoint { name: name.into(), value: value.into() }).await?)
+    }
+
+    async fn publish(&self) -> scp_workflow::Result<()> {
+        Ok(self.run.update(OperationUpdate::Publish).await?)
+    }
+
+    async fn publishing_client(&self) -> scp_workflow::Result<&Client> {
+        Ok(&self.publishing)
+    }
+
+    fn was_published(&self) -> bool {
+        self.run.record().is_some_and(|it| it.is_published)
+    }
+}
+
+struct InProcess {
+    router: Router,
+    call: Call,
+    live: watch::Sender<Live>,
+}
+
+impl InProcess {
+    async fn send(
+        &self,
+        mut call: Call,
+        method: Method,
+        target: &str,
+        body: Bytes,
+    ) -> Result<Bytes, Problem> {
+        call.renew(Consistency::Linearizable).await?;
+        let request =
+            Request::builder().method(method).uri(target).header(header::CONTENT_TYPE, "application/json");
+        let request = request.extension(OnBehalfOf(call)).body(Body::from(body));
+        let Ok(mut response) =
+            self.router.clone().oneshot(request.map_err(|it| internal(&it.to_string()))?).await;
+        if let Some(problem) = response.extensions_mut().remove() {
+            return Err(problem);
+        }
+        if !response.status().is_success() {
+            return Err(frame::foreign(&mut response).await);
+        }
+        to_bytes(response.into_body(), usize::MAX).await.map_err(|error| internal(&error.to_string()))
+    }
+}
+
+impl Routes for InProcess {
+    /// An operation repeats the request, with one key, for as long as the city has no quorum.
+    fn call(&self, method: Method, target: String, body: Bytes) -> BoxFuture<'_, Result<Bytes, Problem>> {
+        let step = self.call.step();
+        Box::pin(async move {
+            loop {
+                let outcome = self.send(step.clone(), method.clone(), &target, body.clone()).await;
+                let obstacle = outcome.as_ref().err().filter(|it| it.status == 503 && step.fence.is_some());
+                self.live.send_modify(|it| it.obstacle = obstacle.cloned());
+                if obstacle.is_none() {
+                    return outcome;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,205 @@
+//! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A dump can take over its client program, so the job gets
+//! only its own file and its own database.
+
+use std::{io, sync::OnceLock, time::Duration};
+
+use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
+use scp_cluster::{Consistency, Duplex, JobConnections};
+use scp_model::{
+    Command, ImageId, Kind, ResourceKey, Subject,
+    command::Access,
+    image::Image,
+    operation::{OperationUpdate, Workflow},
+};
+use scp_workflow::{
+    Error, Exit, Result,
+    job::{
+        Job, Outcome,
+        sandboxed::{Ask, Order},
+    },
+};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_bidirectional_with_sizes},
+    time::sleep,
+};
+use tokio_util::io::ReaderStream;
+
+use super::{Run, files, run::persist};
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    routes::resource::database::import::watched,
+    v1::Problem,
+};
+
+const ASK_BYTES_MAX: u64 = 64 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
+const CONNECTIONS_MAX: usize = 16;
+/// A job that moves no byte for this long has hung, or waits for a lock. A large index can take hours.
+const SILENCE_MAX: Duration = Duration::from_secs(6 * 3600);
+
+type Connection = BufReader<Box<dyn Duplex>>;
+
+struct Served<'a> {
+    run: &'a Run,
+    work: &'a Workflow,
+    call: Call,
+    job: Job,
+    database: Option<ResourceKey>,
+    input: Option<Image>,
+    /// The output's id, and the command that records it once all of it is stored.
+    output: OnceLock<ImageId>,
+    stored: OnceLock<Command>,
+    outcome: OnceLock<Outcome>,
+}
+
+fn failed(error: impl ToString) -> Error {
+    Error::failed("the job on the server has failed")
+        .because(error.to_string())
+        .remedy("repeat the command. An import or export of a dump also works with --direct")
+}
+
+pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
+    let (shared, mut call) = (&run.call.server.shared, run.step());
+    let _place = shared.runners.places.acquire().await;
+    call.renew(Consistency::Stale).await?;
+    let database = match job.login() {
+        Some(login) => {
+            let found = call.find_resource(Kind::Database, &login.id, None)?;
+            call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
+            let access = if job.readings() > 0 { Access::DatabaseImport } else { Access::DatabaseConnection };
+            call.look(access, Subject::Resource(found.key())).await?;
+            Some(found.key())
+        }
+        None => None,
+    };
+    let input = work
+        .files
+        .iter()
+        .find(|id| id.to_string() == file)
+        .and_then(|id| call.state.compute.images.get(id))
+        .cloned();
+    if input.is_none() && job.readings() > 0 {
+        return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
+    }
+    run.expect_bytes(input.as_ref().map_or(0, files::length) * job.readings());
+    let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
+    let connections = jobs.start().await.map_err(failed)?;
+    let (output, stored, outcome) = Default::default();
+    let served = Served { run, work, call, job, database, input, output, stored, outcome };
+    tokio::select! {
+        ended = served.serve_all(connections) => ended?,
+        () = served.silence() => return Err(failed(format!("it moved no data for {} hours", SILENCE_MAX.as_secs() / 3600))),
+    }
+    let outcome = served.outcome.into_inner().ok_or_else(|| failed("it ended without a result"))?;
+    let Some((id, command)) = served.output.get().zip(served.stored.get()) else {
+        return if served.job.readings() > 0 {
+            Ok(Outcome { file: None, ..outcome })
+        } else {
+            Err(failed("it wrote no file"))
+        };
+    };
+    persist(&run.live, || async { served.call.clone().commit(command.clone()).await }).await?;
+    files::await_replica(&served.call, *id).await;
+    Ok(Outcome { file: Some(id.to_string()), ..outcome })
+}
+
+impl Served<'_> {
+    /// Returns when the job has ended, and its output is stored.
+    async fn serve_all(&self, mut connections: JobConnections) -> Result<()> {
+        let mut open = FuturesUnordered::new();
+        while self.outcome.get().is_none() || self.output.get().is_some() != self.stored.get().is_some() {
+            tokio::select! {
+                next = connections.try_next(), if self.outcome.get().is_none() && open.len() < CONNECTIONS_MAX => {
+                    let Some(connection) = next.map_err(failed)? else { break };
+                    open.push(self.serve(BufReader::new(connection)));
+                }
+                Some(served) = open.next() => served?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn silence(&self) {
+        let mut before = None;
+        loop {
+            let done = Some(self.run.live.borrow().progress.done_bytes);
+            if std::mem::replace(&mut before, done) == done {
+                return;
+            }
+            sleep(SILENCE_MAX).await;
+        }
+    }
+
+    async fn serve(&self, mut connection: Connection) -> Result<()> {
+        let (mut line, mut reply) = (String::new(), Value::Null);
+        (&mut connection).take(ASK_BYTES_MAX).read_line(&mut line).await.map_err(failed)?;
+        match serde_json::from_str(&line).map_err(failed)? {
+            Ask::Input(offset) => return self.send_input(connection, offset).await,
+            Ask::Output => return self.store_output(connection).await,
+            Ask::Database => return self.connect(connection).await,
+            Ask::Order => {
+                reply = json!(Order {
+                    job: self.job.clone(),
+                    input_bytes: self.input.as_ref().map_or(0, files::length)
+                });
+            }
+            Ask::Say(text) => self.run.say(text),
+            Ask::End(outcome) => drop(self.outcome.set(outcome?)),
+            Ask::Save(checkpoint) => {
+                if checkpoint.publishes {
+                    self.run.update(OperationUpdate::Publish).await?;
+                }
+                let (name, value) = (self.job.checkpoint_name(), format!("{:.64}", checkpoint.value));
+                self.run.update(OperationUpdate::Checkpoint { name, value }).await?;
+            }
+        }
+        connection.write_all(reply.to_string().as_bytes()).await.map_err(failed)
+    }
+
+    async fn send_input(&self, mut connection: Connection, offset: u64) -> Result<()> {
+        let file = self.input.as_ref().ok_or_else(|| failed("it has no input"))?;
+        let unreadable = |error: io::Error| {
+            let exit =
+                if error.kind() == io::ErrorKind::InvalidData { Exit::Usage } else { Exit::Unavailable };
+            Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
+                .remedy("repeat the command")
+        };
+        let mut bytes = self.run.counted(files::read(&self.call, file, offset).await?);
+        // The job closes the connection when it seeks.
+        while let Some(chunk) = bytes.try_next().await.map_err(unreadable)?
+            && connection.write_all(&chunk).await.is_ok()
+        {}
+        Ok(())
+    }
+
+    async fn store_output(&self, connection: Connection) -> Result<()> {
+        let (id, live) = (self.run.image_id(), self.run.live.clone());
+        let project = self.work.project.filter(|_| self.job.readings() == 0 && self.output.set(id).is_ok());
+        let count = move |chunk: bytes::Bytes| {
+            live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
+            chunk
+        };
+        let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).map_ok(count));
+        let stored =
+            files::store(&self.call, id, project.ok_or_else(|| failed("it has no output"))?, bytes).await;
+        let _ = self.stored.set(stored.map_err(failed)?);
+        Ok(())
+    }
+
+    async fn connect(&self, mut connection: Connection) -> Result<()> {
+        let key = self.database.ok_or_else(|| failed("it has no database"))?;
+        // The job of a replaced runner must not open a session: it would empty its successor's database.
+        let progress = self.run.live.borrow().progress;
+        self.run.update(OperationUpdate::Progress(progress)).await?;
+        let mut database = self.call.cluster().connect_database(key.id).await.map_err(Problem::from)?;
+        if self.job.readings() > 0 {
+            database = watched(self.call.clone(), Subject::Resource(key), database);
+        }
+        // The client program reports a lost connection.
+        let _ =
+            copy_bidirectional_with_sizes(&mut connection, &mut database, BUFFER_BYTES, BUFFER_BYTES).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! Admits, starts and executes the operations whose parameters are a request of the API.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use scp_cluster::Cluster;
+use scp_model::{
+    ImageId, Kind, Name, OperationId, ProjectId, Subject,
+    database::Database,
+    operation::{OperationUpdate, Work, Workflow},
+    secret::key_of,
+};
+use scp_workflow::{Request, dump::DatabaseLogin};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{Prefer, Run, host::Runner};
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    errors::internal,
+    v1::{OperationReport, Problem},
+};
+
+/// A server that has restarted gets its keys from the others within seconds.
+const UNLOCKED_WITHIN_S: u32 = 120;
+
+/// The form in which an operation's record holds a value.
+pub(crate) async fn seal(
+    cluster: &dyn Cluster,
+    project: Option<ProjectId>,
+    value: &(impl Serialize + Sync),
+) -> Result<String, Problem> {
+    let json = json!(value).to_string();
+    // Work on a server has no tenant's data, and must also run while the city is locked.
+    if project.is_none() {
+        return Ok(json);
+    }
+    Ok(cluster.seal_secret(key_of(project), json).await?)
+}
+
+pub fn open<T: DeserializeOwned>(
+    cluster: &dyn Cluster,
+    project: Option<ProjectId>,
+    sealed: &str,
+) -> Result<T, Problem> {
+    let json = cluster.open_secret(key_of(project), sealed.as_bytes())?;
+    serde_json::from_slice(if json.is_empty() { b"{}" } else { &json }).map_err(|error| {
+        internal(&format!("the record of an operation cannot be read at column {}", error.column()))
+    })
+}
+
+/// A record without parameters, files and lock. The caller has checked the user's permission.
+pub fn new(call: &Call, kind: &str, subject: Subject, name: Name) -> Workflow {
+    let project = call.state.project_of(subject);
+    Workflow {
+        kind: kind.into(),
+        project,
+        subject,
+        name,
+        lock: None,
+        parameters: String::new(),
+        files: Vec::new(),
+    }
+}
+
+/// The id of the operation that this request starts, or has started before.
+pub fn id(call: &Call) -> OperationId {
+    OperationId(call.made_id())
+}
+
+/// Starts the operation. Returns none when it has succeeded, or a response for a client that does not wait.
+pub async fn perform(
+    call: &mut Call,
+    mut work: Workflow,
+    parameters: &(impl Serialize + Sync),
+    prefer: Prefer,
+) -> Result<Option<Response>, Problem> {
+    work.parameters = seal(call.cluster(), work.project, parameters).await?;
+    super::perform(call, id(call), Work::Workflow(work), prefer).await
+}
+
+pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+    for _ in 0..UNLOCKED_WITHIN_S {
+        if open::<Value>(run.call.cluster(), work.project, &work.parameters).is_ok() {
+            break;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    let result = steps(run, work).await?;
+    let report = OperationReport { result, ..run.live.borrow().report.clone() };
+    run.update(OperationUpdate::Succeed(seal(run.call.cluster(), work.project, &report).await?)).await
+}
+
+async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    let request: Request = open(run.call.cluster(), work.project, &work.parameters)?;
+    Ok(request.run(&Runner::new(run, work)?).await?)
+}
+
+/// A request that its user may start.
+pub(crate) struct Admitted {
+    pub(crate) work: Workflow,
+    /// The most that its jobs are expected to write.
+    pub(crate) output_bytes: u64,
+}
+
+/// Checks the permission, and replaces the names in the request with ids.
+pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Problem> {
+    let mut output_bytes = 0;
+    let work = match request {
+        Request::Push(push) => {
+            let project = call.project_for(Action::ResourceManage, push.project.as_deref())?.id;
+            call.may(Action::ResourceManage, Scope::Project(project))?;
+            push.project = Some(project.to_string());
+            let name =
+                Name::new(&push.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+            // As one of the files, the package outlasts a long import.
+            let files =
+                push.change.package.iter().filter_map(|id| archive(call, Some(project), id).ok()).collect();
+            Workflow {
+                lock: Some(format!("push {project} {name}")),
+                files,
+                ..new(call, "push", Subject::Project(project), name)
+            }
+        }
+        Request::DumpImport(it) => {
+            let (work, _) = on_database(call, "dump_import", &mut it.into)?;
+            let inner = it.into.database.as_deref().unwrap_or(work.name.as_str());
+            Workflow { lock: Some(format!("import {} {inner:.64}", it.into.name)), ..work }
+        }
+        Request::DumpExport(it) => {
+            let (work, storage_mib) = on_database(call, "dump_export", &mut it.from)?;
+            output_bytes = storage_mib.saturating_mul(1 << 20);
+            work
+        }
+    };
+    Ok(Admitted { work, output_bytes })
+}
+
+/// Also returns the size of the database's disk.
+fn on_database(call: &Call, kind: &str, login: &mut DatabaseLogin) -> Result<(Workflow, u64), Problem> {
+    let found = call.find_resource(Kind::Database, &login.name, login.project.take().as_deref())?;
+    call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
+    call.may_pass_here(Subject::Resource(found.key()))?;
+    login.password.as_ref().ok_or_else(|| Problem::invalid_field("password", "is needed"))?;
+    // The client programs would take these as options or as a connection string.
+    if login.database.as_ref().is_some_and(|it| it.starts_with('-') || it.contains(['=', '`', '"', '/'])) {
+        return Err(Problem::invalid_field("database", "is not the name of a database"));
+    }
+    login.name = found.id.to_string();
+    let storage_mib = call.state.spec_of::<Database>(found.id).map_or(0, |it| it.storage_mib);
+    Ok((new(call, kind, Subject::Resource(found.key()), found.name.clone()), storage_mib))
+}
+
+/// Adds the request's uploaded files to its record.
+pub(crate) fn attach_files(call: &Call, request: &mut Request, work: &mut Workflow) -> Result<(), Problem> {
+    for id in request.files() {
+        work.files.push(archive(call, work.project, id)?);
+    }
+    Ok(())
+}
+
+fn archive(call: &Call, project: Option<ProjectId>, id: &str) -> Result<ImageId, Problem> {
+    let found = id.parse().ok().and_then(|id: ImageId| call.state.compute.images.get(&id));
+    let own = found.filter(|it| it.is_archive && Some(it.project) == project).map(|it| it.id);
+    own.ok_or_else(|| {
+        Problem::not_found("file", id).remedy("Upload it again: a file waits an hour for its operation.")
+    })
+}

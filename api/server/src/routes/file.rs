@@ -1,0 +1,101 @@
+//! Routes for the [files](crate::operations::files) that operations read and write.
+
+use axum::extract::{Path, Request};
+use scp_model::{
+    Command, ImageId, Level,
+    command::{Access, DeleteArchive},
+    image::Image,
+    operation::{Operation, OperationPhase},
+};
+
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    operations::files,
+    staging,
+    upload::{content_length, receive},
+    v1::{self, Problem},
+    view,
+};
+
+/// Upload the input of an operation, such as a dump, with its Content-Length. The city stores it encrypted until that operation
+/// ends, or for an hour. Only its uploader can use it.
+#[utoipa::path(put, path = "/v1/files/{id}", tag = "resources", params(("id", description = "a new UUID"), v1::OneQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 201, body = v1::Reference),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn upload_file(
+    mut call: Call,
+    Path(id): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    request: Request,
+) -> Answer {
+    let project = call.project_for(Action::ResourceManage, query.project.as_deref())?.id;
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    call.needs_level(Level::FOURTH)?;
+    let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
+    if !call.state.compute.images.contains_key(&id) {
+        staging::may_be_on(&call.state, call.cluster().node(), project, "dump")?;
+        files::has_room(&call, project, content_length(&request)?).await?;
+        let (_place, body) = receive(&call, request)?;
+        let record = files::store(&call, id, project, body).await?;
+        call.commit(record).await?;
+    }
+    let file = call.state.compute.images.get(&id).filter(|it| it.is_archive && it.project == project);
+    let file = file
+        .ok_or_else(|| Problem::new(Code::IdTaken, "something else has this id").remedy("Make a new id."))?;
+    files::await_replica(&call, id).await;
+    call.created(&v1::Reference { id: id.to_string(), name: file.name.to_string() })
+}
+
+/// A file that one of the caller's operations has written.
+fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Problem> {
+    let file = text
+        .parse()
+        .ok()
+        .and_then(|id: ImageId| call.state.compute.images.get(&id))
+        .filter(|it| it.is_archive);
+    let mut own = call
+        .state
+        .operations
+        .all()
+        .filter(|it| it.phase == OperationPhase::Succeeded && view::operation::is_own(call, it));
+    let found = file.and_then(|file| Some((&**own.find(|it| it.files().any(|id| id == file.id))?, file)));
+    let gone = || {
+        Problem::not_found("file", text)
+            .remedy("Export again: a file stays until its download, and for a day at most.")
+    };
+    let (operation, file) = found.ok_or_else(gone)?;
+    call.may(Action::ResourceManage, Scope::Project(file.project))?;
+    Ok((operation, file))
+}
+
+/// Download a file that one of your operations has written. The audit log has that operation's export.
+#[utoipa::path(get, path = "/v1/files/{id}", tag = "resources", params(("id", description = "from the operation's result"), v1::FileQuery),
+    responses(
+        (status = 200, content_type = "application/octet-stream", body = Vec<u8>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn download_file(
+    call: Call,
+    Path(id): Path<String>,
+    Params(query): Params<v1::FileQuery>,
+) -> Answer {
+    let ((operation, file), offset) = (find(&call, &id)?, query.offset.unwrap_or(0));
+    call.may_pass_here(operation.work.subject())?;
+    call.may_read(Access::DatabaseConnection, operation.work.subject()).await?;
+    Ok(call.bytes(files::length(file).saturating_sub(offset), files::read(&call, file, offset).await?))
+}
+
+/// Delete such a file after its download.
+#[utoipa::path(delete, path = "/v1/files/{id}", tag = "resources", params(("id", description = "from the operation's result")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_file(mut call: Call, Path(id): Path<String>) -> Answer {
+    let id = find(&call, &id)?.1.id;
+    call.commit(Command::DeleteArchive(DeleteArchive { id })).await?;
+    call.no_content()
+}

@@ -1,0 +1,247 @@
+//! Loads a dump at most once, whatever became of earlier attempts.
+//!
+//! | engine | checkpoint | the next attempt |
+//! |---|---|---|
+//! | PostgreSQL | none, `committing` | repeats the import, unless the marker schema of its transaction exists |
+//! | MariaDB | `empty` | empties the database again, and repeats the import |
+//! | MariaDB | `started` | fails: the database had other contents, and no transaction separates them from the dump |
+//! | both | `done` | only removes the marker |
+//!
+//! It first ends the sessions of earlier attempts, which outlive a server that has lost power.
+
+use std::{
+    io::{self, Read},
+    process::Stdio,
+};
+
+use scp_package::dump::{Engine, Report, postgres_program};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Dump, Login, Target,
+    send::{INCOMPLETE, Import, NOTHING},
+};
+use crate::{
+    Attempt, Error, Result,
+    job::{Checkpoint, Outcome},
+    text::count,
+};
+
+const EMPTY: &str = "empty";
+const STARTED: &str = "started";
+const COMMITTING: &str = "committing";
+const DONE: &str = "done";
+/// The start of the custom format of `pg_dump`.
+const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
+/// MariaDB cannot import in one transaction. This table exists meanwhile, so a part is never taken for the whole.
+const MARKER: &str = "scp_import_incomplete";
+const MARIADB_TABLES: &str =
+    "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()";
+/// The tables that belong to no extension.
+const POSTGRES_TABLES: &str = "SELECT relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema$)'
+    AND pg_class.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')";
+const MARIADB_PROGRAMS: &str = "SELECT 1 FROM information_schema.routines WHERE routine_schema = DATABASE()
+    UNION SELECT 1 FROM information_schema.events WHERE event_schema = DATABASE()";
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    /// `scpctl db import`, into any database.
+    Import,
+    /// A push, which leaves a database with tables alone.
+    Seed,
+    /// A project's import. The database was created for this dump, and also gets its settings.
+    Restore,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Load {
+    pub dump: Dump,
+    pub purpose: Purpose,
+    pub attempt: Option<Attempt>,
+    /// What an earlier attempt has saved last.
+    pub checkpoint: Option<String>,
+}
+
+impl Load {
+    pub(crate) fn run(&self, target: &Target) -> Result<Outcome> {
+        let (import, context) = (Import { load: self, target }, target.context);
+        let report = match target.login.engine {
+            Engine::Postgres => import.load_postgres()?,
+            Engine::MariaDb => import.load_mariadb()?,
+        };
+        context.say(&match report {
+            Some(_) => format!("Imported {} into {}.", import.shown(), target.login.title()),
+            None => format!("{} is not imported: {} has tables.", import.shown(), target.login.name),
+        });
+        for (note, times) in report.unwrap_or_default().notes {
+            context.say(&format!("  adapted: {note} ({})", count(times, "time")));
+        }
+        let refused_settings =
+            if self.purpose == Purpose::Restore { apply_settings(target)? } else { Vec::new() };
+        Ok(Outcome { refused_settings, ..Outcome::default() })
+    }
+
+    fn has_reached(&self, checkpoint: &str) -> bool {
+        self.checkpoint.as_deref() == Some(checkpoint)
+    }
+}
+
+fn marker(attempt: Attempt) -> String {
+    format!("scp_import_{}", attempt.operation.simple())
+}
+
+/// The name by which later attempts find this one's session.
+fn session(attempt: Attempt) -> String {
+    format!("{}_{}", marker(attempt), attempt.number)
+}
+
+fn io_failed(error: io::Error) -> Error {
+    Error::failed(format!("the import failed: {error}"))
+}
+
+/// The methods that load return none if they leave the database alone.
+impl Import<'_> {
+    fn save(&self, value: &str) -> io::Result<()> {
+        let publishes = self.load.purpose == Purpose::Import && [COMMITTING, DONE].contains(&value);
+        self.target.context.save(Checkpoint { value: value.into(), publishes })
+    }
+
+    fn earlier_sessions(&self) -> impl Iterator<Item = String> {
+        self.load
+            .attempt
+            .into_iter()
+            .flat_map(|it| (1..it.number).map(move |number| session(Attempt { number, ..it })))
+    }
+
+    fn announce(&self) {
+        self.target.context.say(&format!("Importing the dump into {}.", self.target.login.name));
+    }
+
+    fn load_postgres(&self) -> Result<Option<Report>> {
+        let (Self { load, target }, marker) = (self, self.load.attempt.map(marker).unwrap_or_default());
+        for session in self.earlier_sessions() {
+            target.query(&format!(
+                "SET ROLE NONE; SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = '{session}'"
+            ))?;
+        }
+        let mut report = Report::default();
+        if load.has_reached(COMMITTING)
+            && !target.query(&format!("SELECT to_regnamespace('{marker}')"))?.is_empty()
+        {
+            // The ended session may not have waited for a replica. This commit does.
+            target.query(&format!("COMMENT ON SCHEMA {marker} IS 'complete'"))?;
+        } else if !load.has_reached(DONE) {
+            if load.purpose != Purpose::Import && !target.query(POSTGRES_TABLES)?.is_empty() {
+                return Ok(None);
+            }
+            report = self.check()?;
+            self.announce();
+            let first = load
+                .attempt
+                .map(|it| format!("SET application_name = {}; CREATE SCHEMA {marker}", session(it)));
+            self.send_to_postgres(&first.unwrap_or_default(), &report.extensions, || self.save(COMMITTING))?;
+        }
+        self.save(DONE).map_err(io_failed)?;
+        if load.attempt.is_some() && target.query(&format!("DROP SCHEMA IF EXISTS {marker}")).is_err() {
+            target.context.say(&format!("warning: the empty schema {marker} remains, and can be dropped"));
+        }
+        Ok(Some(report))
+    }
+
+    fn load_mariadb(&self) -> Result<Option<Report>> {
+        let (Self { load, target }, name) = (self, &self.target.login.name);
+        for session in self.earlier_sessions() {
+            // It fails if that session has ended.
+            let _ = target.query(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"));
+        }
+        match load.checkpoint.as_deref() {
+            Some(DONE) => return Ok(Some(Report::default())),
+            Some(EMPTY) => self.clear()?,
+            Some(_) => {
+                return Err(Error::failed(format!("the import into {name} was interrupted by a failure of a server"))
+                    .because(INCOMPLETE)
+                    .remedy("import again if the dump replaces its tables, as those of mysqldump do; otherwise drop them first"));
+            }
+            None => {}
+        }
+        let is_seed = load.purpose != Purpose::Import;
+        if is_seed && !self.has_no_tables()? {
+            return Ok(None);
+        }
+        let report = self.check()?;
+        self.announce();
+        let contents = || {
+            target.query(&format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}")).map_err(|it| it.because(NOTHING))
+        };
+        let is_empty = is_seed || load.attempt.is_some() && contents()?.is_empty();
+        self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
+        let first = load.attempt.map(|it| format!("DO GET_LOCK('{}', 0);", session(it))).unwrap_or_default();
+        if is_seed { self.seed_mariadb(&first) } else { self.send_to_mariadb(&first) }?;
+        self.save(DONE).map(|()| Some(report)).map_err(io_failed)
+    }
+
+    /// Also true if a restore has removed the tables of an interrupted one.
+    fn has_no_tables(&self) -> Result<bool> {
+        let (Login { name, database, .. }, tables) = (self.target.login, self.target.query(MARIADB_TABLES)?);
+        let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
+        match self.load.purpose {
+            Purpose::Restore if is_partial => self.clear().map(|()| true),
+            // Somebody may have written to the database since.
+            _ if is_partial => Err(Error::failed(format!("an earlier import into {name} was interrupted"))
+                .because(format!("its database {database} has a part of the dump, and the table {MARKER}"))
+                .remedy(format!(
+                    "drop all its tables and push again. If it holds nothing else, delete it instead: scpctl db delete {name}"
+                ))),
+            _ => Ok(tables.lines().all(|table| table == MARKER)),
+        }
+    }
+
+    /// If it fails, there are no tables afterwards.
+    fn seed_mariadb(&self, first: &str) -> Result<()> {
+        self.target.query(&format!("CREATE TABLE IF NOT EXISTS {MARKER} (id INT PRIMARY KEY)"))?;
+        self.send_to_mariadb(first).map_err(|mut error| {
+            if self.clear().is_ok() {
+                error.why.retain(|why| why != INCOMPLETE);
+                error.why.push("nothing of the dump remains, so the command can be repeated".into());
+            }
+            error
+        })?;
+        self.target.query(&format!("DROP TABLE IF EXISTS {MARKER}")).map(drop)
+    }
+
+    fn clear(&self) -> Result<()> {
+        let schema = &self.target.login.database;
+        let sql = format!(
+            "SET @collation = @@collation_database; DROP DATABASE `{schema}`;
+             EXECUTE IMMEDIATE CONCAT('CREATE DATABASE IF NOT EXISTS `{schema}` COLLATE ', @collation)"
+        );
+        self.target.query(&sql).map(drop)
+    }
+}
+
+/// Applies the `ALTER DATABASE … SET` of a PostgreSQL archive, which a restore into an existing database leaves out.
+/// Returns the settings that the engine refused.
+fn apply_settings(target: &Target) -> Result<Vec<String>> {
+    let (mut archive, mut magic) = (target.context.input().map_err(io_failed)?, [0; ARCHIVE_MAGIC.len()]);
+    if archive.read_exact(&mut magic).is_err() || magic != *ARCHIVE_MAGIC {
+        return Ok(Vec::new());
+    }
+    // With an empty list it prints only the database's own properties, and stops reading after the table of contents.
+    let mut restore = postgres_program("pg_restore", None);
+    restore
+        .args(["--create", "--use-list=/dev/null", "--file=-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut child = target.spawn(&mut restore)?;
+    let mut input = child.stdin.take().expect("its input is a pipe");
+    std::thread::spawn(move || io::copy(&mut magic.chain(archive), &mut input));
+    let output = child.wait_with_output().ok().filter(|it| it.status.success());
+    let output = output.ok_or_else(|| Error::failed("pg_restore cannot read the database's settings"))?;
+    let sql = String::from_utf8_lossy(&output.stdout);
+    let settings =
+        sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1));
+    let is_refused =
+        |it: &&str| target.query(&format!("ALTER DATABASE \"{}\" SET {it}", target.login.database)).is_err();
+    Ok(settings.filter(is_refused).map(|it| it.trim_end_matches(';').to_owned()).collect())
+}

@@ -1,0 +1,130 @@
+//! Imports and exports dumps with the engines' own client programs.
+
+mod definition;
+mod exact;
+mod export;
+mod load;
+mod programs;
+mod send;
+
+use std::time::Duration;
+
+use scp_client::v1::{Database, DatabaseUser, Resource, ServiceState};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use utoipa::ToSchema;
+
+pub(crate) use self::export::write;
+pub use self::{
+    load::{Load, Purpose},
+    programs::{Login, Target},
+};
+use crate::{
+    Error, Host, Result,
+    job::{Job, Outcome},
+};
+
+/// One statement can rightly be silent for hours, so a job depends on whether its database answers others.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// A dump to import.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Dump {
+    /// The id from `PUT /v1/files`.
+    pub file: String,
+    /// What messages call the file; `-` is standard input.
+    pub name: String,
+    /// The database to take from a dump that has several.
+    pub only: Option<String>,
+    /// Accept a dump without its usual last lines.
+    pub edited: bool,
+}
+
+/// A managed database, and how to log in to it.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct DatabaseLogin {
+    /// The database's id or name.
+    pub name: String,
+    pub project: Option<String>,
+    /// One of the databases within it. Default: the first.
+    pub database: Option<String>,
+    /// Default: the first user.
+    pub user: Option<String>,
+    pub password: Option<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DumpImport {
+    pub into: DatabaseLogin,
+    pub dump: Dump,
+}
+
+/// The result's `file` is for `GET /v1/files`.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DumpExport {
+    pub from: DatabaseLogin,
+    /// The file to write if `scpctl` is the host.
+    #[serde(skip)]
+    pub path: String,
+}
+
+impl DatabaseLogin {
+    pub fn of(database: &Resource<Database>, schema: &str, user: &DatabaseUser) -> Self {
+        let DatabaseUser { name, password } = user.clone();
+        let (user, password) = (Some(name), Some(password));
+        Self { name: database.id.clone(), project: None, database: Some(schema.into()), user, password }
+    }
+
+    pub async fn resolve(&self, host: &dyn Host) -> Result<Login> {
+        Ok(Login::new(self, &host.client().await?.get_resource(&self.name, self.project.as_deref()).await?))
+    }
+}
+
+pub(crate) async fn import(request: &DumpImport, host: &dyn Host) -> Result<Outcome> {
+    load(&request.into, &request.dump, Purpose::Import, host).await
+}
+
+pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dyn Host) -> Result<Outcome> {
+    let login = into.resolve(host).await?;
+    let (attempt, checkpoint) = (host.attempt(), host.checkpoint(&login.checkpoint_name()));
+    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint };
+    watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await
+}
+
+pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
+    let login = request.from.resolve(host).await?;
+    watched(Job::ExportDump(login.clone()), &login, &request.path, host).await
+}
+
+/// Runs a job until it ends, or until its database has been unreachable for the host's limit.
+async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result<Outcome> {
+    let client = host.client().await?;
+    if host.attempt().is_some_and(|it| it.number > 1) {
+        // The lost runner's server may have been the primary too.
+        crate::wait::works(host, client, &client.get_resource::<Database>(&login.id, None).await?).await?;
+    }
+    let unresponsive = async {
+        let mut answered_at = Instant::now();
+        while answered_at.elapsed() < host.wait_limit().max(10 * PROBE_INTERVAL) {
+            sleep(PROBE_INTERVAL).await;
+            let is_down = match client.probe("databases", &login.id).await {
+                Ok(found) => found.is_some_and(|it| it.state != ServiceState::Working && !it.needs_upgrade),
+                Err(error) => error.problem().is_none(),
+            };
+            if !is_down {
+                answered_at = Instant::now();
+            }
+        }
+        let (name, seconds) = (&login.name, answered_at.elapsed().as_secs());
+        Error::failed(format!("the database {name} has not answered for {seconds} s"))
+            .remedy(format!("repeat the command when it works: scpctl db show {name}"))
+    };
+    tokio::select! {
+        outcome = host.run_job(job, file) => outcome,
+        error = unresponsive => Err(error),
+    }
+}

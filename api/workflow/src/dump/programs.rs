@@ -1,0 +1,145 @@
+//! Runs an engine's client programs, such as psql and `mariadb-dump`, through a tunnel to a database.
+
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use scp_client::v1::{Database, Resource};
+use scp_package::dump::{Engine, postgres_program, program_name};
+use serde::{Deserialize, Serialize};
+
+use super::DatabaseLogin;
+use crate::{Error, Result, job::Context};
+
+/// A [`DatabaseLogin`] with its defaults filled in.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Login {
+    /// The managed database's id, name and project.
+    pub id: String,
+    pub name: String,
+    pub project: Option<String>,
+    pub engine: Engine,
+    /// The engine's major version.
+    pub version: Option<String>,
+    /// The database within it, and whether the request has named it.
+    pub database: String,
+    pub is_database_stated: bool,
+    pub user: String,
+    /// None: the program asks for it, or finds it in its environment.
+    pub password: Option<String>,
+}
+
+impl Login {
+    pub fn new(request: &DatabaseLogin, found: &Resource<Database>) -> Self {
+        let (Resource { id, name, spec, project, .. }, request) = (found.clone(), request.clone());
+        Self {
+            project: project.map(|it| it.name),
+            engine: if spec.engine == "mysql" { Engine::MariaDb } else { Engine::Postgres },
+            is_database_stated: request.database.is_some(),
+            database: request.database.unwrap_or_else(|| spec.main(&name, &spec.databases).into()),
+            user: request.user.unwrap_or_else(|| spec.main(&name, &spec.users).into()),
+            password: request.password,
+            version: spec.version,
+            id,
+            name,
+        }
+    }
+
+    /// `shop`, or `database orders of shop`.
+    pub fn title(&self) -> String {
+        let Self { name, database, .. } = self;
+        if self.is_database_stated { format!("database {database} of {name}") } else { name.clone() }
+    }
+
+    pub fn checkpoint_name(&self) -> String {
+        format!("{}/{}", self.id, self.database)
+    }
+}
+
+/// What a client program needs to connect.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    pub login: &'a Login,
+    pub(super) context: &'a dyn Context,
+    pub(super) port: u16,
+}
+
+impl<'a> Target<'a> {
+    pub fn new(login: &'a Login, context: &'a dyn Context) -> Self {
+        Self { login, context, port: context.port() }
+    }
+
+    pub fn postgres(&self, program: &str) -> Command {
+        let mut command = postgres_program(program, self.login.version.as_deref());
+        command.args(["--host=127.0.0.1", "--port", &self.port.to_string(), "--username", &self.login.user]);
+        command.args(["--dbname", &self.login.database]).stderr(self.context.errors());
+        command.envs(self.login.password.iter().map(|password| ("PGPASSWORD", password)));
+        command
+    }
+
+    /// The caller adds the database's name, after its own options.
+    pub fn mariadb(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        // A password in ~/.my.cnf would win over ours.
+        command.args(self.login.password.as_ref().map(|_| "--no-defaults"));
+        command.args(["--host=127.0.0.1", "--port", &self.port.to_string(), "--user", &self.login.user]);
+        // The tunnel has verified the city. The client of MariaDB 11 would warn that it cannot.
+        command.arg("--skip-ssl-verify-server-cert").stderr(self.context.errors());
+        if let Some(password) = &self.login.password {
+            command.env("MYSQL_PWD", password);
+        } else if std::env::var_os("MYSQL_PWD").is_none() {
+            command.arg("--password");
+        }
+        command
+    }
+
+    pub fn spawn(&self, command: &mut Command) -> Result<Child> {
+        let package = match self.login.engine {
+            Engine::Postgres => "postgresql-client",
+            Engine::MariaDb => "mariadb-client",
+        };
+        command.spawn().map_err(|error| {
+            Error::failed(format!("{} cannot be started: {error}", program_name(command))).remedy(format!(
+                "install it, as root: apt install {package}; or use another program: scpctl db connect {} --listen {}",
+                self.login.name, self.port
+            ))
+        })
+    }
+
+    /// Returns the rows of a query, from a session of its own.
+    pub(super) fn query(&self, sql: &str) -> Result<String> {
+        let Login { name, engine, database, .. } = self.login;
+        let mut client = match engine {
+            Engine::Postgres => self.postgres("psql"),
+            Engine::MariaDb => self.mariadb("mariadb"),
+        };
+        match engine {
+            Engine::Postgres => {
+                client.args(["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--command", sql])
+            }
+            Engine::MariaDb => client.args(["--batch", "--skip-column-names", "--execute", sql, database]),
+        };
+        let child = self.spawn(client.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))?;
+        let failed = |why: &str| {
+            Error::failed(format!("the database {name} cannot be queried"))
+                .because(why.trim())
+                .remedy(format!("check the password, and that the database is ready: scpctl db show {name}"))
+        };
+        let output = child.wait_with_output().map_err(|error| failed(&error.to_string()))?;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
+            false => Err(failed(&String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+
+    /// Runs a program to its end. It prints its own errors.
+    pub fn run(&self, command: &mut Command) -> Result<()> {
+        let status = wait(&mut self.spawn(command)?)?;
+        match status.success() {
+            true => Ok(()),
+            false => Err(Error::failed(format!("{} ended with an error", program_name(command)))),
+        }
+    }
+}
+
+pub fn wait(child: &mut Child) -> Result<ExitStatus> {
+    child.wait().map_err(|error| Error::failed(format!("cannot wait for the client program: {error}")))
+}

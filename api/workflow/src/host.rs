@@ -1,0 +1,66 @@
+//! What a workflow needs from the program that runs it.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use scp_client::client::Client;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::{
+    Result,
+    job::{Job, Outcome},
+};
+
+/// One attempt at an operation.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Attempt {
+    pub operation: Uuid,
+    /// The first attempt is 1.
+    pub number: u32,
+}
+
+/// The default methods are those of a host that runs the steps once, without a record.
+#[async_trait]
+pub trait Host: Sync {
+    async fn client(&self) -> Result<&Client>;
+    /// Tells the user of a finished step, or warns them.
+    fn say(&self, text: String);
+    /// Shows what the work is waiting for; none: the wait is over.
+    fn waiting(&self, text: Option<String>);
+    /// How long each wait may take.
+    fn wait_limit(&self) -> Duration;
+    /// Extends that limit for work that is known to be slow.
+    fn extend_wait(&self, seconds: u64);
+    /// `file` is the job's input. For an output it is the path in `scpctl`, and a runner ignores it.
+    async fn run_job(&self, job: Job, file: &str) -> Result<Outcome>;
+
+    fn attempt(&self) -> Option<Attempt> {
+        None
+    }
+
+    /// The value that an earlier attempt has saved.
+    fn checkpoint(&self, _name: &str) -> Option<String> {
+        None
+    }
+
+    /// Saves a short value, which must be no secret. Fails if the operation was cancelled or has another runner.
+    async fn save(&self, _name: &str, _value: &str) -> Result<()> {
+        Ok(())
+    }
+
+    /// From now on, the operation is neither cancelled nor undone.
+    async fn publish(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// A client whose changes publish the operation in the same commit.
+    async fn publishing_client(&self) -> Result<&Client> {
+        self.client().await
+    }
+
+    /// Whether an earlier attempt has published the operation.
+    fn was_published(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,96 @@
+//! Jobs: the blocking steps of a workflow, which run programs on a tenant's data.
+
+pub mod sandboxed;
+
+use std::{
+    fs::File,
+    io::{self, Read, Seek},
+    path::Path,
+    process::Stdio,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Result,
+    dump::{self, Login, Target},
+};
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Job {
+    ImportDump(Login, dump::Load),
+    ExportDump(Login),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// The id of the file that the job has written, if the city stores it.
+    pub file: Option<String>,
+    /// What the queries of a script have printed, if the host could not pass it on.
+    pub printed: String,
+    /// The settings of a dump that the engine has refused.
+    pub refused_settings: Vec<String>,
+}
+
+pub trait Input: Read + Seek + Send {}
+
+impl<T: Read + Seek + Send> Input for T {}
+
+/// What a job can reach.
+pub trait Context: Sync {
+    /// The port of 127.0.0.1 that leads to the job's database.
+    fn port(&self) -> u16;
+    /// Opens the input at its start.
+    fn input(&self) -> io::Result<Box<dyn Input>>;
+    /// The input's path, if it is a directory.
+    fn directory(&self) -> Option<&Path> {
+        None
+    }
+    /// Opens the output, which is written once, from its start to its end.
+    fn output(&self) -> io::Result<File>;
+    /// Where programs write their errors.
+    fn errors(&self) -> Stdio;
+    fn say(&self, text: &str);
+    /// Passes on a line that a query has printed.
+    fn print(&self, line: &[u8]);
+    /// As [`crate::Host::save`], under the [job's name](Job::checkpoint_name). The operation is published first if `publishes`.
+    fn save(&self, _checkpoint: Checkpoint) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Checkpoint {
+    pub value: String,
+    pub publishes: bool,
+}
+
+impl Job {
+    /// The database that the job connects to.
+    pub fn login(&self) -> Option<&Login> {
+        match self {
+            Self::ImportDump(login, _) | Self::ExportDump(login) => Some(login),
+        }
+    }
+
+    /// How often the job reads its input. With 0, it takes data out of the city instead.
+    pub fn readings(&self) -> u64 {
+        match self {
+            Self::ImportDump(..) => 2,
+            Self::ExportDump(_) => 0,
+        }
+    }
+
+    pub fn checkpoint_name(&self) -> String {
+        self.login().map(Login::checkpoint_name).unwrap_or_default()
+    }
+
+    /// Blocks, and needs a thread from which tokio's runtime is reachable.
+    pub fn run(&self, context: &dyn Context) -> Result<Outcome> {
+        match self {
+            Self::ImportDump(login, load) => load.run(&Target::new(login, context)),
+            Self::ExportDump(login) => dump::write(&Target::new(login, context)).map(|()| Outcome::default()),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The process that runs a job on a server, and its protocol with the runner.
+//!
+//! The job opens a connection to one Unix socket for each [`Ask`], and sends it as a line of JSON. The runner decrypts the input and
+//! encrypts the output, so no plain text reaches a disk.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    net::Ipv4Addr,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::Stdio,
+    sync::{Mutex, PoisonError},
+};
+
+pub use scp_package::dump::ROOTS;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::net::TcpListener;
+
+use super::{Checkpoint, Context, Input, Job, Outcome};
+use crate::{Exit, Result};
+
+/// The argument that makes `scpd` a job.
+pub const COMMAND: &str = "operation-job";
+/// The socket's name in the job's working directory.
+pub const SOCKET: &str = "runner";
+/// The operation's record holds the end of the programs' errors, and the start of what queries print.
+const TEXT_BYTES_MAX: usize = 4 << 10;
+const BUFFER_BYTES: usize = 256 << 10;
+/// How the client programs report that their session has ended, for example in a failover.
+const LOST_CONNECTION: [&str; 6] = [
+    "connection to server was lost",
+    "server closed the connection unexpectedly",
+    "SSL SYSCALL error",
+    "terminating connection",
+    "Lost connection to",
+    "has gone away",
+];
+
+#[derive(Serialize, Deserialize)]
+pub enum Ask {
+    /// The reply is an [`Order`].
+    Order,
+    /// The runner sends the input from this offset on.
+    Input(u64),
+    /// The job sends its output.
+    Output,
+    /// The connection leads to the database's primary.
+    Database,
+    /// This and the following ones get the reply `null` when they are done.
+    Save(Checkpoint),
+    Say(String),
+    End(Result<Outcome>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Order {
+    pub job: Job,
+    pub input_bytes: u64,
+}
+
+fn open(ask: &Ask) -> io::Result<UnixStream> {
+    let mut connection = UnixStream::connect(SOCKET)?;
+    connection.write_all((serde_json::to_string(ask)? + "\n").as_bytes())?;
+    Ok(connection)
+}
+
+fn request<T: DeserializeOwned>(ask: &Ask) -> io::Result<T> {
+    Ok(serde_json::from_reader(BufReader::new(open(ask)?))?)
+}
+
+pub fn main() -> io::Result<()> {
+    let Order { job, input_bytes } = request(&Ask::Order)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let (_entered, listener) =
+        (runtime.enter(), runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?);
+    let (port, errors) = (listener.local_addr()?.port(), tempfile::tempfile()?);
+    runtime.spawn(forward(listener));
+    let sandbox = Sandbox { port, input_bytes, errors, printed: Mutex::default() };
+    let (ended, errors) = (job.run(&sandbox), sandbox.last_errors()?);
+    let ended = match ended {
+        Ok(outcome) => {
+            errors.iter().for_each(|line| sandbox.say(line));
+            Ok(Outcome { printed: sandbox.printed.into_inner().unwrap_or_default(), ..outcome })
+        }
+        Err(mut error) => {
+            if errors.iter().any(|line| LOST_CONNECTION.iter().any(|it| line.contains(it))) {
+                error.exit = Exit::Unavailable;
+            }
+            error.why.splice(..0, errors);
+            Err(error)
+        }
+    };
+    request(&Ask::End(ended))
+}
+
+async fn forward(listener: TcpListener) -> io::Result<()> {
+    loop {
+        let (mut client, runner) = (listener.accept().await?.0, open(&Ask::Database)?);
+        client.set_nodelay(true).and(runner.set_nonblocking(true))?;
+        let mut runner = tokio::net::UnixStream::from_std(runner)?;
+        tokio::spawn(async move {
+            tokio::io::copy_bidirectional_with_sizes(&mut client, &mut runner, BUFFER_BYTES, BUFFER_BYTES)
+                .await
+        });
+    }
+}
+
+struct Sandbox {
+    port: u16,
+    input_bytes: u64,
+    /// The sandbox's temporary files are in memory.
+    errors: File,
+    printed: Mutex<String>,
+}
+
+impl Sandbox {
+    /// The last lines, each shortened: MariaDB's client repeats a failed statement with all of its rows.
+    fn last_errors(&self) -> io::Result<Vec<String>> {
+        const LINES: usize = 12;
+        (&self.errors).rewind()?;
+        let shorten =
+            |line: Vec<u8>| String::from_utf8_lossy(&line[..line.len().min(TEXT_BYTES_MAX / LINES)]).into();
+        let lines = BufReader::new(&self.errors).split(b'\n').map(|line| line.map(shorten));
+        let mut lines: Vec<String> = lines.collect::<io::Result<_>>()?;
+        lines.retain(|line| !line.is_empty());
+        Ok(lines.split_off(lines.len().saturating_sub(LINES)))
+    }
+}
+
+impl Context for Sandbox {
+    fn port(&self) -> u16 {
+        self.port
+    }
+
+    fn input(&self) -> io::Result<Box<dyn Input>> {
+        Ok(Box::new(StoredInput { length: self.input_bytes, position: 0, connection: None }))
+    }
+
+    fn output(&self) -> io::Result<File> {
+        Ok(OwnedFd::from(open(&Ask::Output)?).into())
+    }
+
+    fn errors(&self) -> Stdio {
+        self.errors.try_clone().map_or_else(|_| Stdio::inherit(), Stdio::from)
+    }
+
+    fn say(&self, text: &str) {
+        // Without its runner, the job fails at its next read or write.
+        let _ = request::<()>(&Ask::Say(text.into()));
+    }
+
+    fn print(&self, line: &[u8]) {
+        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(room @ 1..) = TEXT_BYTES_MAX.checked_sub(printed.len()) else { return };
+        printed.push_str(&String::from_utf8_lossy(&line[..line.len().min(room)]));
+        if printed.len() >= TEXT_BYTES_MAX {
+            self.say("warning: the output of the script's queries is cut off. With --direct it is complete");
+        }
+    }
+
+    fn save(&self, checkpoint: Checkpoint) -> io::Result<()> {
+        request(&Ask::Save(checkpoint))
+    }
+}
+
+/// The job's input. A seek takes a new connection.
+struct StoredInput {
+    length: u64,
+    position: u64,
+    connection: Option<UnixStream>,
+}
+
+impl Read for StoredInput {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.position >= self.length || buffer.is_empty() {
+            return Ok(0);
+        }
+        let connection = self.connection.take().map_or_else(|| open(&Ask::Input(self.position)), Ok)?;
+        let count = self.connection.insert(connection).read(buffer)?;
+        self.position += count as u64;
+        // A lost runner must not look like the end of the file.
+        Some(count).filter(|count| *count > 0).ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+    }
+}
+
+impl Seek for StoredInput {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let position = match to {
+            SeekFrom::Start(position) => Some(position),
+            SeekFrom::End(by) => self.length.checked_add_signed(by),
+            SeekFrom::Current(by) => self.position.checked_add_signed(by),
+        };
+        let position = position.ok_or(io::ErrorKind::InvalidInput)?;
+        if std::mem::replace(&mut self.position, position) != position {
+            self.connection = None;
+        }
+        Ok(position)
+    }
+}

@@ -1,0 +1,307 @@
+//! A push: creates an application's databases and shares, imports its dump, and creates its release. [`scp_package::push`] decides.
+//!
+//! The release publishes the operation. Its rollout is the scheduler's work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_client::{
+    client::collect,
+    v1::{
+        self, AppBind, AppChange, Certificate, CertificateCreate, CertificateFiles, Database, DatabaseChange,
+        Reference, Resource, ResourceKind, Volume,
+    },
+};
+use scp_model::{database::Engine, site::Route};
+use scp_package::push::{Binding, CertificateSource, Owner, ShareStep, WantedDatabase};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    Error, Exit, Host, Result,
+    dump::{self, DatabaseLogin, Dump, Purpose},
+    problem::found,
+    text::mib,
+    wait,
+};
+
+/// Creates an application, or a release of one. The result has `app` and `release`.
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppPush {
+    pub name: String,
+    pub project: Option<String>,
+    /// The network of a new application.
+    pub network: Option<String>,
+    pub databases: Vec<PushDatabase>,
+    /// New databases commit without a replica while they have none.
+    pub single_server: bool,
+    /// The shares to create if they do not exist.
+    pub shares: BTreeSet<String>,
+    /// The size of the application's own share.
+    pub share_size_mib: Option<u64>,
+    /// The bindings of `databases` are added to it.
+    pub change: AppChange,
+}
+
+/// A database to bind.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct PushDatabase {
+    pub name: String,
+    /// With `mysql` or `postgres`, the database is created if it does not exist.
+    pub engine: Option<String>,
+    /// The database within it, which is created if necessary.
+    pub schema: Option<String>,
+    pub any_login: Option<bool>,
+    pub scheme: Option<String>,
+    pub memory_mib: Option<u64>,
+    pub storage_mib: Option<u64>,
+    /// Settings of the engine.
+    pub settings: BTreeMap<String, String>,
+    /// Imported if the database has no tables.
+    pub dump: Option<Dump>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Pushed {
+    /// The application's id.
+    pub app: String,
+    /// The release that is being rolled out.
+    pub release: Option<u64>,
+}
+
+impl AppPush {
+    pub fn new(owner: Owner<'_>, change: AppChange) -> Self {
+        let Owner { name, project, network, city, .. } = owner;
+        Self {
+            name: name.into(),
+            project,
+            network,
+            single_server: city.single_server,
+            change,
+            ..Self::default()
+        }
+    }
+}
+
+impl PushDatabase {
+    fn wanted(&self) -> WantedDatabase {
+        let Self { name, engine, schema, any_login, scheme, memory_mib, storage_mib, settings, dump } =
+            self.clone();
+        let engine = Engine::ALL.into_iter().find(|it| Some(it.word()) == engine.as_deref());
+        let (settings, has_dump) = (settings.into_iter().collect(), dump.is_some());
+        WantedDatabase {
+            name,
+            engine,
+            schema,
+            any_login,
+            scheme,
+            memory_mib,
+            storage_mib,
+            settings,
+            has_dump,
+        }
+    }
+}
+
+pub(crate) async fn run(push: &AppPush, host: &dyn Host) -> Result<Pushed> {
+    let existing =
+        found(host.client().await?.get_resource::<v1::App>(&push.name, push.project.as_deref()).await)?;
+    let (app, release) = match existing {
+        Some(app) if host.was_published() => {
+            let newest = app.spec.releases.iter().map(|it| it.number).max();
+            (app, newest)
+        }
+        None if host.was_published() => {
+            return Err(Error::not_found(format!("{} was deleted meanwhile", push.name)));
+        }
+        existing => {
+            let app = release(push, existing.as_ref(), host).await?;
+            let next = app.spec.next_release;
+            (app, next)
+        }
+    };
+    for route in &push.change.add_routes {
+        // The city's CA signs meanwhile, so the release is of use without it.
+        if let Ok(Route { host: name, .. }) = route.parse()
+            && let Err(error) = provide_certificate(&name, app.project.as_ref(), None, host).await
+        {
+            host.say(format!("warning: no certificate is ordered for {name}: {}", error.what));
+        }
+    }
+    Ok(Pushed { app: app.id, release })
+}
+
+async fn release(
+    push: &AppPush,
+    existing: Option<&Resource<v1::App>>,
+    host: &dyn Host,
+) -> Result<Resource<v1::App>> {
+    let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
+    let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
+    (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
+    // Everything is ordered before anything is awaited, so that the servers prepare it at the same time.
+    for database in &push.databases {
+        create_database(&owner, &database.wanted(), host).await?;
+    }
+    create_shares(&owner, push.shares.clone(), push.share_size_mib, host).await?;
+    for database in &push.databases {
+        change.bind.push(bind(&owner, database, host).await?);
+    }
+    let has_login = change.serving.as_ref().is_some_and(|it| it.login_file.is_some());
+    match submit(existing, &owner, change.clone(), host).await {
+        Err(error) if !has_login && is_from_release_0_3(&error) => {
+            host.say("warning: this server has release 0.3, which serves private files. Push again after its upgrade".into());
+            submit(existing, &owner, AppChange { serving: None, stated: None, ..change }, host).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn submit(
+    existing: Option<&Resource<v1::App>>,
+    owner: &Owner<'_>,
+    settings: AppChange,
+    host: &dyn Host,
+) -> Result<Resource<v1::App>> {
+    let client = host.publishing_client().await?;
+    if let Some(existing) = existing {
+        return Ok(client.change_resource(&existing.id, None, &settings).await?);
+    }
+    let (id, name) = (Some(uuid::Uuid::now_v7().to_string()), owner.name.into());
+    let (project, network) = (owner.project.clone(), owner.network.clone());
+    Ok(client.create_resource(&v1::AppCreate { id, name, project, network, settings }).await?)
+}
+
+/// That release refuses the fields that it does not know.
+fn is_from_release_0_3(error: &Error) -> bool {
+    error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
+}
+
+/// Fails if the new databases and the rest of the `demand` do not fit. Call it before anything is created.
+pub async fn check_capacity(
+    owner: &Owner<'_>,
+    databases: &[PushDatabase],
+    demand: v1::CapacityQuery,
+    host: &dyn Host,
+) -> Result<v1::AppCapacity> {
+    let (client, mut missing) = (host.client().await?, Vec::new());
+    for database in databases {
+        if found(client.get_resource::<Database>(&database.name, owner.project.as_deref()).await)?.is_none() {
+            missing.push(database.wanted());
+        }
+    }
+    let Some(query) = owner.capacity_query(missing.iter(), demand) else { return Ok(Default::default()) };
+    match client.check_app_capacity(&query).await.map_err(Error::from) {
+        // Release 0.3 lacks the route. A wrong project is reported by the next request.
+        Err(error) if matches!(error.exit, Exit::NotFound | Exit::Usage) => Ok(Default::default()),
+        outcome => outcome,
+    }
+}
+
+/// Returns when an existing database accepts the binding's login and has the dump.
+pub async fn bind(owner: &Owner<'_>, wanted: &PushDatabase, host: &dyn Host) -> Result<AppBind> {
+    let client = host.client().await?;
+    let database = client.get_resource(&wanted.name, owner.project.as_deref()).await?;
+    let Binding { change, user, schema, bind } = owner.binding(&wanted.wanted(), &database);
+    if let Some(change) = change {
+        client.change_resource::<Database>(&database.id, None, &change).await?;
+        wait::database(host, client, &database.id).await?;
+    }
+    if let Some((dump, user)) = wanted.dump.as_ref().zip(user.as_ref()) {
+        let seeded =
+            dump::load(&DatabaseLogin::of(&database, &schema, user), dump, Purpose::Seed, host).await;
+        if bind.user.is_none() {
+            let change = DatabaseChange { without_user: Some(user.name.clone()), ..Default::default() };
+            client.change_resource::<Database>(&database.id, None, &change).await?;
+        }
+        seeded?;
+    }
+    Ok(bind)
+}
+
+async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn Host) -> Result<()> {
+    let (client, name) = (host.client().await?, &wanted.name);
+    let existing = client.get_resource::<Database>(name, owner.project.as_deref()).await;
+    let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
+    let order = owner.database_order(wanted, found(existing)?.as_ref().map(|it| &it.spec));
+    let order = order.map_err(|it| Error::new(Exit::Refused, "name_taken", it.what).remedy(it.remedy))?;
+    let Some(order) = order else { return Ok(()) };
+    let made = client.create_resource::<Database>(&order).await?;
+    host.say(format!("Created the {} database {name}.", engine.product()));
+    if owner.city.single_server {
+        host.say(
+            "The city has one server, so the database commits without a replica whenever it has none.".into(),
+        );
+    }
+    warn_if_unplaceable::<Database>(&made.id, host).await
+}
+
+/// Creates the shares that do not exist, and grows the application's own to `size_mib`.
+pub async fn create_shares(
+    owner: &Owner<'_>,
+    names: BTreeSet<String>,
+    size_mib: Option<u64>,
+    host: &dyn Host,
+) -> Result<()> {
+    let (client, project) = (host.client().await?, owner.project.as_deref());
+    for name in &names {
+        let existing = found(client.get_resource::<Volume>(name, project).await)?;
+        match owner.share_step(name, existing.as_ref().map(|it| &it.spec), size_mib) {
+            ShareStep::Create(order) => {
+                let made = client.create_resource::<Volume>(&order).await?;
+                host.say(format!("Created the share {name} ({}).", mib(made.spec.size_mib)));
+                warn_if_unplaceable::<Volume>(&made.id, host).await?;
+            }
+            ShareStep::Grow(change) => drop(client.change_resource::<Volume>(name, project, &change).await?),
+            ShareStep::Keep => {}
+        }
+    }
+    Ok(())
+}
+
+async fn warn_if_unplaceable<T: ResourceKind>(id: &str, host: &dyn Host) -> Result<()> {
+    if let Ok(it) = host.client().await?.explain_copies::<T>(id, None).await
+        && !it.nodes.iter().any(|verdict| verdict.feasible)
+    {
+        let causes =
+            it.nodes.iter().filter_map(|it| Some(format!("  {} {}", it.node.name, it.why.as_ref()?)));
+        [it.summary].into_iter().chain(causes).chain(it.remedy).for_each(|line| host.say(line));
+    }
+    Ok(())
+}
+
+/// Gives a route's host the uploaded certificate, or else leaves it the one that it has, or else orders one by ACME. Returns
+/// none if the city's own serves.
+pub async fn provide_certificate(
+    name: &str,
+    project: Option<&Reference>,
+    files: Option<CertificateFiles>,
+    host: &dyn Host,
+) -> Result<Option<Resource<Certificate>>> {
+    let client = host.client().await?;
+    if files.is_none() {
+        let query = v1::ListQuery { project: project.map(|it| it.id.clone()), ..v1::ListQuery::default() };
+        let all: Vec<Resource<Certificate>> = collect(query, |query| client.list_resources(query)).await?;
+        let existing = all.into_iter().find(|it| it.spec.host == name);
+        match CertificateSource::of(name, existing.as_ref().map(|it| &it.spec), &client.app_settings().await?)
+        {
+            CertificateSource::Existing => return Ok(existing),
+            CertificateSource::Wildcard => return Ok(None),
+            CertificateSource::CityAuthority => {
+                host.say(format!(
+                    "The city has no ACME, so its own CA signs {name}. Clients must trust it: scpctl app ca --browsers --domain {name}"
+                ));
+                return Ok(None);
+            }
+            CertificateSource::Acme => {}
+        }
+    }
+    let order =
+        CertificateCreate { id: None, name: name.into(), project: project.map(|it| it.id.clone()), files };
+    let set = client.create_resource::<Certificate>(&order).await?;
+    if set.spec.acme {
+        host.say(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
+    }
+    Ok(Some(set))
+}

@@ -1,0 +1,134 @@
+//! Waits until an object has reached a state, and shows what is missing meanwhile.
+
+pub mod probe;
+
+use std::time::Duration;
+
+use scp_client::{
+    client::{Client, ClientError},
+    v1,
+};
+use tokio::time::Instant;
+
+pub use self::probe::works;
+use crate::{Error, Exit, Host, Result};
+
+/// Extends the default wait for work that grows with the data, or includes a reboot.
+pub const SLOW_WORK_S: u64 = 3600;
+/// The longest time between two looks.
+pub const LOOK: Duration = Duration::from_secs(1);
+
+/// Waits until a volume has as many current replicas as it should, or as the servers can take. A share also has to answer.
+pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Volume>> {
+    let volume = until(host, "the volume", &format!("scpctl volume explain {id}"), || async {
+        let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
+        let volume = client.get_resource::<v1::Volume>(id, None).await?;
+        let current = volume.spec.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
+        let wanted = usize::from(volume.spec.wanted_replicas);
+        let possible = verdicts.iter().filter(|verdict| verdict.feasible).count().clamp(1, wanted);
+        Ok(if current >= possible { Ok(volume) } else { Err(format!("on {current} of {wanted} nodes")) })
+    })
+    .await?;
+    works(host, client, &volume).await.map(|()| volume)
+}
+
+/// Waits until a database takes writes, with everything that was asked for.
+pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
+    let refusal = |database: &v1::Database| {
+        let mut messages = database.members.iter().filter_map(|it| it.message.clone());
+        let unbuilt = || database.build_failure.clone().filter(|_| database.members.is_empty());
+        messages.find(|message| message.starts_with("the restore is refused")).or_else(unbuilt)
+    };
+    if client.get_resource::<v1::Database>(id, None).await.is_ok_and(|it| it.spec.awaited_runtime.is_some()) {
+        host.extend_wait(SLOW_WORK_S);
+    }
+    let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
+        let database = client.get_resource::<v1::Database>(id, None).await?;
+        let phases = database.spec.members.iter().map(|it| {
+            let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+            format!("{} is {}{message}", it.node.name, it.phase)
+        });
+        let phases: Vec<String> = phases.collect();
+        let what = if phases.is_empty() { "waiting for a node".into() } else { phases.join(", ") };
+        let what = match &database.spec.obstacle {
+            Some(obstacle) => format!("{what}: {obstacle}"),
+            None => what,
+        };
+        if refusal(&database.spec).is_some() {
+            return Ok(Ok(database));
+        }
+        if !database.spec.ready {
+            return Ok(Err(what));
+        }
+        Ok(probe::problem(host, client, "databases", id)
+            .await?
+            .map_or(Ok(database), |found| Err(found.reason)))
+    })
+    .await?;
+    match refusal(&database.spec) {
+        Some(why) => Err(Error::failed(why).remedy(format!("scpctl db delete {}", database.name))),
+        None => Ok(database),
+    }
+}
+
+/// The awaited value, or a description of what is missing.
+pub type Looked<T> = std::result::Result<std::result::Result<T, String>, ClientError>;
+
+/// Repeats `look` until it returns the value: quickly at first, and then once a second.
+pub async fn until<T, F: Future<Output = Looked<T>>>(
+    host: &dyn Host,
+    name: &str,
+    remedy: &str,
+    look: impl Fn() -> F,
+) -> Result<T> {
+    let (start, mut progress) = (Instant::now(), Progress::new(host, name.to_owned()));
+    let deadline = start + host.wait_limit();
+    loop {
+        match look().await.map_err(Error::from) {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(what)) | Err(Error { exit: Exit::Unavailable, what, .. }) => progress.say(&what),
+            Err(error) => return Err(error),
+        }
+        if Instant::now() >= deadline {
+            return Err(timeout(host, &format!("{name}: {}", progress.last)).remedy(remedy));
+        }
+        let pause = (start.elapsed() / 8).clamp(LOOK / 4, LOOK);
+        tokio::time::sleep_until(deadline.min(Instant::now() + pause)).await;
+    }
+}
+
+pub fn timeout(host: &dyn Host, what: &str) -> Error {
+    let seconds = host.wait_limit().as_secs();
+    let error = Error::new(Exit::Timeout, "timeout", format!("timed out after {seconds} s: {what}"));
+    if host.attempt().is_some() { error } else { error.because("the operation continues in the background") }
+}
+
+/// Shows each change of what a wait is missing, until it is dropped.
+pub struct Progress<'a> {
+    host: &'a dyn Host,
+    pub name: String,
+    pub last: String,
+}
+
+impl<'a> Progress<'a> {
+    pub fn new(host: &'a dyn Host, name: String) -> Self {
+        Self { host, name, last: String::new() }
+    }
+
+    pub fn say(&mut self, what: &str) {
+        if self.last != what {
+            what.clone_into(&mut self.last);
+            self.host.waiting(Some(format!("{}: {what}", self.name)));
+        }
+    }
+
+    pub fn done(&self) {
+        self.host.waiting(None);
+    }
+}
+
+impl Drop for Progress<'_> {
+    fn drop(&mut self) {
+        self.done();
+    }
+}

@@ -1,0 +1,127 @@
+//! `scpctl db import` and `scpctl db export`.
+
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use scp_package::dump::Engine;
+use scp_workflow::{
+    Request,
+    dump::{DatabaseLogin, Dump, DumpExport, DumpImport, Login},
+    job::Outcome,
+};
+use tempfile::NamedTempFile;
+
+use crate::{
+    app::App,
+    commands::workflow,
+    error::{CliError, Result},
+    files, terminal,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Import {
+    /// Name or id of the database
+    name: String,
+    /// The file to read (- for stdin)
+    file: PathBuf,
+    /// Which of its databases [default: the one that it was created with]
+    #[arg(long, short = 'd')]
+    database: Option<String>,
+    /// Which database to take from a dump that has several
+    #[arg(long, value_name = "OLD_NAME")]
+    only: Option<String>,
+    /// Accept a dump without its usual last lines, because you have edited or written it
+    #[arg(long)]
+    edited: bool,
+    /// Run the engine's client on this machine; the servers then store no dump, and Ctrl-C ends the work
+    #[arg(long)]
+    direct: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Export {
+    /// Name or id of the database
+    name: String,
+    /// The file to write
+    file: PathBuf,
+    /// Which of its databases [default: the one that it was created with]
+    #[arg(long, short = 'd')]
+    database: Option<String>,
+    /// The user [default: the user that it was created with]
+    #[arg(long, short = 'U')]
+    user: Option<String>,
+    /// Run the engine's client on this machine; the servers then store no dump, and Ctrl-C ends the work
+    #[arg(long)]
+    direct: bool,
+}
+
+/// A dump from the command line. Standard input is kept in the temporary file.
+pub fn open(path: &Path) -> Result<(Dump, Option<NamedTempFile>)> {
+    let (file, spooled) = files::whole(path)?;
+    File::open(&file).map_err(|error| CliError::file(path, &error))?;
+    Ok((Dump { file: files::reference(&file), name: path.display().to_string(), ..Dump::default() }, spooled))
+}
+
+/// Takes the password from where the engine's client would. It stays absent if only that client can find it.
+async fn with_password(name: &str, request: DatabaseLogin, app: &App) -> Result<(DatabaseLogin, Login)> {
+    let login = Login::new(&request, &super::find(name, app).await?);
+    let is_postgres = login.engine == Engine::Postgres;
+    let file = std::env::var_os("PGPASSFILE")
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".pgpass")));
+    let password = match std::env::var(if is_postgres { "PGPASSWORD" } else { "MYSQL_PWD" }) {
+        Ok(password) => Some(password),
+        Err(_) if is_postgres && file.is_some_and(|it| it.exists()) || File::open("/dev/tty").is_err() => {
+            None
+        }
+        Err(_) => Some(terminal::password(&format!("Password of {}", login.user), None, app.out)?),
+    };
+    Ok((DatabaseLogin { name: login.id.clone(), password, ..request }, login))
+}
+
+pub async fn import(args: &Import, app: &App) -> Result<()> {
+    let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
+    let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
+    let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
+    let is_direct = args.direct || into.password.is_none();
+    let request = Request::DumpImport(DumpImport { into, dump });
+    let outcome: Outcome = match is_direct {
+        true => workflow::run_here(&request, app).await?,
+        false => workflow::perform(request, login.project, app).await?,
+    };
+    app.out.raw(outcome.printed.as_bytes())
+}
+
+/// The file appears only when it is complete.
+pub async fn export(args: &Export, app: &App) -> Result<()> {
+    let file = &args.file;
+    if std::fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {
+        return Err(CliError::usage(format!("{} is not a regular file", file.display()))
+            .remedy(format!("name a file: scpctl db export {0} {0}.dump", args.name)));
+    }
+    let from = DatabaseLogin {
+        database: args.database.clone(),
+        user: args.user.clone(),
+        ..DatabaseLogin::default()
+    };
+    let (from, login) = with_password(&args.name, from, app).await?;
+    let is_direct = args.direct || from.password.is_none();
+    let written = workflow::write_file(file, async |part| {
+        let request = Request::DumpExport(DumpExport { from, path: files::reference(part) });
+        let outcome: Outcome = match is_direct {
+            true => workflow::run_here(&request, app).await?,
+            false => workflow::perform(request, None, app).await?,
+        };
+        let Some(stored) = outcome.file else { return Ok(()) };
+        workflow::download(&stored, part, app).await
+    });
+    written.await?;
+    app.out.talk(format!(
+        "Exported {} to {1}. To import it: scpctl db import NAME {1}",
+        login.title(),
+        file.display()
+    ));
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Has the servers run a workflow: uploads its files, follows its operation, and downloads what it has written.
+
+use std::{fs::File, io::Write, path::Path, time::Duration};
+
+use futures::TryStreamExt;
+use scp_client::{client::ClientError, problem::Code};
+use scp_workflow::Request;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::operation::{follow, progress};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    files,
+};
+
+/// A download that receives nothing for this long starts again at its offset.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+pub fn result<T: DeserializeOwned>(value: serde_json::Value) -> Result<T> {
+    serde_json::from_value(value).map_err(|error| ClientError::BadAnswer { why: error.to_string() }.into())
+}
+
+/// Runs the steps in this process, without an operation.
+pub async fn run_here<T: DeserializeOwned>(request: &Request, app: &App) -> Result<T> {
+    result(request.run(app).await?)
+}
+
+/// Returns the workflow's result. `project` stores its files.
+pub async fn perform<T: DeserializeOwned>(
+    mut request: Request,
+    project: Option<String>,
+    app: &App,
+) -> Result<T> {
+    if !runs_on_servers(&mut request, app).await? {
+        return run_here(&request, app).await;
+    }
+    let client = app.client().await?;
+    for file in request.files() {
+        let bar = progress(app.out, 0);
+        let moved = bar.clone();
+        let show = move |sent, total| {
+            moved.update(|it| {
+                it.set_len(total);
+                it.set_pos(sent);
+            })
+        };
+        let uploaded = client.upload_file(project.clone(), &files::path_of(file), show).await;
+        bar.finish_and_clear();
+        *file = uploaded?;
+    }
+    let started = client.start_operation(&request).await?;
+    result(follow(app, async |client| client.wait_for_operation(started).await).await?.report.result)
+}
+
+/// Whether the city can run the workflow. Fails if it refuses the work itself.
+pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
+    // A directory of `pg_dump` cannot be uploaded, and the steps name what is wrong with an empty file.
+    let size = |file: &mut String| {
+        files::path_of(file).metadata().ok().filter(|it| it.is_file() && it.len() > 0).map(|it| it.len())
+    };
+    let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
+    let Some(size_bytes) = size_bytes.filter(|_| !app.global.stale) else { return Ok(false) };
+    let is_one_of =
+        |error: &ClientError, codes: &[Code]| codes.iter().any(|code| code.text() == error.code());
+    match app.client().await?.check_operation(request, size_bytes).await {
+        Ok(()) => Ok(true),
+        // Some servers still have release 0.3.
+        Err(error) if is_one_of(&error, &[Code::RouteUnknown, Code::LevelTooLow]) => Ok(false),
+        Err(error) if is_one_of(&error, &[Code::NoRoom]) => {
+            app.out.talk(format!("This runs on this machine, and ends with scpctl: {error}."));
+            Ok(false)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Has `fill` write a private temporary file, which replaces `path` only if that succeeds.
+pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
+    let failed = |error: std::io::Error| CliError::file(path, &error);
+    let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let part =
+        tempfile::Builder::new().prefix("scp-export-").suffix(".part").tempfile_in(folder).map_err(failed)?;
+    let filled = tokio::select! {
+        filled = fill(part.path()) => filled,
+        Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
+    };
+    filled.map_err(|error| error.because(format!("{} was not written", path.display())))?;
+    part.as_file().sync_all().map_err(failed)?;
+    part.persist(path).map_err(|error| failed(error.error))?;
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)
+}
+
+/// Moves a file that an operation has written into an existing file. A cut connection resumes.
+pub async fn download(id: &str, path: &Path, app: &App) -> Result<()> {
+    let failed = |error: std::io::Error| CliError::file(path, &error);
+    let stalled = |_| CliError::new(Exit::Unavailable, "stalled", "the download has stalled");
+    let mut file = File::options().write(true).truncate(true).open(path).map_err(failed)?;
+    let (client, bar, mut received_at) = (app.client().await?, progress(app.out, 0), Instant::now());
+    loop {
+        let rest = async {
+            let (length, bytes) =
+                timeout(SILENCE_MAX, client.read_file(id, bar.position())).await.map_err(stalled)??;
+            bar.set_length(bar.position() + length);
+            let mut bytes = std::pin::pin!(bytes);
+            while let Some(chunk) = timeout(SILENCE_MAX, bytes.try_next()).await.map_err(stalled)?? {
+                file.write_all(&chunk).map_err(failed)?;
+                bar.inc(chunk.len() as u64);
+                received_at = Instant::now();
+            }
+            file.sync_all().map_err(failed)
+        };
+        match rest.await {
+            Err(error) if error.exit == Exit::Unavailable && received_at.elapsed() < app.wait_limit() => {
+                sleep(Duration::from_secs(1)).await;
+            }
+            outcome => {
+                bar.finish_and_clear();
+                outcome?;
+                // The city deletes it after a day otherwise.
+                let _ = client.delete_file(id).await;
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! `scpctl` as the host of waits, and of the workflows that a city cannot run as operations.
+
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::PoisonError,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use scp_client::client::Client;
+use scp_workflow::{
+    Host,
+    job::{Context, Input, Job, Outcome},
+};
+
+use crate::{
+    app::App,
+    commands::tunnel::Tunnel,
+    error::Result,
+    files,
+    output::{Out, clean},
+};
+
+#[async_trait]
+impl Host for App {
+    async fn client(&self) -> Result<&Client> {
+        App::client(self).await
+    }
+
+    fn say(&self, text: String) {
+        match &*self.waiting.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(spinner) => spinner.suspend(|| self.out.note(&text)),
+            None => self.out.note(&text),
+        }
+    }
+
+    /// A spinner where somebody watches, and otherwise a line.
+    fn waiting(&self, text: Option<String>) {
+        let mut spinner = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        match text {
+            Some(text) if self.out.animated() => {
+                spinner.get_or_insert_with(|| self.spinner("")).set_message(clean(&text))
+            }
+            Some(text) => self.out.talk(text),
+            None => spinner.take().iter().for_each(|it| it.finish_and_clear()),
+        }
+    }
+
+    fn wait_limit(&self) -> Duration {
+        App::wait_limit(self)
+    }
+
+    fn extend_wait(&self, seconds: u64) {
+        App::extend_wait(self, seconds);
+    }
+
+    async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {
+        let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
+        let traffic = if job.readings() > 0 { Traffic::Import } else { Traffic::Any };
+        through_tunnel(&database, traffic, file, self, move |context| job.run(context)).await
+    }
+}
+
+/// The city records a connection as an export, unless it only loads a dump.
+#[derive(Clone, Copy)]
+pub enum Traffic {
+    Any,
+    Import,
+}
+
+/// Runs blocking `work` while a tunnel to the database is open.
+pub async fn through_tunnel<T: Send + 'static>(
+    database: &str,
+    traffic: Traffic,
+    file: &str,
+    app: &App,
+    work: impl FnOnce(&dyn Context) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let (client, tunnel) = (app.client().await?, Tunnel::open(0).await?);
+    let context = ThisMachine { port: tunnel.port, file: files::path_of(file), out: app.out };
+    let mut working = tokio::task::spawn_blocking(move || work(&context));
+    let ended = tokio::select! {
+        ended = &mut working => ended,
+        () = carry(database, tunnel, traffic, client) => working.await,
+    };
+    ended.expect("the work does not panic")
+}
+
+pub async fn carry(database: &str, tunnel: Tunnel, traffic: Traffic, client: &Client) {
+    let connect = || {
+        let (client, id) = (client.clone(), database.to_owned());
+        async move {
+            match traffic {
+                Traffic::Import => client.connect_for_import(&id).await,
+                Traffic::Any => client.connect_database(&id, None).await,
+            }
+        }
+    };
+    tunnel.serve(connect).await;
+}
+
+struct ThisMachine {
+    port: u16,
+    file: PathBuf,
+    out: Out,
+}
+
+impl Context for ThisMachine {
+    fn port(&self) -> u16 {
+        self.port
+    }
+
+    fn input(&self) -> io::Result<Box<dyn Input>> {
+        Ok(Box::new(File::open(&self.file)?))
+    }
+
+    fn directory(&self) -> Option<&Path> {
+        Some(&*self.file).filter(|it| it.is_dir())
+    }
+
+    /// The caller has created the file, with its mode.
+    fn output(&self) -> io::Result<File> {
+        File::options().write(true).truncate(true).open(&self.file)
+    }
+
+    fn errors(&self) -> Stdio {
+        Stdio::inherit()
+    }
+
+    fn say(&self, text: &str) {
+        self.out.note(text);
+    }
+
+    fn print(&self, line: &[u8]) {
+        // The import goes on if nobody reads its output.
+        let _ = self.out.raw(line);
+    }
+}

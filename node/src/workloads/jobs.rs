@@ -1,0 +1,123 @@
+//! Starts the [jobs](scp_workflow::job::sandboxed) of operations. Each is `scpd` itself, in a sandbox whose only exit is a socket.
+
+use std::{
+    fs, io,
+    os::unix::fs::chown,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use async_trait::async_trait;
+use futures::{FutureExt, stream};
+use scp_cluster::{Duplex, JobConnections, Jobs};
+use scp_host::file::{make_dir, make_private_dir};
+use scp_sandbox::{Bind, IDS, Root, Sandbox, Sandboxes, USER};
+use scp_workflow::job::sandboxed::{COMMAND, ROOTS, SOCKET};
+use tokio::net::UnixListener;
+
+use crate::config::Config;
+
+/// The user ids of jobs follow those of disk conversions.
+const FIRST_ID: u32 = 0x7400_0000;
+/// Far more than a node runs at one time.
+const ID_RANGES: u32 = 1024;
+/// A dump's statement can have a GiB, and both the job and the client program hold it.
+const MEMORY_MIB: u64 = 4096;
+const PROGRAM: &str = "/run/scpd";
+/// Programs, each with its Debian package.
+const NEEDED: [(&str, &str); 3] =
+    [("runc", "runc"), ("psql", "postgresql-client"), ("mariadb-dump", "mariadb-client")];
+
+#[derive(Debug)]
+struct JobSandboxes {
+    sandboxes: Sandboxes,
+    /// The file of `scpd`.
+    program: PathBuf,
+    started: AtomicU32,
+}
+
+/// Removes the jobs of an earlier process. None: this process is not `scpd`, or not root's.
+pub(crate) async fn open(config: &Config) -> Option<Arc<dyn Jobs>> {
+    config.reader.filter(|_| rustix::process::geteuid().is_root())?;
+    let sandboxes = Sandboxes { run: std::path::absolute(config.socket.with_file_name("jobs")).ok()? };
+    for entry in fs::read_dir(sandboxes.run.join("data")).into_iter().flatten().flatten() {
+        remove(sandboxes.clone(), entry.file_name().to_string_lossy().into()).await;
+    }
+    Some(Arc::new(JobSandboxes { sandboxes, program: std::env::current_exe().ok()?, started: 0.into() }))
+}
+
+async fn remove(sandboxes: Sandboxes, name: String) {
+    let removed = sandboxes.remove(&name).await;
+    if let Err(error) = removed.and_then(|()| fs::remove_dir_all(sandboxes.run.join("data").join(&name))) {
+        tracing::warn!(%error, name, "the sandbox of a job was not removed");
+    }
+}
+
+/// Removes its sandbox when it is dropped.
+struct Running {
+    sandboxes: Sandboxes,
+    name: String,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(remove(self.sandboxes.clone(), self.name.clone()));
+        }
+    }
+}
+
+impl JobSandboxes {
+    /// `scpd`, and the city's roots of PostgreSQL, whose clients can be newer than the server's own.
+    fn binds(&self) -> Vec<Bind> {
+        let links = fs::read_dir(self.sandboxes.run.with_file_name("roots")).into_iter().flatten().flatten();
+        let roots = links.filter_map(|link| {
+            let name = link.file_name().into_string().ok().filter(|it| it.starts_with("postgres"))?;
+            Some(Bind {
+                from: link.path().join("usr").canonicalize().ok()?,
+                to: format!("{ROOTS}/{name}/usr"),
+            })
+        });
+        roots.chain([Bind { from: self.program.clone(), to: PROGRAM.into() }]).collect()
+    }
+}
+
+#[async_trait]
+impl Jobs for JobSandboxes {
+    fn missing_package(&self) -> Option<&'static str> {
+        let is_installed =
+            |name| ["/usr/bin", "/usr/sbin"].iter().any(|dir| Path::new(dir).join(name).exists());
+        NEEDED.into_iter().find(|(program, _)| !is_installed(*program)).map(|(_, package)| package)
+    }
+
+    async fn start(&self) -> io::Result<JobConnections> {
+        let name = format!("job-{}", uuid::Uuid::new_v4().simple());
+        let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
+        let (parent, running) =
+            (self.sandboxes.run.join("data"), Running { sandboxes: self.sandboxes.clone(), name });
+        let data = parent.join(&running.name);
+        make_dir(&self.sandboxes.run).and(make_dir(&parent)).and(make_private_dir(&data))?;
+        let listener = UnixListener::bind(data.join(SOCKET))?;
+        chown(data.join(SOCKET), Some(first_id + USER), None)?;
+        // The job may enter the directory, but not fill the server's /run.
+        chown(&data, None, Some(first_id + USER))?;
+        fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o751))?;
+        let (name, root) = (running.name.clone(), Root::of_node());
+        let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 2, root, data };
+        self.sandboxes.ensure_with(&sandbox, &self.binds()).await?;
+        let job = async move {
+            let Running { sandboxes, name } = &running;
+            sandboxes.run(name, &[PROGRAM, COMMAND], &[]).await
+        };
+        Ok(Box::pin(stream::try_unfold((listener, job.boxed()), |(listener, mut job)| async move {
+            let connection: Box<dyn Duplex> = tokio::select! {
+                accepted = listener.accept() => Box::new(accepted?.0),
+                ended = &mut job => return ended.map(|_| None),
+            };
+            Ok(Some((connection, (listener, job))))
+        })))
+    }
+}

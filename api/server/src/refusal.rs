@@ -91,6 +91,7 @@ impl Call {
             | Rejection::DiskNeeded { .. }
             | Rejection::NoRoom { .. }
             | Rejection::ApprovalNeeded { .. }
+            | Rejection::Coded { .. }
             | Rejection::KeyReused => rejection.into(),
         }
     }

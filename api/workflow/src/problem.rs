@@ -193,6 +193,7 @@ mod tests {
                 why: "a name is needed".into(),
                 ..InvalidField::default()
             }],
+            messages: Vec::new(),
             retry_after_s: None,
         }
     }

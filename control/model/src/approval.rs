@@ -10,7 +10,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ProjectId, Subject, Timestamp, UserId};
+use crate::{
+    ProjectId, Since, Subject, Timestamp, UserId,
+    message::{Message, english_or},
+};
 
 const HOUR_MS: u64 = 3600 * 1000;
 /// A request survives a week's absence of an approver.
@@ -64,8 +67,16 @@ pub struct ApprovalNeed {
     pub project: Option<ProjectId>,
     pub action: Guarded,
     pub subject: Subject,
-    /// For approvers: what is going to happen, starting with a verb.
+    /// For approvers: what is going to happen, starting with a verb. Empty if `messages` describe the action.
     pub what: String,
+    #[serde(default, with = "Since::<4>")]
+    pub messages: Vec<Message>,
+}
+
+impl ApprovalNeed {
+    pub fn english(&self) -> String {
+        english_or(&self.messages, &self.what)
+    }
 }
 
 /// A request for approval, or an emergency access.
@@ -107,6 +118,8 @@ pub enum ApprovalEvent {
     Requested {
         number: u64,
         what: String,
+        #[serde(default, with = "Since::<4>")]
+        messages: Vec<Message>,
     },
     Agreed {
         number: u64,

@@ -316,7 +316,7 @@ pub enum EventKind {
     ProjectErasureStarted,
     /// The city's mail relay, mirrors or runtimes were changed. Every project gets this event.
     Rerouted {
-        what: String,
+        changes: Vec<crate::message::Message>,
     },
     AuthorityReplaced,
     RecoveryCodeUsed,

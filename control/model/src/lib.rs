@@ -40,6 +40,7 @@ pub mod iscsi;
 pub mod keys;
 pub mod label;
 pub mod level;
+pub mod message;
 pub mod migration;
 pub mod name;
 pub mod network;

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Country, CountryError, Kind, Name, NameError, Subject, residency::Forbidden};
+use crate::{Country, CountryError, Kind, Name, NameError, Subject, message::Message, residency::Forbidden};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
@@ -75,8 +75,29 @@ pub enum Rejection {
     #[error("{subject} is protected against deletion")]
     Protected { subject: Subject },
     /// A two-person rule guards it.
-    #[error("two approvers must agree before you {}", need.what)]
+    #[error("two approvers must agree before you {}", need.english())]
     ApprovalNeeded { need: Box<crate::approval::ApprovalNeed> },
+    /// From level 4 on, every new reason that needs a sentence.
+    #[error("{}{}", kind.prefix(), message.english())]
+    Coded { kind: RejectionKind, message: Message },
+}
+
+/// A coded rejection is shown and handled like the [`Rejection`] of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejectionKind {
+    Invalid { field: String },
+    StalePlan,
+    LimitReached,
+}
+
+impl RejectionKind {
+    fn prefix(&self) -> String {
+        match self {
+            Self::Invalid { field } => format!("{field}: "),
+            Self::StalePlan => "the plan is stale: ".into(),
+            Self::LimitReached => String::new(),
+        }
+    }
 }
 
 fn stays(is_faulty: bool) -> &'static str {

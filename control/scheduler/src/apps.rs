@@ -289,7 +289,8 @@ impl<'a> Plan<'_, 'a> {
             return None;
         }
         if let Some(root) = state.awaited_root(self.app) {
-            return state.root_obstacle(&root, release.created_at).map(|why| AppStep::FailRollout { why });
+            let why = state.root_obstacle(&root, release.created_at)?.english();
+            return Some(AppStep::FailRollout { why });
         }
         let root = state.archive_for(&release.template.program).and_then(|id| state.compute.images.get(&id));
         let since = release.waiting_since.max(self.round.view.leader_since);

@@ -8,7 +8,7 @@
 //! - Without a rule nothing needs approval.
 //!
 //! # Caveats
-//! The descriptions are stored and hashed into the audit chain, so their wording is a format.
+//! Descriptions in prose are hashed into the audit chain, so their wording is a format. New needs use `coded_need`.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +22,7 @@ use scp_model::{
         SetLegalBasis, SetTwoPersonRule, UpdateUser,
     },
     image::Visibility,
+    message::{self, Message},
     residency::{Clause, DataClass, DataRules, LegalBasis, Location},
     resource::Spec,
     tenancy::{CityRole, ProjectRole, User},
@@ -101,7 +102,17 @@ impl State {
         what: String,
     ) -> Option<ApprovalNeed> {
         let (rule, _) = self.two_person_rule(project)?;
-        Some(ApprovalNeed { rule, project, action, subject, what })
+        Some(ApprovalNeed { rule, project, action, subject, what, messages: Vec::new() })
+    }
+
+    fn coded_need(
+        &self,
+        project: Option<ProjectId>,
+        action: Guarded,
+        subject: Subject,
+        messages: Vec<Message>,
+    ) -> Option<ApprovalNeed> {
+        Some(ApprovalNeed { messages, ..self.need(project, action, subject, String::new())? })
     }
 
     fn role_in_project(&self, actor: Actor, project: ProjectId) -> Option<ProjectRole> {
@@ -111,10 +122,12 @@ impl State {
     fn approval_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
         let mut needs = self.account_needs(actor, command);
         needs.extend(self.city_need(command));
-        if let Some(what) = self.rerouting(command) {
+        if let Some(changes) = self.rerouting(command) {
             let rules = self.tenancy.approvers.keys();
             needs.extend(
-                rules.filter_map(|rule| self.need(*rule, Guarded::Grant, Subject::City, what.clone())),
+                rules.filter_map(|rule| {
+                    self.coded_need(*rule, Guarded::Grant, Subject::City, changes.clone())
+                }),
             );
         }
         if let Command::SetLegalBasis(set) = command {
@@ -282,7 +295,8 @@ impl State {
             Command::ChangeSettings(change)
                 if change.requires_second_factor == Some(false) && self.settings.requires_second_factor =>
             {
-                (Guarded::LoosenPolicy, subject, "allow logins without a second factor".into())
+                let messages = vec![message::allow_single_factor()];
+                return self.coded_need(None, Guarded::LoosenPolicy, subject, messages);
             }
             Command::DeleteResource(delete) if delete.key.kind == Kind::Alert => {
                 (Guarded::LoosenPolicy, subject, format!("delete {}", self.title(subject)))

@@ -12,6 +12,7 @@ use scp_model::{
         status::{Instance, Release},
     },
     database::{BACKUP_RETENTION_MS, Database, DatabaseStatus, Member, MemberPhase},
+    message::{self, Message},
     node::Node,
     resource::Of,
     root::{Recipe, RootFailure, RootSpec, Software},
@@ -172,16 +173,14 @@ impl State {
     }
 
     /// Why a root that the city lacks will not come, for a request that was made at `since`.
-    pub fn root_obstacle(&self, root: &RootSpec, since: Timestamp) -> Option<String> {
+    pub fn root_obstacle(&self, root: &RootSpec, since: Timestamp) -> Option<Message> {
         if self.root_archive(root).is_some() {
             return None;
         }
         let failure = self.apps.roots.get(root).and_then(|it| it.failure.as_ref());
         match failure.filter(|it| it.at >= since) {
-            Some(RootFailure { why, .. }) => Some(format!("the runtime {root} cannot be built: {why}")),
-            None if self.builder_of(root).is_none() => Some(format!(
-                "no server that is up can build the runtime {root}. As root on a server: apt install mmdebstrap"
-            )),
+            Some(RootFailure { why, .. }) => Some(message::runtime_build_failed(root, why)),
+            None if self.builder_of(root).is_none() => Some(message::runtime_lacks_builder(root)),
             None => None,
         }
     }

@@ -66,6 +66,7 @@ impl From<Rejection> for JoinRefusal {
             | Rejection::Changed { .. }
             | Rejection::Protected { .. }
             | Rejection::ApprovalNeeded { .. }
+            | Rejection::Coded { .. }
             | Rejection::KeyReused => Self::Other { why: rejection.to_string() },
         }
     }

@@ -14,6 +14,7 @@ use scp_model::{
     command::ChangeResource,
     database::{Database, Encryption},
     keys::{KeyName, WrappedSecret},
+    rejection::RejectionKind,
     resource::{Resource, Spec},
     secret::SecretHolder,
     volume::{Flattening, Volume},
@@ -53,7 +54,7 @@ impl Wrapping {
             let command = Command::SealSecrets(Box::new(secrets::sealing(state, &self.keys, holder)?));
             let title = state.title(subject_of(&command));
             match self.proposer.command(Actor::Leader(self.proposer.me()), command).await?.result {
-                Ok(()) | Err(Rejection::StalePlan { .. }) => {}
+                Ok(()) | Err(Rejection::Coded { kind: RejectionKind::StalePlan, .. }) => {}
                 Err(rejection) => {
                     outcome = Err(anyhow!("the secrets of {title} are not encrypted: {rejection}"))
                 }

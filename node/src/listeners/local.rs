@@ -341,6 +341,7 @@ impl IntoResponse for Failure {
             remedy: Some(remedy),
             request_id: String::new(),
             invalid: Vec::new(),
+            messages: Vec::new(),
             retry_after_s: None,
         };
         (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], Json(problem)).into_response()

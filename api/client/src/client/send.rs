@@ -359,6 +359,7 @@ pub(super) fn problem(status: StatusCode, body: &[u8]) -> Problem {
         remedy: None,
         request_id: String::new(),
         invalid: Vec::new(),
+        messages: Vec::new(),
         retry_after_s: None,
     })
 }

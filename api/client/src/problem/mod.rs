@@ -104,6 +104,7 @@ impl Problem {
             remedy: None,
             request_id: String::new(),
             invalid: Vec::new(),
+            messages: Vec::new(),
             retry_after_s: None,
         }
     }

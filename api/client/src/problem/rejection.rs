@@ -1,7 +1,12 @@
 //! Converts a state machine rejection to an API problem. The match is exhaustive: a new rejection does not compile until it
 //! has a remedy.
 
-use scp_model::{Rejection, Subject, approval::Guarded, rejection::QuotaResource};
+use scp_model::{
+    Rejection, Subject,
+    approval::{ApprovalNeed, Guarded},
+    message::Message,
+    rejection::{QuotaResource, RejectionKind},
+};
 
 use super::{Code, noun};
 use crate::v1::Problem;
@@ -29,9 +34,7 @@ impl From<Rejection> for Problem {
             }
             Rejection::InUse { subject, .. } => Problem::new(Code::InUse, detail).remedy(release(&subject)),
             Rejection::Invalid { field, why } => Problem::invalid_field(&field, why),
-            Rejection::StalePlan { why } => {
-                Problem::new(Code::Stale, detail).reason(why).remedy("Repeat it.")
-            }
+            Rejection::StalePlan { why } => stale(detail, why),
             Rejection::StaleEpoch { .. } => {
                 Problem::new(Code::Stale, detail).remedy("Nothing: the newer placement goes on.")
             }
@@ -47,9 +50,7 @@ impl From<Rejection> for Problem {
             Rejection::BrakeEngaged { .. } => Problem::new(Code::BrakeEngaged, detail)
                 .remedy("Check the network between the nodes first: scpctl status"),
             Rejection::Forbidden { why } => Problem::new(Code::Forbidden, detail).reason(why),
-            Rejection::LimitReached { .. } => {
-                Problem::new(Code::LimitReached, detail).remedy("Delete what is no longer needed.")
-            }
+            Rejection::LimitReached { .. } => limit_reached(detail),
             Rejection::DataForbidden { .. } => Problem::new(Code::DataForbidden, detail).remedy(
                 "See the project's policy, which an administrator can change: scpctl project policy PROJECT",
             ),
@@ -70,15 +71,41 @@ impl From<Rejection> for Problem {
                 .remedy("Send a new Idempotency-Key with each new request."),
             Rejection::Protected { subject } => Problem::new(Code::WrongState, detail)
                 .remedy(format!("If it is to be deleted, remove the protection first: {}", unprotect(&subject))),
-            Rejection::ApprovalNeeded { need } => Problem::new(Code::ApprovalNeeded, detail).remedy(match need.project {
-                Some(project) if need.action == Guarded::Access => format!("Request access: scpctl approval request {project}"),
-                Some(_) | None => "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into(),
-            }),
+            Rejection::ApprovalNeeded { need } => unapproved(detail, &need),
+            Rejection::Coded { kind, message } => coded(detail, kind, &message),
             Rejection::NoRoom { .. } => Problem::new(Code::NoRoom, detail).remedy(
                 "Choose a smaller size, or see what servers and their disks have: scpctl node list; scpctl storage list",
             ),
         }
     }
+}
+
+fn coded(detail: String, kind: RejectionKind, message: &Message) -> Problem {
+    let problem = match kind {
+        RejectionKind::Invalid { field } => Problem::invalid_field(&field, message.english()),
+        RejectionKind::StalePlan => stale(detail, message.english()),
+        RejectionKind::LimitReached => limit_reached(detail),
+    };
+    Problem { messages: vec![message.into()], ..problem }
+}
+
+fn stale(detail: String, why: String) -> Problem {
+    Problem::new(Code::Stale, detail).reason(why).remedy("Repeat it.")
+}
+
+fn limit_reached(detail: String) -> Problem {
+    Problem::new(Code::LimitReached, detail).remedy("Delete what is no longer needed.")
+}
+
+fn unapproved(detail: String, need: &ApprovalNeed) -> Problem {
+    let remedy = match need.project.filter(|_| need.action == Guarded::Access) {
+        Some(project) => format!("Request access: scpctl approval request {project}"),
+        None => {
+            "Repeat it with scpctl, which opens a request. See the open ones: scpctl approval list".into()
+        }
+    };
+    let messages = need.messages.iter().map(Into::into).collect();
+    Problem { messages, ..Problem::new(Code::ApprovalNeeded, detail).remedy(remedy) }
 }
 
 fn misplaced(detail: String) -> Problem {
@@ -165,7 +192,7 @@ fn release(subject: &Subject) -> String {
 
 #[cfg(test)]
 mod tests {
-    use scp_model::VmId;
+    use scp_model::{VmId, message};
 
     use super::*;
 
@@ -203,6 +230,20 @@ mod tests {
             (Rejection::Protected { subject }, 409),
             (Rejection::NoRoom { what: "vm web".into(), why: "n1 is down".into() }, 409),
         ]
+    }
+
+    #[test]
+    fn a_coded_rejection_is_the_same_problem_with_its_message() {
+        let (message, why) = (message::too_many_packages(9), "packages: at most 9");
+        for (coded, prose) in [
+            (message.clone().invalid("to"), Rejection::Invalid { field: "to".into(), why: why.into() }),
+            (message.clone().stale(), Rejection::StalePlan { why: why.into() }),
+            (message.clone().limit_reached(), Rejection::LimitReached { what: "packages".into(), limit: 9 }),
+        ] {
+            assert_eq!(coded.to_string(), prose.to_string());
+            let messages = vec![(&message).into()];
+            assert_eq!(Problem::from(coded), Problem { messages, ..Problem::from(prose) });
+        }
     }
 
     #[test]

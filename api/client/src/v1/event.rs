@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{Consistency, Time};
+use super::{CodedMessage, Consistency, Time};
 
 /// Name of the SSE frame that carries an [`Event`].
 pub const SSE_EVENT: &str = "event";
@@ -30,6 +30,9 @@ pub struct Event {
     /// What else is known, by name; depends on the kind.
     #[schema(value_type = Object)]
     pub details: serde_json::Map<String, serde_json::Value>,
+    /// The changes that `message` lists, in translatable form, where they have one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub messages: Vec<CodedMessage>,
 }
 
 /// What it is about.

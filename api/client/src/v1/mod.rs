@@ -29,6 +29,7 @@ pub mod image;
 pub mod iscsi;
 pub mod join_approval;
 pub mod keypair;
+mod message;
 pub mod network;
 mod node;
 pub mod operation;
@@ -68,11 +69,11 @@ use utoipa::{IntoParams, ToSchema};
 pub use self::{
     alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, batch::*, capacity::*, catalog::*,
     database::*, directory::*, disk::*, egress::*, encryption::*, erasure::*, event::*, flavor::*,
-    hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*, network::*, node::*,
-    operation::*, overcommit::*, package::*, problem::*, processing::*, project_export::*, residency::*,
-    resource::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*,
-    time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*,
-    vm_control::*, vm_import::*, vm_snapshot::*,
+    hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*, message::*, network::*,
+    node::*, operation::*, overcommit::*, package::*, problem::*, processing::*, project_export::*,
+    residency::*, resource::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*,
+    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*,
+    vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

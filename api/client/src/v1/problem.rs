@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::CodedMessage;
+
 /// Media type of every error.
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
@@ -31,6 +33,9 @@ pub struct Problem {
     /// Everything in the request that is not valid, at once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invalid: Vec<InvalidField>,
+    /// The cause in translatable form, where it has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub messages: Vec<CodedMessage>,
     /// Goes out as a header.
     #[serde(skip)]
     pub retry_after_s: Option<u64>,

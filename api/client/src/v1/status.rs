@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{NodeLive, NodePhase, NodeRole, Overcommit, Resources, Time};
+use super::{CodedMessage, NodeLive, NodePhase, NodeRole, Overcommit, Resources, Time};
 
 /// How well a city is, in the order of gravity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -124,6 +124,9 @@ pub struct Warning {
     /// `node_down`, `image_under_replicated`, …
     pub code: String,
     pub message: String,
+    /// `message` in translatable form, where it has one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub messages: Vec<CodedMessage>,
     /// What to do about it.
     pub remedy: Option<String>,
     /// The same for as long as the warning lasts, whatever its message says: `node_down:n2`.

@@ -1,7 +1,7 @@
 //! Warnings about expiring tokens, servers that wait to join, and about networks that overlap the servers' or an external one; and the events
 //! of the two-person rule.
 
-use scp_model::{Kind, Level, approval::ApprovalEvent, network::spec::Subnet};
+use scp_model::{Kind, Level, approval::ApprovalEvent, message::english_or, network::spec::Subnet};
 use scp_state::State;
 
 use super::{
@@ -79,7 +79,9 @@ pub(super) fn approval_clause(event: &ApprovalEvent) -> String {
     match event {
         ApprovalEvent::RuleSet { approvers: 0 } => "no longer has a two-person rule of its own".into(),
         ApprovalEvent::RuleSet { approvers } => format!("has a two-person rule with {approvers} approvers"),
-        ApprovalEvent::Requested { number, what } => format!("has the new request {number}: {what}"),
+        ApprovalEvent::Requested { number, what, messages } => {
+            format!("has the new request {number}: {}", english_or(messages, what))
+        }
         ApprovalEvent::Agreed { number, is_approved: true } => format!("has approved request {number}"),
         ApprovalEvent::Agreed { number, is_approved: false } => {
             format!("has one of two approvals for request {number}")

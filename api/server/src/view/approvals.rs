@@ -40,7 +40,7 @@ pub(crate) fn approval(state: &State, number: u64, approval: &Approval, now: Tim
             (true, false) => ApprovalStatus::EmergencyEnded,
         },
         action: approval.need.action.word().into(),
-        what: approval.need.what.clone(),
+        what: approval.need.english(),
         project: approval.need.project.map(|id| project_reference(state, id)),
         requester: requester(state, approval),
         reason: approval.reason.clone(),
@@ -65,7 +65,7 @@ fn warn_of_exceptions(
         .filter(|(_, it)| it.agreed.len() < AGREEMENTS)
         .filter_map(|(number, it)| Some((number, it, it.valid_from?)));
     for (number, it, from) in exceptions.take(WARNINGS_EACH) {
-        let (who, what, from) = (requester(state, it), &it.need.what, v1::Time(from));
+        let (who, what, from) = (requester(state, it), &it.need.english(), v1::Time(from));
         let (code, message, remedy) = match it.is_emergency {
             true => {
                 let (until, reason) = (v1::Time(it.expires_at), names.words(&it.reason));

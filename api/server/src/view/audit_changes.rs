@@ -100,7 +100,7 @@ fn approval(state: &State, command: &Command) -> Vec<String> {
             vec![format!("approvers = {}", listed(users, ", "))]
         }
         Command::RequestApproval(it) => {
-            [&it.need.what, &it.reason].into_iter().filter(|it| !it.is_empty()).cloned().collect()
+            [it.need.english(), it.reason.clone()].into_iter().filter(|it| !it.is_empty()).collect()
         }
         Command::DecideApproval(it) => vec![format!("request {}", it.number)],
         Command::OpenEmergencyAccess(it) => vec![format!("{} s", it.duration_s), it.reason.clone()],

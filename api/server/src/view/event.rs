@@ -1,7 +1,8 @@
 //! API view of an event: a keyword, a sentence and details.
 
 use scp_model::{
-    Actor, Event, EventKind, NodeId, Subject, disk::DiskChange, node::Evidence, sandbox::Power, vm::VmPhase,
+    Actor, Event, EventKind, NodeId, Subject, approval::ApprovalEvent, disk::DiskChange, message::english_or,
+    node::Evidence, sandbox::Power, vm::VmPhase,
 };
 use scp_state::State;
 use serde_json::{Map, Value, json};
@@ -15,6 +16,13 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
         Value::Object(details) => details,
         _ => Map::new(),
     };
+    let messages = match &event.kind {
+        EventKind::Rerouted { changes: messages }
+        | EventKind::Approval(ApprovalEvent::Requested { messages, .. }) => {
+            messages.iter().map(Into::into).collect()
+        }
+        _ => Vec::new(),
+    };
     v1::Event {
         sequence: event.sequence,
         index: event.index,
@@ -25,6 +33,7 @@ pub(crate) fn event(state: &State, event: &Event) -> v1::Event {
         project: event.project.map(|project| project.to_string()),
         message: format!("{what} {}", clause(state, &event.kind)),
         details,
+        messages,
     }
 }
 
@@ -128,7 +137,9 @@ fn security_word(kind: &EventKind) -> &'static str {
 
 fn security_clause(kind: &EventKind) -> String {
     match kind {
-        EventKind::Rerouted { what } => format!("is affected by a new setting of the city: {what}"),
+        EventKind::Rerouted { changes } => {
+            format!("is affected by a new setting of the city: {}", english_or(changes, ""))
+        }
         EventKind::AuthorityReplaced => "has a new CA".into(),
         _ => "logged in with a recovery code".into(),
     }

@@ -83,6 +83,7 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
                     reason: None,
                     remedy: None,
                     invalid: Vec::new(),
+                    messages: Vec::new(),
                     ..problem
                 },
             }

@@ -6,6 +6,7 @@ use scp_model::{
     Level, Timestamp,
     app::{Runtime, status::ReleasePhase},
     database::Database,
+    message,
     node::Node,
     resource::Resource,
     root::{RECIPES, RootSpec},
@@ -221,23 +222,18 @@ fn warn_of_build(state: &State, root: &RootSpec, names: Names, out: &mut Warning
     let why = known.and_then(|it| Some(names.words(&it.failure.as_ref()?.why)));
     let Some(why) = why.or_else(|| state.builder_of(root).is_none().then_some(NO_BUILDER)) else { return };
     let message = match known.filter(|_| state.root_archive(root).is_some()) {
-        None => {
-            format!("the runtime {root} cannot be built, so not every server can run its services: {why}")
-        }
+        None => message::runtime_missing(root, why),
         Some(it)
             if state.time.since_ms(it.checked_at) >= OVERDUE_MS
                 || state.settings.update_request(state.time).is_some() =>
         {
-            format!(
-                "the runtime {root} has had no check for security updates since {}: {why}",
-                v1::Time::from(it.checked_at)
-            )
+            message::runtime_unchecked(root, v1::Time::from(it.checked_at), why)
         }
         Some(_) => return,
     };
     let remedy = "Let the servers reach a Debian mirror, or name one: scpctl app settings --registry debian=URL. Without \
         one, build it on another machine: scpctl app runtime build --help";
-    out.add("runtime_build", message, remedy).about(root);
+    out.add_coded("runtime_build", &message, remedy).about(root);
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {

@@ -7,6 +7,7 @@ use scp_cluster::{Agreement, ServerCopy};
 use scp_model::{
     Kind, NodeId, Timestamp,
     image::Image,
+    message::Message,
     node::{Compute, Liveness, Node},
     vm::{Vm, VmPhase},
 };
@@ -56,6 +57,13 @@ impl Warnings {
         let (id, remedy) = (code.to_owned(), Some(remedy.into()));
         self.list.push(v1::Warning { code: code.to_owned(), message, remedy, id, ..Default::default() });
         Added(self)
+    }
+
+    /// Adds a warning that clients can translate.
+    pub(super) fn add_coded(&mut self, code: &str, message: &Message, remedy: &str) -> Added<'_> {
+        let mut added = self.add(code, message.english(), remedy);
+        added.it().messages.push(message.into());
+        added
     }
 }
 

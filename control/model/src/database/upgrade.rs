@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, Timestamp};
+use crate::{Epoch, Timestamp, message::Message};
 
 /// The backups that were made between two times, both included.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub enum UpgradePhase {
     /// The replicas are copied from the primary, and a full backup is made.
     Resyncing,
     Done,
-    Failed(String),
+    Failed(Message),
 }
 
 impl UpgradePhase {

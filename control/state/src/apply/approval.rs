@@ -140,7 +140,9 @@ impl Effect for RequestApproval {
         if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
             return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
         }
-        line_within("what", &need.what, WHAT_BYTES_MAX)?;
+        let coded = need.messages.iter().flat_map(|it| it.parameters.values().chain([&it.code]));
+        let description: String = coded.chain([&need.what]).map(String::as_str).collect();
+        line_within("what", &description, WHAT_BYTES_MAX)?;
         if !self.reason.is_empty() {
             line_within("reason", &self.reason, REASON_BYTES_MAX)?;
         }
@@ -159,10 +161,8 @@ impl Effect for RequestApproval {
             expires_at: valid_from.map_or(now.plus_ms(REQUEST_MS), |from| from.plus_ms(REQUEST_MS)),
             is_emergency: false,
         })?;
-        change.approval_event(
-            need.project,
-            ApprovalEvent::Requested { number: change.index, what: need.what.clone() },
-        );
+        let (number, what, messages) = (change.index, need.what.clone(), need.messages.clone());
+        change.approval_event(need.project, ApprovalEvent::Requested { number, what, messages });
         Ok(())
     }
 }

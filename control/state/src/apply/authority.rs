@@ -3,22 +3,20 @@
 use scp_model::{
     EventKind, JoinTokenId, Subject,
     command::{RemoveNode, ReplaceAuthority, RevokeJoinToken},
+    message,
     tenancy::FormerAuthority,
 };
 
-use super::{
-    Change, Effect, Verdict,
-    check::{bytes_within, stale},
-};
+use super::{Change, Effect, Verdict, check::coded_bytes_within};
 use crate::limits::{FORMER_AUTHORITIES_MAX, NEW_CA_BYTES_MAX};
 
 impl Effect for ReplaceAuthority {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        bytes_within("certificate", self.certificate.len(), NEW_CA_BYTES_MAX)?;
-        bytes_within("cross_certificate", self.cross_certificate.len(), NEW_CA_BYTES_MAX)?;
-        bytes_within("key_sealed", self.key_sealed.len(), NEW_CA_BYTES_MAX)?;
+        coded_bytes_within("certificate", self.certificate.len(), NEW_CA_BYTES_MAX)?;
+        coded_bytes_within("cross_certificate", self.cross_certificate.len(), NEW_CA_BYTES_MAX)?;
+        coded_bytes_within("key_sealed", self.key_sealed.len(), NEW_CA_BYTES_MAX)?;
         if change.state.city.as_ref().is_none_or(|city| city.ca_certificate != self.replaces) {
-            return Err(stale("the CA was replaced meanwhile"));
+            return Err(message::ca_replaced().stale());
         }
         change.whole(|change| {
             self.stolen.map_or(Ok(()), |node| RemoveNode { node, force: true }.apply(change))?;

@@ -4,6 +4,7 @@ use scp_model::{
     Name, NodeId, ProjectId, Rejection, Resources, Subject, VmId, control_character,
     explain::Obstacle,
     flavor::{RESOURCES_MAX, RESOURCES_MIN},
+    message,
     node::Node,
     rejection::QuotaResource,
     tenancy::Project,
@@ -26,6 +27,15 @@ pub(super) fn bytes_within(field: &str, length: usize, limit: usize) -> Verdict 
     match length {
         0 => Err(invalid(field, "is needed")),
         length if length > limit => Err(invalid(field, format!("has {length} bytes, at most {limit} fit"))),
+        _ => Ok(()),
+    }
+}
+
+/// [`bytes_within`] for commands of level 4 and later.
+pub(super) fn coded_bytes_within(field: &str, length: usize, limit: usize) -> Verdict {
+    match length {
+        0 => Err(message::required().invalid(field)),
+        length if length > limit => Err(message::too_long(length, limit).invalid(field)),
         _ => Ok(()),
     }
 }
@@ -90,6 +100,7 @@ pub(super) fn unfit(what: String, node: &Node, obstacle: Obstacle) -> Rejection 
         Obstacle::Residency { country, forbidden } => {
             Rejection::DataForbidden { what, node, country, forbidden }
         }
+        Obstacle::NoRoot { root } => message::node_lacks_runtime(node, root).stale(),
         obstacle => stale(format!("node {node} {obstacle}")),
     }
 }

@@ -3,6 +3,7 @@
 use scp_model::{
     EventKind, Name, Subject,
     command::{AdmitNode, CreateDepartment, CreateProject, InitCity, SetOvercommit, SettingsChange},
+    message,
     tenancy::{City, CityRole, Quota},
     units::Overcommit,
 };
@@ -83,10 +84,7 @@ impl Effect for SetOvercommit {
 impl Effect for SettingsChange {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         if let Some((field, value, range)) = self.values().find(|(_, value, range)| !range.contains(value)) {
-            return Err(invalid(
-                field,
-                format!("{value} is not within {} to {}", range.start(), range.end()),
-            ));
+            return Err(message::out_of_range(value, range.start(), range.end()).invalid(field));
         }
         let settings = self.applied_to(change.state.settings, change.now());
         if std::mem::replace(&mut change.state.settings, settings) != settings {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use scp_model::{
     EventKind, ImageId, Kind, Level, Rejection, ResourceKey, Resources, Subject, VmId,
     command::{ControlVm, VmSize},
+    message,
     resource::Spec,
     sandbox::Power,
     vm::{GuestSetup, Vm, VmPhase, VmSpec},
@@ -52,7 +53,7 @@ impl Effect for ControlVm {
             }
             VmAction::SetShutdownTimeout(seconds) => {
                 if seconds.is_some_and(|seconds| !(1..=SHUTDOWN_TIMEOUT_S_MAX).contains(&seconds)) {
-                    return Err(invalid("shutdown_timeout_s", "must be from 1 second to 24 hours"));
+                    return Err(message::shutdown_timeout_out_of_range().invalid("shutdown_timeout_s"));
                 }
                 change.control(vm.id).shutdown_timeout_s = *seconds;
                 Ok(())

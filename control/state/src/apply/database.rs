@@ -32,6 +32,7 @@ use scp_model::{
     },
     fact::{MemberFact, MemberRun},
     holding::Holding,
+    message,
     node::Node,
     resource::Resource,
 };
@@ -136,7 +137,7 @@ impl Effect for ReplacePrimary {
             return Err(stale("no other member has everything"));
         }
         if self.is_planned && status.is_converting() {
-            return Err(stale("its primary is being upgraded"));
+            return Err(message::primary_is_upgrading().stale());
         }
         if self.is_planned && !is_up(&primary) {
             return Err(stale("the primary's node is down"));
@@ -273,10 +274,7 @@ impl Change<'_> {
     /// Nobody takes writes from now on, until another one is chosen.
     pub(super) fn halt(&mut self, id: ResourceId, is_planned: bool) {
         if self.state.storage.databases.get(&id).is_some_and(DatabaseStatus::is_converting) {
-            self.set_upgrade_phase(
-                id,
-                UpgradePhase::Failed("its primary was lost during the conversion".into()),
-            );
+            self.set_upgrade_phase(id, UpgradePhase::Failed(message::upgrade_primary_lost()));
         }
         let (term, since) = (Epoch(self.index), self.now());
         let halted = self.database(id, |status| {

@@ -12,16 +12,13 @@ use scp_model::{
         BACKUP_RETENTION_MS, Database, DatabaseStatus, Durability, Member, MemberPhase,
         upgrade::{FormerVersion, Period, Upgrade, UpgradeOutcome, UpgradePhase},
     },
+    message::{self, Message},
     resource::Spec,
     root::Software,
 };
 
-use super::{
-    Change, Effect, Verdict,
-    check::{clipped, invalid, room_for, stale},
-    database::known,
-};
-use crate::{State, limits::MESSAGE_BYTES_MAX};
+use super::{Change, Effect, Verdict, database::known};
+use crate::State;
 
 /// How long a rehearsed upgrade waits for members that do not run.
 const READY_MS_MAX: u64 = 10 * 60_000;
@@ -55,24 +52,18 @@ impl Effect for StepDatabase {
             }
             DatabaseStep::Cancel => {
                 if !status.upgrade.as_ref().is_some_and(|it| it.phase.can_fail()) {
-                    return Err(invalid(
-                        "cancel",
-                        "no upgrade is in progress, or its conversion is committed",
-                    ));
+                    return Err(message::no_upgrade_to_cancel().invalid("cancel"));
                 }
                 if status.is_converting() && !has_complete_replica(database, status) {
-                    return Err(invalid(
-                        "cancel",
-                        "its conversion has started, and no replica can take over",
-                    ));
+                    return Err(message::cancel_needs_replica().invalid("cancel"));
                 }
-                change.enter_phase(id, UpgradePhase::Failed("it was cancelled".into()));
+                change.enter_phase(id, UpgradePhase::Failed(message::upgrade_cancelled()));
                 Ok(())
             }
             DatabaseStep::Advance => {
                 match state
                     .upgrade_step(id, change.now())
-                    .ok_or_else(|| stale("no step of an upgrade is due"))?
+                    .ok_or_else(|| message::no_upgrade_step_due().stale())?
                 {
                     UpgradeStep::Enter(phase) => change.enter_phase(id, phase),
                     UpgradeStep::Commit(until) => change.commit_conversion(id, until),
@@ -94,12 +85,10 @@ fn check_target(database: &Database, to: &str) -> Verdict {
     let later: Vec<&str> = later.map(|it| it.version).collect();
     let why = match () {
         () if later.contains(&to) => return Ok(()),
-        () if later.is_empty() => {
-            format!("it has {product} {}, which is the newest version", current.version)
-        }
-        () => format!("it has {product} {}, and can be upgraded to {}", current.version, later.join(" or ")),
+        () if later.is_empty() => message::already_newest_version(product, current.version),
+        () => message::upgrade_target_invalid(product, current.version, later.join(", ")),
     };
-    Err(invalid("to", why))
+    Err(why.invalid("to"))
 }
 
 /// The version from before the last upgrade, and its backups.
@@ -107,10 +96,10 @@ fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp
     let is_earlier =
         |version| database.engine.recipe(version).is_some_and(|it| it.suite < database.recipe().suite);
     let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(*version));
-    let (version, period) = former.ok_or_else(|| invalid("revert", "there is no upgrade to revert"))?;
+    let (version, period) = former.ok_or_else(|| message::no_upgrade_to_revert().invalid("revert"))?;
     match period.until.is_some_and(|until| now.since_ms(until) < BACKUP_RETENTION_MS) {
         true => Ok((version.to_owned(), period)),
-        false => Err(invalid("revert", "the backups from before the upgrade have expired")),
+        false => Err(message::revert_backups_expired().invalid("revert")),
     }
 }
 
@@ -121,7 +110,7 @@ impl State {
         let (upgrade, database) = (status.upgrade_in_progress()?, self.spec_of::<Database>(id)?);
         let primary = status.primary.and_then(|node| status.members.get(&node));
         let report = primary.and_then(|it| it.health.upgrade.as_ref()).filter(|it| it.id == upgrade.id);
-        let failed = |why: String| Some(UpgradeStep::Enter(UpgradePhase::Failed(why)));
+        let failed = |why: Message| Some(UpgradeStep::Enter(UpgradePhase::Failed(why)));
         let phase = match (&upgrade.phase, report.map(|it| &it.outcome)) {
             (UpgradePhase::Resyncing, _) => {
                 let is_backed_up = database.period().contains(status.backup.full_at);
@@ -130,9 +119,9 @@ impl State {
             (UpgradePhase::Converting, Some(UpgradeOutcome::Converted(until))) => {
                 return Some(UpgradeStep::Commit(*until));
             }
-            (_, Some(UpgradeOutcome::Failed(why))) => return failed(why.clone()),
+            (_, Some(UpgradeOutcome::Failed(why))) => return failed(message::upgrade_engine_failed(why)),
             _ if self.is_trashed(scp_model::Unit::Member(id).subject()) => {
-                return failed("the database was deleted".into());
+                return failed(message::upgrade_database_deleted());
             }
             (UpgradePhase::Rehearsing, Some(UpgradeOutcome::Rehearsed)) => UpgradePhase::Ready,
             (UpgradePhase::Rehearsing | UpgradePhase::Ready, _)
@@ -143,7 +132,7 @@ impl State {
             }
             (UpgradePhase::Ready, _) if self.all_members_run(status) => UpgradePhase::Converting,
             (UpgradePhase::Ready, _) if now.since_ms(upgrade.since) >= READY_MS_MAX => {
-                return failed("not all of its members were running and in sync".into());
+                return failed(message::upgrade_members_not_ready());
             }
             _ => return None,
         };
@@ -180,17 +169,19 @@ impl Change<'_> {
         let field = if reverts_to.is_some() { "revert" } else { "to" };
         if let Some(running) = status.upgrade_in_progress() {
             let is_same = running.to == to && running.phase.can_fail();
-            let busy = || invalid(field, format!("an upgrade is in progress: scpctl db show {name}"));
+            let busy = || message::upgrade_in_progress(&name).invalid(field);
             return if is_same { Ok(()) } else { Err(busy()) };
         }
         if status.backup.full_at == Timestamp(0) {
-            return Err(invalid(field, format!("it has no backup yet: scpctl db backup {name} --wait")));
+            return Err(message::upgrade_needs_backup(&name).invalid(field));
         }
         // An upgrade is done only when the database takes writes.
         if !self.state.takes_writes(id) && reverts_to.is_none() {
-            return Err(invalid(field, format!("it takes no writes at the moment: scpctl db show {name}")));
+            return Err(message::upgrade_needs_writes(&name).invalid(field));
         }
-        room_for("upgrades of one database", database.former_versions.len(), FORMER_VERSIONS_MAX)?;
+        if database.former_versions.len() >= FORMER_VERSIONS_MAX {
+            return Err(message::too_many_upgrades(FORMER_VERSIONS_MAX).limit_reached());
+        }
         let phase = if reverts_to.is_some() { UpgradePhase::Ready } else { UpgradePhase::Rehearsing };
         let (from, since) = (database.recipe().version.to_owned(), self.now());
         let upgrade = Upgrade { id: Epoch(self.index), from, to, reverts_to, phase, since };
@@ -211,10 +202,6 @@ impl Change<'_> {
     }
 
     pub(super) fn set_upgrade_phase(&mut self, id: ResourceId, phase: UpgradePhase) {
-        let phase = match phase {
-            UpgradePhase::Failed(why) => UpgradePhase::Failed(clipped(&why, MESSAGE_BYTES_MAX)),
-            other => other,
-        };
         let now = self.now();
         self.database(id, |status| {
             let upgrade = status.upgrade.as_mut().expect("a phase changes only during an upgrade");

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use scp_model::{
     Actor, EventKind, Level, NodeId, Rejection, Subject, Unit,
     command::{HoldEvacuation, MarkNodeDown, MarkNodeUp},
+    message,
     node::{Evidence, Liveness, OutageHold, SILENCE_MS_MIN},
 };
 
@@ -65,7 +66,7 @@ impl Effect for HoldEvacuation {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let node = change.state.known_node(self.node)?;
         if node.is_up() && self.duration_ms > 0 {
-            return Err(stale(format!("node {} is up", node.profile.name)));
+            return Err(message::node_is_up(&node.profile.name).stale());
         }
         let hold = OutageHold { since: change.now(), duration_ms: self.duration_ms };
         change.state.nodes.get_mut(&self.node).expect("the node was found above").outage_hold = Some(hold);

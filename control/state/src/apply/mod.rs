@@ -210,7 +210,9 @@ impl State {
         change.advance_erasures();
         if result.is_ok() {
             change.settle_migrations();
-            rerouting.into_iter().for_each(|what| change.tell_projects(&EventKind::Rerouted { what }));
+            if let Some(changes) = rerouting {
+                change.tell_projects(&EventKind::Rerouted { changes });
+            }
         }
         let events = change.events;
         self.forget_deleted(&events);

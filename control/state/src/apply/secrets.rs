@@ -6,10 +6,11 @@ use scp_model::{
     Kind,
     command::SealSecrets,
     directory::EntryKind,
+    message,
     secret::{self, HasSecrets, Replace, SecretHolder},
 };
 
-use super::{Change, Effect, Verdict, check::stale};
+use super::{Change, Effect, Verdict};
 use crate::{State, resources::template_fits};
 
 impl Effect for SealSecrets {
@@ -23,7 +24,7 @@ impl Effect for SealSecrets {
             || !(1..=clear.len()).contains(&self.sealed.len())
             || !clear.iter().zip(&self.sealed).all(fits)
         {
-            return Err(stale("the secrets have changed"));
+            return Err(message::secrets_changed().stale());
         }
         let sealed: BTreeMap<Vec<u8>, &String> =
             clear.iter().map(|it| it.to_vec()).zip(&self.sealed).collect();
@@ -38,6 +39,7 @@ impl Effect for SealSecrets {
 }
 
 fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_>) -> Verdict {
+    let level = state.level;
     match holder {
         SecretHolder::Resource(key) => {
             if let Some(resource) = state.resources.get_mut(key) {
@@ -45,7 +47,7 @@ fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_
             }
             if let Some(status) = state.apps.statuses.get_mut(&key.id).filter(|_| key.kind == Kind::App) {
                 Arc::make_mut(status).replace_secrets(replace);
-                status.releases.values().try_for_each(|release| template_fits(&release.template))?;
+                status.releases.values().try_for_each(|it| template_fits(level, &it.template))?;
             }
         }
         SecretHolder::Vm(id) => {

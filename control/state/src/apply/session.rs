@@ -3,14 +3,12 @@
 use scp_model::{
     EventKind, Level, Rejection, Subject,
     command::{EndSession, SetTotp, UseSecondFactor, UsedCode},
+    message,
     secret::plain_len,
     tenancy::{SecondFactor, TotpSecret},
 };
 
-use super::{
-    Change, Effect, Verdict,
-    check::{at_most, stale},
-};
+use super::{Change, Effect, Verdict};
 use crate::limits::{ENDED_SESSION_MARGIN_MS, ENDED_SESSIONS_MAX};
 
 impl Effect for EndSession {
@@ -35,7 +33,9 @@ impl Effect for SetTotp {
         if self.secret.as_ref().is_some_and(|secret| !TotpSecret::BYTES.contains(&plain_len(&secret.0))) {
             return Err(Rejection::Invalid { field: "secret".into(), why: "has 16 to 64 bytes".into() });
         }
-        at_most("recovery codes", self.recovery_codes.len(), SecondFactor::RECOVERY_CODES)?;
+        if self.recovery_codes.len() > SecondFactor::RECOVERY_CODES {
+            return Err(message::too_many_recovery_codes(SecondFactor::RECOVERY_CODES).limit_reached());
+        }
         let (enabled_at, is_recorded) = (change.now(), change.state.level >= Level::FOURTH);
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         if user.totp == self.secret && user.second_factor.recovery_codes == self.recovery_codes {
@@ -58,7 +58,7 @@ impl Effect for UseSecondFactor {
         let subject = Subject::User(self.user);
         let user = change.state.tenancy.users.get_mut(&self.user).ok_or(Rejection::NotFound { subject })?;
         if user.totp.is_none() || !user.second_factor.accepts(self.code) {
-            return Err(stale("the code was used already"));
+            return Err(message::login_code_used().stale());
         }
         match self.code {
             UsedCode::Step(step) => user.second_factor.last_step = step,

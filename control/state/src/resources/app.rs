@@ -10,6 +10,7 @@ use scp_model::{
     },
     control_character,
     database::Database,
+    message,
     resource::Spec,
     root::{self, Recipe, Software},
     sandbox::Power,
@@ -142,7 +143,7 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
             ));
         }
     }
-    template_fits(asked)?;
+    template_fits(state.level, asked)?;
     let is_variable = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
@@ -164,17 +165,19 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
     mounts(state, asked)
 }
 
-pub(crate) fn template_fits(template: &Template) -> Result<(), Rejection> {
+pub(crate) fn template_fits(level: Level, template: &Template) -> Result<(), Rejection> {
     let bytes = scp_codec::to_payload(template).map_or(usize::MAX, |bytes| bytes.len());
     let sealing: usize = template.secrets().into_iter().map(|it| it.len() - plain_len(it)).sum();
-    let why = match () {
-        () if bytes - sealing > TEMPLATE_BYTES_MAX => format!("{TEMPLATE_BYTES_MAX} bytes"),
-        () if bytes > SEALED_TEMPLATE_BYTES_MAX => {
-            format!("{SEALED_TEMPLATE_BYTES_MAX} bytes when encrypted")
-        }
-        () => return Ok(()),
-    };
-    Err(invalid("env", format!("and the other settings have more than {why}")))
+    // Below level 4 nothing is sealed, and a value that only looks sealed counts in full.
+    let plain_bytes = if level >= Level::FOURTH { bytes - sealing } else { bytes };
+    if plain_bytes > TEMPLATE_BYTES_MAX {
+        let why = format!("and the other settings have more than {TEMPLATE_BYTES_MAX} bytes");
+        return Err(invalid("env", why));
+    }
+    if bytes > SEALED_TEMPLATE_BYTES_MAX {
+        return Err(message::sealed_settings_too_large(SEALED_TEMPLATE_BYTES_MAX).invalid("env"));
+    }
+    Ok(())
 }
 
 fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
@@ -191,14 +194,13 @@ fn program(state: &State, asked: &Program) -> Result<(), Rejection> {
         return Err(invalid("runtime", why));
     }
     if let Some(name) = asked.packages.iter().find(|name| !root::is_package_name(name)) {
-        return Err(invalid("packages", format!("{name:?} is not the name of a Debian package")));
+        return Err(message::not_a_package_name(name.escape_debug()).invalid("packages"));
     }
     if asked.packages.len() > root::PACKAGES_MAX {
-        return Err(Rejection::LimitReached { what: "packages".into(), limit: root::PACKAGES_MAX as u64 });
+        return Err(message::too_many_packages(root::PACKAGES_MAX).limit_reached());
     }
     if !asked.packages.is_empty() && !asked.root_spec().is_some_and(|it| is_built(&it.name)) {
-        let why = "can be added only to a runtime that the city builds from Debian: scpctl app runtime list";
-        return Err(invalid("packages", why));
+        return Err(message::packages_need_built_runtime().invalid("packages"));
     }
     let mut url_paths = asked.static_dirs.keys().filter(|path| *path != "/").chain([&asked.prefix]);
     url_paths
@@ -240,18 +242,16 @@ fn mounts(state: &State, asked: &Template) -> Result<(), Rejection> {
 fn persistence(state: &State, app: ResourceId, asked: &Template) -> Result<(), Rejection> {
     let Some(asked) = &asked.persistence else { return Ok(()) };
     if !state.is_share_in_use(asked.share) {
-        return Err(invalid("persistent_share", "is a volume that is not a share"));
+        return Err(message::not_a_share().invalid("persistent_share"));
     }
     if asked.inherited.len() > MOUNTS_MAX {
-        return Err(Rejection::LimitReached { what: "shared directories".into(), limit: MOUNTS_MAX as u64 });
+        return Err(message::too_many_shared_directories(MOUNTS_MAX).limit_reached());
     }
     asked.inherited.iter().try_for_each(|path| directory("inherited_directories", path))?;
     let has_it = |it: &Template| it.persistence.as_ref().is_some_and(|it| it.share == asked.share);
     let mut others = state.apps().filter(|other| other.resource.id != app);
     match others.find(|other| has_it(&other.spec.template) || other.active_templates().any(has_it)) {
-        Some(other) => {
-            Err(invalid("persistent_share", format!("holds the files of app {}", other.resource.name)))
-        }
+        Some(other) => Err(message::share_taken(&other.resource.name).invalid("persistent_share")),
         None => Ok(()),
     }
 }

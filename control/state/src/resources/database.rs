@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use scp_model::{
     Digest, Kind, Level, Rejection, ResourceId, ResourceKey, Resources,
     database::{Database, Encryption, MEMBERS_MAX, NAMES_MAX, Outside, RESOURCES_MIN},
+    message,
 };
 
 use super::{
@@ -34,7 +35,7 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     names_fit(&asked)?;
     settings_fit(&asked)?;
     if let Some(version) = asked.version.as_ref().filter(|it| asked.engine.recipe(it).is_none()) {
-        return Err(invalid("version", format!("there is no {} {version}", asked.engine.product())));
+        return Err(message::unknown_version(asked.engine.product(), version).invalid("version"));
     }
     encryption_fits(state, before, asked.encryption)?;
     if let Some(before) = before {

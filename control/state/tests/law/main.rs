@@ -8,6 +8,7 @@ mod golden;
 mod hardware;
 mod limits;
 mod properties;
+mod prose;
 mod queries;
 mod residency;
 mod retired_ids;

@@ -169,7 +169,9 @@ impl Served for Database {
             former_versions: self.former_versions.iter().map(former).collect(),
             upgrade: status.upgrade.as_deref().map(upgrade::view),
             awaited_runtime: awaited.map(|it| it.name().to_string()),
-            build_failure: awaited.and_then(|it| state.root_obstacle(&it.into(), resource.created_at)),
+            build_failure: awaited
+                .and_then(|it| state.root_obstacle(&it.into(), resource.created_at))
+                .map(|why| why.english()),
             wanted_members: self.members,
             members: members.collect(),
             primary: status.primary.map(|node| node_reference(state, node)),

@@ -63,5 +63,5 @@ names! { rejection_name, REJECTIONS, Rejection:
     NotInitialised AlreadyInitialised NotFound NameTaken IdTaken QuotaExceeded InUse Invalid StalePlan
     StaleEpoch WrongState TokenUnknown TokenExpired TokenUsed ProtocolTooFar BrakeEngaged Forbidden
     LimitReached DataForbidden DataMisplaced DiskNeeded NoRoom Changed KeyReused
-    Protected ApprovalNeeded
+    Protected ApprovalNeeded Coded
 }

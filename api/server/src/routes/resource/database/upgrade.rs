@@ -40,7 +40,7 @@ pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
         to: upgrade.to.clone(),
         phase: upgrade.phase.word().into(),
         since: upgrade.since.into(),
-        message: if let UpgradePhase::Failed(why) = &upgrade.phase { Some(why.clone()) } else { None },
+        message: if let UpgradePhase::Failed(why) = &upgrade.phase { Some(why.english()) } else { None },
     }
 }
 

@@ -1,0 +1,94 @@
+//! The English template of every [`Message`]. Each entry defines a function that is named after its code.
+//!
+//! A template can be reworded at any time. A released code and the names of its parameters are a stored format, and its entry
+//! stays for the audit logs that contain it.
+
+use super::Message;
+
+pub struct MessageTemplate {
+    pub code: &'static str,
+    pub parameters: &'static [&'static str],
+    /// `{name}` stands for a parameter.
+    pub text: &'static str,
+}
+
+macro_rules! catalogue {
+    ($($code:ident($($name:ident),*) = $text:literal;)*) => {
+        pub const TEMPLATES: &[MessageTemplate] = &[$(
+            MessageTemplate { code: stringify!($code), parameters: &[$(stringify!($name)),*], text: $text }
+        ),*];
+
+        $(pub fn $code($($name: impl std::fmt::Display),*) -> Message {
+            let parameters = [$((stringify!($name).to_owned(), $name.to_string())),*];
+            Message { code: stringify!($code).to_owned(), parameters: parameters.into() }
+        })*
+    };
+}
+
+catalogue! {
+    // Any field.
+    required() = "is needed";
+    too_long(bytes, limit) = "has {bytes} bytes, at most {limit} fit";
+    out_of_range(value, min, max) = "{value} is not within {min} to {max}";
+
+    // Nodes and VMs.
+    node_is_up(node) = "node {node} is up";
+    shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
+
+    // Keys and logins.
+    ca_replaced() = "the CA was replaced meanwhile";
+    secrets_changed() = "the secrets have changed";
+    login_code_used() = "the code was used already";
+    too_many_recovery_codes(limit) = "recovery codes: at most {limit}";
+
+    // Actions that need approval.
+    allow_single_factor() = "allow logins without a second factor";
+    set_mail_relay(relay, sender) = "send all mail through {relay} as {sender}";
+    remove_mail_relay() = "remove the mail relay";
+    set_mirror(manager, url) = "fetch {manager} packages from {url}";
+    remove_mirror(manager) = "fetch {manager} packages from the public registry";
+    set_runtime(runtime, digest) = "run runtime {runtime} from SHA-256 {digest}";
+    change_runtime(runtime) = "change runtime {runtime}";
+    remove_runtime(runtime) = "remove runtime {runtime}";
+
+    // Applications.
+    sealed_settings_too_large(limit) = "and the other settings have more than {limit} bytes when encrypted";
+    not_a_package_name(name) = "\"{name}\" is not the name of a Debian package";
+    too_many_packages(limit) = "packages: at most {limit}";
+    packages_need_built_runtime() =
+        "can be added only to a runtime that the city builds from Debian: scpctl app runtime list";
+    not_a_share() = "is a volume that is not a share";
+    share_taken(app) = "holds the files of app {app}";
+    too_many_shared_directories(limit) = "shared directories: at most {limit}";
+
+    // Runtimes.
+    node_lacks_runtime(node, runtime) = "node {node} has no {runtime} until the city has built that runtime";
+    runtime_build_failed(runtime, error) = "the runtime {runtime} cannot be built: {error}";
+    runtime_lacks_builder(runtime) =
+        "no server that is up can build the runtime {runtime}. As root on a server: apt install mmdebstrap";
+    runtime_missing(runtime, error) =
+        "the runtime {runtime} cannot be built, so not every server can run its services: {error}";
+    runtime_unchecked(runtime, since, error) =
+        "the runtime {runtime} has had no check for security updates since {since}: {error}";
+
+    // Versions and upgrades of databases.
+    unknown_version(product, version) = "there is no {product} {version}";
+    already_newest_version(product, version) = "it has {product} {version}, which is the newest version";
+    upgrade_target_invalid(product, version, targets) =
+        "it has {product} {version}, and can be upgraded to {targets}";
+    upgrade_in_progress(database) = "an upgrade is in progress: scpctl db show {database}";
+    upgrade_needs_backup(database) = "it has no backup yet: scpctl db backup {database} --wait";
+    upgrade_needs_writes(database) = "it takes no writes at the moment: scpctl db show {database}";
+    too_many_upgrades(limit) = "upgrades of one database: at most {limit}";
+    no_upgrade_step_due() = "no step of an upgrade is due";
+    no_upgrade_to_cancel() = "no upgrade is in progress, or its conversion is committed";
+    cancel_needs_replica() = "its conversion has started, and no replica can take over";
+    no_upgrade_to_revert() = "there is no upgrade to revert";
+    revert_backups_expired() = "the backups from before the upgrade have expired";
+    primary_is_upgrading() = "its primary is being upgraded";
+    upgrade_cancelled() = "it was cancelled";
+    upgrade_engine_failed(error) = "{error}";
+    upgrade_database_deleted() = "the database was deleted";
+    upgrade_members_not_ready() = "not all of its members were running and in sync";
+    upgrade_primary_lost() = "its primary was lost during the conversion";
+}

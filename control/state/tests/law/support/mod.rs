@@ -3,6 +3,7 @@
 
 mod approvals;
 mod apps;
+mod concise;
 pub mod coverage;
 mod images;
 mod keys;
@@ -27,6 +28,8 @@ use scp_model::{
 };
 use scp_state::{State, invariants, node_id_of};
 use sha2::{Digest as _, Sha256};
+
+use self::concise::concise;
 
 /// A line of a script: a verb, what it is about, and settings.
 pub struct Line<'a> {
@@ -247,7 +250,7 @@ impl World {
                 Some(_) => "",
                 None => " (operators)",
             };
-            out += &format!("  #{} {}: {:?}{shown}\n", event.sequence, event.subject, event.kind);
+            out += &format!("  #{} {}: {}{shown}\n", event.sequence, event.subject, concise(&event.kind));
         }
         self.short(out)
     }
@@ -352,7 +355,8 @@ impl World {
             out += &format!("image {} {:?}\n", image.name, image.replicas);
         }
         for resource in self.state.resources.values() {
-            out += &format!("{} {}: {:?}\n", resource.spec.kind().word(), resource.name, resource.spec);
+            let (kind, spec) = (resource.spec.kind().word(), concise(&resource.spec));
+            out += &format!("{kind} {}: {spec}\n", resource.name);
         }
         for (project, usage) in &self.state.derived.usage {
             let size = usage.resources;

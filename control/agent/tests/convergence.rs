@@ -117,18 +117,7 @@ fn orphan() -> Orphan {
 
 /// An instance of ours of which the state knows nothing.
 fn stranger() -> Instance {
-    let fact = VmFact {
-        vm: VmId::from_u128(666),
-        epoch: Epoch(2),
-        generation: 1,
-        reboots: 0,
-        run: RunState::Running,
-        started_at: None,
-        was_forced: false,
-        is_held: false,
-        cpu: None,
-        is_migrated: false,
-    };
+    let fact = VmFact::new(VmId::from_u128(666), Epoch(2), 1, RunState::Running);
     Instance { fact, image: None, starts: 1 }
 }
 

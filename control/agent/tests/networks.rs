@@ -37,14 +37,7 @@ fn town() -> Town {
     town.lead(Command::BindVm(BindVm { vm: WEB, node: town.node("n1"), basis })).expect("a place");
 
     let external = ResourceId::from_u128(1);
-    let network = ExternalNetwork {
-        range: "192.0.2.0/29".parse().expect("a range"),
-        excluded: [].into(),
-        gateway: None,
-        interface: None,
-        vlan: None,
-        reaches_servers: false,
-    };
+    let network = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     make(&mut town, external, None, Spec::ExternalNetwork(network));
     let port = town.state.ports_of(WEB).next().expect("it is connected").0.id;
     let forward = PortForward { protocol: ForwardProtocol::Tcp, number: 2222, port, to_number: 22 };

@@ -37,19 +37,7 @@ fn town() -> Town {
     let attachments = VmAttachments { network: VmNetwork::default(), disk: VmDisk::Volume { replicas: 1 } };
     let create = CreateVm { id: WEB, spec, volumes: Vec::new(), attachments: Some(attachments) };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
-    let spec = Spec::Volume(Volume {
-        size_mib: 2048,
-        replicas: 1,
-        image: None,
-        vm: Some(WEB),
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share: None,
-        is_encrypted: false,
-        flattening: Default::default(),
-    });
+    let spec = Spec::Volume(Volume { vm: Some(WEB), ..Volume::new(2048, 1) });
     let project = Some(other.spec.project);
     let create = CreateResource { id: DATA, name: town::name("data"), project, spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
@@ -65,18 +53,7 @@ fn epoch(town: &Town, vm: VmId) -> Epoch {
 }
 
 fn guest(town: &Town, vm: VmId, epoch: Epoch, generation: u64) -> VmFact {
-    VmFact {
-        vm,
-        epoch,
-        generation,
-        reboots: 0,
-        run: RunState::Running,
-        started_at: Some(town.now),
-        was_forced: false,
-        is_held: false,
-        cpu: None,
-        is_migrated: false,
-    }
+    VmFact { started_at: Some(town.now), ..VmFact::new(vm, epoch, generation, RunState::Running) }
 }
 
 /// Everything as the state wants it, but for `other`: its guest was last told of that generation.

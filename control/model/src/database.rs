@@ -251,6 +251,31 @@ pub struct Activity {
 }
 
 impl Database {
+    /// A database with synchronous replication and no optional setting.
+    pub fn new(engine: Engine, members: u8, resources: Resources, secret: Digest) -> Self {
+        Self {
+            engine,
+            members,
+            resources,
+            durability: Durability::Replicated,
+            network: None,
+            addresses: BTreeSet::new(),
+            users: BTreeMap::new(),
+            schemas: BTreeSet::new(),
+            extensions: BTreeSet::new(),
+            restarts: 0,
+            outside: None,
+            secret,
+            full_after: Timestamp(0),
+            from: None,
+            locale: None,
+            settings: Default::default(),
+            encryption: Encryption::Off,
+            version: None,
+            former_versions: Vec::new(),
+        }
+    }
+
     /// Whether transactions may be safe when the primary alone has them.
     pub fn may_be_alone(&self) -> bool {
         self.members == 1 || self.durability != Durability::Replicated
@@ -359,6 +384,26 @@ pub struct Member {
     /// Where on its node; none: on the system disk.
     #[serde(default, with = "Since::<3>")]
     pub disk: Option<crate::DiskId>,
+}
+
+impl Member {
+    /// A member that starts, and is not confirmed.
+    pub fn new(epoch: Epoch, since: Timestamp) -> Self {
+        Self {
+            epoch,
+            is_confirmed: false,
+            is_leaving: false,
+            position: None,
+            phase: MemberPhase::Starting,
+            since,
+            message: None,
+            sequence: 0,
+            health: MemberHealth::default(),
+            oom_killed_at: None,
+            is_encrypted: false,
+            disk: None,
+        }
+    }
 }
 
 /// What a member measures every few seconds. The values of a healthy member are constant, so they cause no reports.

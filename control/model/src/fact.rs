@@ -196,6 +196,24 @@ pub struct VmFact {
     pub is_migrated: bool,
 }
 
+impl VmFact {
+    /// A guest that was never rebooted, held or migrated.
+    pub fn new(vm: VmId, epoch: Epoch, generation: u64, run: RunState) -> Self {
+        Self {
+            vm,
+            epoch,
+            generation,
+            reboots: 0,
+            run,
+            started_at: None,
+            was_forced: false,
+            is_held: false,
+            cpu: None,
+            is_migrated: false,
+        }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum RunState {
     Running,

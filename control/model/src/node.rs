@@ -149,6 +149,27 @@ pub struct Node {
 }
 
 impl Node {
+    /// A node that has just joined, and has reported nothing yet.
+    pub fn new(id: NodeId, public_key: PublicKey, profile: NodeProfile, joined_at: Timestamp) -> Self {
+        Self {
+            id,
+            public_key,
+            profile,
+            liveness: Liveness::Up,
+            schedulable: true,
+            draining: false,
+            joined_at,
+            orphans: Vec::new(),
+            interfaces: BTreeSet::new(),
+            app_support: Default::default(),
+            tunnels: None,
+            processor: None,
+            keeps_data: false,
+            outage_hold: None,
+            uplinks: Uplinks::default(),
+        }
+    }
+
     pub fn wireguard_key(&self) -> Option<WireGuardKey> {
         self.tunnels.as_ref()?.key
     }

@@ -81,6 +81,36 @@ pub struct GuestSetup {
 }
 
 impl VmSpec {
+    /// A running VM with no optional setting.
+    pub fn new(
+        name: Name,
+        project: ProjectId,
+        flavor: Name,
+        resources: Resources,
+        image: ImageId,
+        mac: [u8; 6],
+    ) -> Self {
+        Self {
+            name,
+            project,
+            flavor,
+            resources,
+            image,
+            ssh_keys: Vec::new(),
+            user_data: Vec::new(),
+            mac,
+            zone: None,
+            anti_affinity: None,
+            restart: RestartPolicy::OnFailure,
+            power: Power::Running,
+            reboots: 0,
+            affinity: None,
+            setup: GuestSetup::default(),
+            hardware: Hardware::default(),
+            has_blank_disk: false,
+        }
+    }
+
     /// The image that its disk began as.
     pub fn base_image(&self) -> Option<ImageId> {
         (!self.has_blank_disk).then_some(self.image)
@@ -165,6 +195,21 @@ pub(crate) mod shared {
 }
 
 impl Vm {
+    /// A VM that is not placed yet.
+    pub fn new(id: VmId, spec: Arc<VmSpec>, status: VmStatus, created_at: Timestamp) -> Self {
+        Self {
+            id,
+            spec,
+            generation: 1,
+            placement: None,
+            status,
+            created_at,
+            is_protected: false,
+            goes_to_trash: false,
+            control: VmControl::default(),
+        }
+    }
+
     pub fn is_deleting(&self) -> bool {
         self.status.phase == VmPhase::Deleting
     }

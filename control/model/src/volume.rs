@@ -81,6 +81,23 @@ pub struct Share {
 }
 
 impl Volume {
+    /// An empty, unattached volume.
+    pub fn new(size_mib: u64, replicas: u8) -> Self {
+        Self {
+            size_mib,
+            replicas,
+            image: None,
+            vm: None,
+            is_root: false,
+            reverts: 0,
+            share: None,
+            is_encrypted: false,
+            checks: 0,
+            limits: IoLimits::default(),
+            flattening: Flattening::Off,
+        }
+    }
+
     /// The image that its replicas may need.
     pub fn base_image(&self) -> Option<ImageId> {
         self.image.filter(|_| self.flattening != Flattening::Done)

@@ -77,40 +77,15 @@ fn names_are_checked_wherever_they_come_from() {
 
 #[test]
 fn a_shared_spec_is_written_as_a_plain_one() {
-    let spec = VmSpec {
-        name: "web".parse().expect("a name"),
-        project: Default::default(),
-        flavor: "small".parse().expect("a name"),
-        resources: Resources { vcpus: 1, memory_mib: 512, disk_mib: 2048 },
-        image: Default::default(),
-        ssh_keys: vec![],
-        user_data: vec![1, 2, 3],
-        mac: [2; 6],
-        zone: None,
-        anti_affinity: None,
-        affinity: None,
-        setup: Default::default(),
-        hardware: Default::default(),
-        has_blank_disk: false,
-        restart: Default::default(),
-        power: scp_model::sandbox::Power::Running,
-        reboots: 0,
-    };
+    let resources = Resources { vcpus: 1, memory_mib: 512, disk_mib: 2048 };
+    let name: Name = "web".parse().expect("a name");
+    let plain = VmSpec::new(name.clone(), Default::default(), name, resources, Default::default(), [2; 6]);
+    let spec = VmSpec { user_data: vec![1, 2, 3], ..plain };
     let since = Timestamp(1);
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };
     let id = VmId::from_u128(1);
-    let vm = Vm {
-        id,
-        spec: spec.clone().into(),
-        generation: 1,
-        placement: None,
-        status,
-        created_at: since,
-        is_protected: false,
-        goes_to_trash: false,
-        control: Default::default(),
-    };
+    let vm = Vm::new(id, spec.clone().into(), status, since);
     let json = serde_json::to_value(&vm).expect("a VM is written");
     assert_eq!(json["spec"], serde_json::to_value(&spec).expect("a spec is written"));
     assert_eq!(serde_json::from_value::<Vm>(json).expect("a VM is read"), vm);

@@ -33,19 +33,7 @@ fn city(names: &[&str]) -> Town {
         let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None), san: None };
         town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
     }
-    let spec = Spec::Volume(Volume {
-        size_mib: 1000,
-        replicas: 2,
-        image: None,
-        vm: None,
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share: None,
-        is_encrypted: false,
-        flattening: Default::default(),
-    });
+    let spec = Spec::Volume(Volume::new(1000, 2));
     let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
     settle(&mut town);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Actor, Command, Digest, NodeId, PublicKey, Report, ResourceId, Resources, Timestamp,
     command::{ChangeResource, CreateResource, DealSecret, SetRecoveryKey},
-    database::{Backup, Database, Durability, Encryption, Engine, MemberHealth, Position},
+    database::{Backup, Database, Encryption, Engine, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     keys::{Dealing, Wrapped},
     op::Role,
@@ -45,25 +45,13 @@ fn city() -> Town {
 
 fn database(encryption: Encryption) -> Spec {
     Spec::Database(Database {
-        engine: Engine::Postgres,
-        members: 3,
-        resources: Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
-        durability: Durability::Replicated,
-        network: None,
-        addresses: BTreeSet::new(),
-        users: BTreeMap::new(),
-        schemas: BTreeSet::new(),
-        extensions: BTreeSet::new(),
-        secret: Digest([7; 32]),
-        restarts: 0,
-        outside: None,
-        full_after: Timestamp(0),
-        from: None,
-        locale: None,
-        settings: BTreeMap::new(),
         encryption,
-        former_versions: Vec::new(),
-        version: None,
+        ..Database::new(
+            Engine::Postgres,
+            3,
+            Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
+            Digest([7; 32]),
+        )
     })
 }
 

@@ -118,19 +118,7 @@ fn filled() -> Town {
         });
     }
     for (id, replicas) in [(1, 2), (2, 3)] {
-        let volume = Volume {
-            size_mib: 1000,
-            replicas,
-            image: None,
-            vm: None,
-            is_root: false,
-            reverts: 0,
-            checks: 0,
-            limits: Default::default(),
-            share: None,
-            is_encrypted: false,
-            flattening: Default::default(),
-        };
+        let volume = Volume::new(1000, replicas);
         let create = CreateResource {
             id: ResourceId::from_u128(id),
             name: town::name(&format!("volume{id}")),

@@ -3,12 +3,12 @@
 #[path = "town/mod.rs"]
 mod town;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use scp_model::{
     Command, Digest, Kind, NodeId, Report, ResourceId, ResourceKey, Resources, Timestamp,
     command::{CreateResource, DrainNode},
-    database::{Backup, Database, Durability, Engine, MemberHealth, Position},
+    database::{Backup, Database, Engine, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     op::Role,
     resource::Spec,
@@ -72,27 +72,12 @@ fn serving() -> (Town, NodeId, [NodeId; 2]) {
     for name in ["n1", "n2", "n3"] {
         town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
     }
-    let spec = Spec::Database(Database {
-        engine: Engine::Postgres,
-        members: 3,
-        resources: Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
-        durability: Durability::Replicated,
-        network: None,
-        addresses: BTreeSet::new(),
-        users: BTreeMap::new(),
-        schemas: BTreeSet::new(),
-        extensions: BTreeSet::new(),
-        secret: Digest([7; 32]),
-        restarts: 0,
-        outside: None,
-        full_after: Timestamp(0),
-        from: None,
-        locale: None,
-        settings: BTreeMap::new(),
-        encryption: Default::default(),
-        former_versions: Vec::new(),
-        version: None,
-    });
+    let spec = Spec::Database(Database::new(
+        Engine::Postgres,
+        3,
+        Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
+        Digest([7; 32]),
+    ));
     let create = CreateResource { id: SHOP, name: town::name("shop"), project: Some(PROJECT), spec };
     town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
     for _ in 0..10 {

@@ -3,12 +3,12 @@
 #[path = "town/mod.rs"]
 mod town;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use scp_model::{
     Command, Digest, DiskId, Epoch, Kind, Report, ResourceId, ResourceKey, Resources, Subject, Timestamp,
     command::{AddDisk, ChangeResource, CreateResource, DrainNode, MoveToTrash, RemoveDisk},
-    database::{Backup, Database, DatabaseStatus, Durability, Engine, Position},
+    database::{Backup, Database, DatabaseStatus, Engine, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
     op::{Acks, Role},
@@ -32,43 +32,16 @@ fn city(names: &[&str]) -> Town {
 }
 
 fn volume(size_mib: u64) -> Spec {
-    Spec::Volume(Volume {
-        size_mib,
-        replicas: 1,
-        image: None,
-        vm: None,
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share: None,
-        is_encrypted: false,
-        flattening: Default::default(),
-    })
+    Spec::Volume(Volume::new(size_mib, 1))
 }
 
 fn database(memory_mib: u64) -> Spec {
-    Spec::Database(Database {
-        engine: Engine::Postgres,
-        members: 1,
-        resources: Resources { vcpus: 1, memory_mib, disk_mib: 1024 },
-        durability: Durability::Replicated,
-        network: None,
-        addresses: BTreeSet::new(),
-        users: BTreeMap::new(),
-        schemas: BTreeSet::new(),
-        extensions: BTreeSet::new(),
-        secret: Digest([7; 32]),
-        restarts: 0,
-        outside: None,
-        full_after: Timestamp(0),
-        locale: None,
-        encryption: Default::default(),
-        settings: Default::default(),
-        from: None,
-        former_versions: Vec::new(),
-        version: None,
-    })
+    Spec::Database(Database::new(
+        Engine::Postgres,
+        1,
+        Resources { vcpus: 1, memory_mib, disk_mib: 1024 },
+        Digest([7; 32]),
+    ))
 }
 
 fn create(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {

@@ -1,10 +1,10 @@
 //! How many applications of the default size fit on small servers.
 
 use scp_model::{
-    Command, Digest, Report, ResourceId, Resources, Timestamp,
+    Command, Digest, Report, ResourceId, Resources,
     app::{DATABASE_MEMORY_MIB, MEMORY_MIB},
     command::{SetQuota, UpdateNode},
-    database::{Database, Durability, Engine},
+    database::{Database, Engine},
     node::{NodeProfile, default_reserved_memory_mib},
     resource::Spec,
     tenancy::Quota,
@@ -14,28 +14,8 @@ use scp_state::apps::BUILD_MEMORY_MIB;
 use crate::{city::City, town::PROJECT};
 
 fn database() -> Spec {
-    let (addresses, users, schemas, extensions, settings, encryption) = Default::default();
-    Spec::Database(Database {
-        engine: Engine::Mysql,
-        members: 3,
-        resources: Resources { vcpus: 1, memory_mib: DATABASE_MEMORY_MIB, disk_mib: 2048 },
-        durability: Durability::Replicated,
-        network: None,
-        addresses,
-        users,
-        schemas,
-        extensions,
-        secret: Digest([7; 32]),
-        restarts: 0,
-        outside: None,
-        full_after: Timestamp(0),
-        from: None,
-        locale: None,
-        settings,
-        encryption,
-        former_versions: Vec::new(),
-        version: None,
-    })
+    let resources = Resources { vcpus: 1, memory_mib: DATABASE_MEMORY_MIB, disk_mib: 2048 };
+    Spec::Database(Database::new(Engine::Mysql, 3, resources, Digest([7; 32])))
 }
 
 #[test]

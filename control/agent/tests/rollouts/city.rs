@@ -6,7 +6,7 @@ use scp_agent::{Agent, Standing};
 use scp_model::{
     Actor, Command, Fact, ImageId, Kind, NodeId, Op, ResourceId, ResourceKey, Timestamp, Unit,
     app::{
-        App, InstanceKey, Program, Scale, Template,
+        App, InstanceKey, Template,
         order::{EnsureInstance, InstanceRun},
         status::{AppStatus, ReleasePhase},
     },
@@ -15,8 +15,6 @@ use scp_model::{
     image::Visibility,
     op::OpSubject,
     resource::Spec,
-    sandbox::Power,
-    site::Site,
 };
 use scp_scheduler::View;
 
@@ -66,31 +64,7 @@ impl City {
     }
 
     pub fn create(&mut self, change: impl FnOnce(&mut App)) {
-        let (env, databases, mounts, cron) = Default::default();
-        let (package, program) = (self.upload(), Program::default());
-        let template = Template {
-            package,
-            program,
-            env,
-            memory_mib: 512,
-            vcpus: 1,
-            databases,
-            mounts,
-            restarts: 0,
-            origin: None,
-            persistence: None,
-        };
-        let (scale, site) = (Scale::default(), Site::default());
-        let mut app = App {
-            template,
-            scale,
-            power: Power::Running,
-            site,
-            network: None,
-            groups: None,
-            cron,
-            publication: None,
-        };
+        let mut app = App::new(Template::new(self.upload(), 512));
         change(&mut app);
         self.add(SHOP, "shop", Spec::App(app));
         self.settle();

@@ -32,20 +32,7 @@ fn drain(city: &mut City, name: &str) {
 }
 
 pub fn share() -> Volume {
-    let share = Some(Share::default());
-    Volume {
-        size_mib: 64,
-        replicas: 3,
-        image: None,
-        vm: None,
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share,
-        is_encrypted: false,
-        flattening: Default::default(),
-    }
+    Volume { share: Some(Share::default()), ..Volume::new(64, 3) }
 }
 
 fn three() -> City {
@@ -160,29 +147,9 @@ fn another_node_takes_a_share_over_with_a_higher_epoch() {
 #[test]
 fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_over() {
     let (mut city, id) = (City::of(&["n1", "n2", "n3"]), ResourceId::from_u128(9));
-    let (range, excluded) = ("192.0.2.0/29".parse().expect("a range"), [].into());
-    let external = ExternalNetwork {
-        range,
-        excluded,
-        gateway: None,
-        interface: None,
-        vlan: None,
-        reaches_servers: false,
-    };
+    let external = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     city.add(ResourceId::from_u128(8), "public", Spec::ExternalNetwork(external));
-    let volume = Volume {
-        size_mib: 64,
-        replicas: 3,
-        image: None,
-        vm: None,
-        is_root: false,
-        reverts: 0,
-        checks: 0,
-        limits: Default::default(),
-        share: None,
-        is_encrypted: false,
-        flattening: Default::default(),
-    };
+    let volume = Volume::new(64, 3);
     city.add(id, "archive", Spec::Volume(volume));
     let allow = ["198.51.100.7/32".parse().expect("a range")];
     city.add(id, "archive", Spec::IscsiExport(IscsiExport::new(id, allow.into())));
@@ -215,15 +182,7 @@ fn only_the_server_of_an_exported_volume_has_its_portal_and_another_node_takes_o
 fn the_routers_address_leaves_a_lost_or_drained_node_and_does_not_move_back() {
     let mut city = City::with_shop(|_| {});
     assert_eq!(city.town.state.apps.router_node, None);
-    let (range, excluded) = ("192.0.2.0/29".parse().expect("a range"), [].into());
-    let external = ExternalNetwork {
-        range,
-        excluded,
-        gateway: None,
-        interface: None,
-        vlan: None,
-        reaches_servers: false,
-    };
+    let external = ExternalNetwork::new("192.0.2.0/29".parse().expect("a range"));
     city.add(ResourceId::from_u128(9), "public", Spec::ExternalNetwork(external));
     city.settle();
     let place = |city: &City| name_of(city, city.town.state.apps.router_node);

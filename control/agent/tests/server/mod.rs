@@ -92,18 +92,7 @@ impl Server {
         }
         let now = self.now;
         let instance = self.vms.entry(order.vm).or_insert_with(|| Instance {
-            fact: VmFact {
-                vm: order.vm,
-                epoch: order.epoch,
-                generation: 0,
-                reboots: 0,
-                run: RunState::Stopped,
-                started_at: None,
-                was_forced: false,
-                is_held: false,
-                cpu: None,
-                is_migrated: false,
-            },
+            fact: VmFact::new(order.vm, order.epoch, 0, RunState::Stopped),
             image: Some(disk.image),
             starts: 0,
         });

@@ -69,6 +69,22 @@ pub struct App {
     pub publication: Option<Box<publication::Publication>>,
 }
 
+impl App {
+    /// A running application with no optional setting.
+    pub fn new(template: Template) -> Self {
+        Self {
+            template,
+            scale: Scale::default(),
+            power: Power::Running,
+            site: Site::default(),
+            network: None,
+            groups: None,
+            cron: BTreeMap::new(),
+            publication: None,
+        }
+    }
+}
+
 /// What a release is made of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
@@ -92,6 +108,22 @@ pub struct Template {
 }
 
 impl Template {
+    /// A template with one vCPU and no optional setting.
+    pub fn new(package: ImageId, memory_mib: u64) -> Self {
+        Self {
+            package,
+            program: Program::default(),
+            env: BTreeMap::new(),
+            memory_mib,
+            vcpus: 1,
+            databases: BTreeMap::new(),
+            mounts: Vec::new(),
+            restarts: 0,
+            origin: None,
+            persistence: None,
+        }
+    }
+
     /// The shares that its instances use. One may occur more than once.
     pub fn shares(&self) -> impl Iterator<Item = ResourceId> {
         self.persistence.iter().map(|it| it.share).chain(self.mounts.iter().map(|it| it.share))

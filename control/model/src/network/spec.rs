@@ -30,6 +30,20 @@ pub struct ExternalNetwork {
     pub reaches_servers: bool,
 }
 
+impl ExternalNetwork {
+    /// A range with no optional setting.
+    pub fn new(range: IpRange) -> Self {
+        Self {
+            range,
+            excluded: BTreeSet::new(),
+            gateway: None,
+            interface: None,
+            vlan: None,
+            reaches_servers: false,
+        }
+    }
+}
+
 /// A broadcast domain of one project, on as many nodes as its ports.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Network {

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use scp_model::{
     Name, NodeId, ProjectId, Timestamp, VmId,
     image::{Image, ReplicaStatus},
-    node::{Compute, Liveness, Node, NodeProfile},
-    sandbox::{Power, RestartPolicy},
+    node::{Compute, Node, NodeProfile},
+    sandbox::RestartPolicy,
     vm::{VmPhase, VmSpec, VmStatus},
 };
 use scp_state::State;
@@ -79,26 +79,7 @@ fn a_node(id: NodeId, server: &Server) -> Node {
         reserved: Resources::default(),
         compute: if id.0.is_multiple_of(4) { Compute::Tcg } else { Compute::Kvm },
     };
-    let (liveness, joined_at) = (Liveness::Up, Timestamp(0));
-    let (schedulable, draining, orphans) = (server.schedulable, false, Vec::new());
-    let public_key = Default::default();
-    Node {
-        id,
-        public_key,
-        profile,
-        liveness,
-        schedulable,
-        draining,
-        joined_at,
-        orphans,
-        interfaces: Default::default(),
-        app_support: Default::default(),
-        processor: None,
-        keeps_data: false,
-        outage_hold: None,
-        tunnels: None,
-        uplinks: Default::default(),
-    }
+    Node { schedulable: server.schedulable, ..Node::new(id, Default::default(), profile, Timestamp(0)) }
 }
 
 fn a_city(servers: &[Server]) -> State {
@@ -143,40 +124,19 @@ fn a_city(servers: &[Server]) -> State {
 
 fn a_vm(number: usize, ask: &Ask) -> Vm {
     let (vcpus, memory_mib, disk_mib) = ask.needs;
+    let resources = Resources { vcpus, memory_mib, disk_mib };
+    let image = scp_model::ImageId::from_u128(u128::from(!ask.image));
     let spec = VmSpec {
-        name: name(0),
-        project: ProjectId::from_u128(1),
-        flavor: name(0),
-        resources: Resources { vcpus, memory_mib, disk_mib },
-        image: scp_model::ImageId::from_u128(u128::from(!ask.image)),
-        ssh_keys: Vec::new(),
-        user_data: Vec::new(),
-        mac: [2; 6],
         zone: ask.zone.map(name),
         anti_affinity: ask.group.map(name),
-        affinity: None,
-        setup: Default::default(),
-        hardware: Default::default(),
-        has_blank_disk: false,
         restart: RestartPolicy::Always,
-        power: Power::Running,
-        reboots: 0,
+        ..VmSpec::new(name(0), ProjectId::from_u128(1), name(0), resources, image, [2; 6])
     };
     let since = Timestamp(0);
     let status =
         VmStatus { phase: VmPhase::Pending, since, observed_generation: 0, message: None, failures: 0 };
     let id = VmId::from_u128(number as u128);
-    Vm {
-        id,
-        spec: Arc::new(spec),
-        generation: 1,
-        placement: None,
-        status,
-        created_at: since,
-        is_protected: false,
-        goes_to_trash: false,
-        control: Default::default(),
-    }
+    Vm::new(id, Arc::new(spec), status, since)
 }
 
 /// Every node is looked at.

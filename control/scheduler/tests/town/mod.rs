@@ -168,24 +168,14 @@ impl Town {
         let id = VmId::from_u128(number);
         self.vms.insert(shape.name.into(), id);
         let mac_tail = u32::try_from(number).expect("few VMs").to_be_bytes();
+        let mac = [2, 0, mac_tail[0], mac_tail[1], mac_tail[2], mac_tail[3]];
+        let image = self.image_id(shape.image);
         let spec = VmSpec {
-            name: name(shape.name),
-            project: PROJECT,
-            flavor: name("custom"),
-            resources: shape.resources,
-            image: self.image_id(shape.image),
-            ssh_keys: Vec::new(),
-            user_data: Vec::new(),
-            mac: [2, 0, mac_tail[0], mac_tail[1], mac_tail[2], mac_tail[3]],
             zone: shape.zone.map(name),
             anti_affinity: shape.group.map(name),
-            affinity: None,
-            setup: Default::default(),
-            hardware: Default::default(),
-            has_blank_disk: false,
             restart: shape.restart,
             power: shape.power,
-            reboots: 0,
+            ..VmSpec::new(name(shape.name), PROJECT, name("custom"), shape.resources, image, mac)
         };
         self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })))
             .expect("the VM is created");

@@ -7,7 +7,7 @@ use scp_model::{
     EventKind, Level, NodeId, PROTOCOL_DISTANCE_MAX, PublicKey, Rejection, Resources, Subject,
     command::AdmitNode,
     holding::Holding,
-    node::{Compute, Liveness, Node, NodeProfile},
+    node::{Compute, Node, NodeProfile},
 };
 
 use super::{
@@ -72,23 +72,7 @@ pub(super) fn enrol(change: &mut Change<'_>, id: NodeId, key: PublicKey, profile
     profile_is_acceptable(change.state, id, profile)?;
     room_for("nodes", change.state.nodes.len(), NODES_MAX)?;
 
-    let node = Node {
-        id,
-        public_key: key,
-        profile: profile.clone(),
-        liveness: Liveness::Up,
-        schedulable: true,
-        draining: false,
-        joined_at: change.now(),
-        orphans: Vec::new(),
-        interfaces: Default::default(),
-        app_support: Default::default(),
-        processor: None,
-        keeps_data: false,
-        outage_hold: None,
-        tunnels: None,
-        uplinks: Default::default(),
-    };
+    let node = Node::new(id, key, profile.clone(), change.now());
     let name = profile.name.clone();
     change.state.derived.names.insert((NameScope::Nodes, name.clone()), Subject::Node(id));
     change.state.derived.allocated.insert(id, Resources::default());

@@ -134,17 +134,11 @@ impl Change<'_> {
         let usage = self.state.derived.usage.get_mut(&spec.project).expect("a project has its usage");
         usage.resources.disk_mib -= size_mib;
         let volume = Volume {
-            size_mib,
-            replicas,
             image: spec.base_image(),
             vm: Some(id),
             is_root: true,
-            reverts: 0,
-            checks: 0,
-            limits: Default::default(),
-            share: None,
             is_encrypted: self.state.keys.is_enabled(),
-            flattening: Default::default(),
+            ..Volume::new(size_mib, replicas)
         };
         self.make(root_volume_id(id), spec.project, &spec.name, Spec::Volume(volume), Some(id))
     }

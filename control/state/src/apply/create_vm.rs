@@ -192,17 +192,7 @@ pub(super) fn insert(change: &mut Change<'_>, id: VmId, spec: &VmSpec) {
     usage.vms += 1;
     usage.resources = usage.resources.plus(spec.resources);
     let spec = Arc::new(spec.clone());
-    let vm = Vm {
-        id,
-        spec,
-        generation: 1,
-        placement: None,
-        status,
-        created_at: now,
-        is_protected: false,
-        goes_to_trash: false,
-        control: Default::default(),
-    };
+    let vm = Vm::new(id, spec, status, now);
     state.derived.pending.insert((now, id));
     state.compute.vms.insert(id, vm);
 }

@@ -197,17 +197,8 @@ impl Change<'_> {
         let disk = disk.filter(|_| self.state.level >= Level::THIRD);
         let member = Member {
             disk,
-            epoch,
-            is_confirmed: false,
-            is_leaving: false,
-            position: None,
-            phase: MemberPhase::Starting,
-            since,
-            message: None,
-            sequence: 0,
-            health: MemberHealth::default(),
-            oom_killed_at: None,
             is_encrypted: self.state.spec_of::<Database>(id).is_some_and(|it| it.encryption.is_on()),
+            ..Member::new(epoch, since)
         };
         let is_first = self.database(id, |status| {
             let is_first = status.members.is_empty();

@@ -207,27 +207,23 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         directory: String::new(),
     });
     let env = list(line, "env").into_iter().filter_map(|it| it.split_once(':'));
+    let package = archive(world, line.setting("package").unwrap_or("v1"));
     let template = Template {
-        package: archive(world, line.setting("package").unwrap_or("v1")),
         program,
         env: env.map(|(name, value)| (name.into(), text(value))).collect(),
-        memory_mib: line.number("memory").unwrap_or(128),
-        vcpus: 1,
         databases: binding.map(|binding| (Engine::Postgres, binding)).into_iter().collect(),
         mounts: mount.into_iter().collect(),
-        restarts: 0,
-        origin: None,
         persistence: line.setting("persistent").map(|share| Persistence {
             share: id(world, Kind::Volume, share),
             access: FileAccess::Local,
             conflicts: Conflicts::Keep,
             inherited: ["uploads".to_owned()].into(),
         }),
+        ..Template::new(package, line.number("memory").unwrap_or(128))
     };
     let job =
         CronJob { schedule: text(line.setting("schedule").unwrap_or("0_3_1_1_1")), command: "true".into() };
     App {
-        template,
         scale: Scale {
             min: line.setting("min").map_or(2, number),
             max: line.setting("max").map_or(2, number),
@@ -235,9 +231,8 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         power: if line.setting("stopped").is_some() { Power::Stopped } else { Power::Running },
         site: site(line),
         network: line.setting("network").map(|network| id(world, Kind::Network, network)),
-        groups: None,
         cron: line.setting("cron").map(|it| (name(it), job)).into_iter().collect(),
-        publication: None,
+        ..App::new(template)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Script commands for resources: `create KIND NAME …`, `change KIND NAME …`, `delete KIND NAME`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use scp_model::{
     CityId, Command, Digest, Epoch, ImageId, Kind, ProjectId, Report, ResourceId, ResourceKey, Resources,
@@ -302,34 +302,24 @@ fn told(id: &str) -> Told {
 
 /// A database of PostgreSQL.
 fn database_spec(line: &Line<'_>) -> Database {
+    let members = line.number("members").map_or(3, |count| u8::try_from(count).expect("a few"));
+    let resources = Resources {
+        disk_mib: line.number("size").unwrap_or(1024),
+        memory_mib: line.number("memory").unwrap_or(RESOURCES_MIN.memory_mib),
+        ..RESOURCES_MIN
+    };
+    let secret = Digest([if line.setting("encrypted") == Some("wrapped") { 0 } else { 7 }; 32]);
     Database {
-        engine: Engine::Postgres,
-        members: line.number("members").map_or(3, |count| u8::try_from(count).expect("a few")),
-        resources: Resources {
-            disk_mib: line.number("size").unwrap_or(1024),
-            memory_mib: line.number("memory").unwrap_or(RESOURCES_MIN.memory_mib),
-            ..RESOURCES_MIN
-        },
         durability: match line.setting("durability") {
             Some("local") => Durability::Local,
             Some("degrading") => Durability::Degrading,
             _ => Durability::Replicated,
         },
-        network: None,
-        addresses: BTreeSet::new(),
-        users: BTreeMap::new(),
-        schemas: BTreeSet::new(),
         extensions: list(line, "extensions").into_iter().map(words::name).collect(),
-        secret: Digest([if line.setting("encrypted") == Some("wrapped") { 0 } else { 7 }; 32]),
-        restarts: 0,
-        outside: None,
-        full_after: Timestamp(0),
-        from: None,
         locale: line.setting("locale").map(str::to_owned),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
-        former_versions: Vec::new(),
-        version: None,
+        ..Database::new(Engine::Postgres, members, resources, secret)
     }
 }
 
@@ -347,14 +337,18 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
     let own = |world: &mut World, key: &str, kind| line.setting(key).map(|name| id(world, kind, name));
     let address = |key: &str| line.setting(key).map(|text| text.parse().expect("an address"));
     match kind(line) {
-        Kind::ExternalNetwork => Spec::ExternalNetwork(ExternalNetwork {
-            range: line.setting("range").unwrap_or("192.0.2.0/29").parse().expect("a range"),
-            excluded: list(line, "excluded").into_iter().map(|text| text.parse().expect("a range")).collect(),
-            gateway: line.setting("gateway").map(|text| text.parse().expect("an address")),
-            interface: None,
-            vlan: line.number("vlan").map(|vlan| u16::try_from(vlan).expect("a VLAN")),
-            reaches_servers: false,
-        }),
+        Kind::ExternalNetwork => {
+            let range = line.setting("range").unwrap_or("192.0.2.0/29").parse().expect("a range");
+            Spec::ExternalNetwork(ExternalNetwork {
+                excluded: list(line, "excluded")
+                    .into_iter()
+                    .map(|text| text.parse().expect("a range"))
+                    .collect(),
+                gateway: line.setting("gateway").map(|text| text.parse().expect("an address")),
+                vlan: line.number("vlan").map(|vlan| u16::try_from(vlan).expect("a VLAN")),
+                ..ExternalNetwork::new(range)
+            })
+        }
         Kind::Network => Spec::Network(networks::network(world, line)),
         Kind::Subnet => Spec::Subnet(Subnet {
             network: own(world, "network", Kind::Network).expect("network=…"),
@@ -419,8 +413,6 @@ fn iscsi_export(world: &mut World, line: &Line<'_>) -> scp_model::iscsi::IscsiEx
 
 fn volume(world: &mut World, line: &Line<'_>) -> Volume {
     Volume {
-        size_mib: line.number("size").unwrap_or(1024),
-        replicas: replicas(line).unwrap_or(2),
         image: line.setting("image").map(|name| ImageId::from_u128(world.number("image", name))),
         vm: line.setting("vm").map(|vm| VmId::from_u128(world.number("vm", vm))),
         is_root: line.setting("root") == Some("yes"),
@@ -434,6 +426,7 @@ fn volume(world: &mut World, line: &Line<'_>) -> Volume {
             Some("done") => scp_model::volume::Flattening::Done,
             Some(_) => scp_model::volume::Flattening::InProgress,
         },
+        ..Volume::new(line.number("size").unwrap_or(1024), replicas(line).unwrap_or(2))
     }
 }
 

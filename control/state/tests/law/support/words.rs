@@ -328,33 +328,28 @@ pub fn spec(world: &mut World, line: &Line<'_>) -> VmSpec {
     let vm = line.subject(0);
     let hash = Sha256::digest(line.setting("mac").unwrap_or(vm));
     let keys = usize::try_from(line.number("keys").unwrap_or(0)).expect("a count");
+    let project = ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default")));
+    let resources = resources(line.setting("size").unwrap_or("1/512/2048"));
+    let image = ImageId::from_u128(world.number("image", line.setting("image").unwrap_or("debian")));
+    let mac = if line.setting("mac") == Some("foreign") {
+        [0; 6]
+    } else {
+        [0x52, 0x54, hash[0], hash[1], hash[2], hash[3]]
+    };
     VmSpec {
-        name: own_name(line),
-        project: ProjectId::from_u128(world.number("project", line.setting("project").unwrap_or("default"))),
-        flavor: name("small"),
-        resources: resources(line.setting("size").unwrap_or("1/512/2048")),
-        image: ImageId::from_u128(world.number("image", line.setting("image").unwrap_or("debian"))),
         ssh_keys: vec![text(line.setting("key").unwrap_or("ssh-ed25519_AAAA")); keys],
         user_data: vec![b'#'; usize::try_from(line.number("user-data").unwrap_or(0)).expect("a count")],
-        mac: if line.setting("mac") == Some("foreign") {
-            [0; 6]
-        } else {
-            [0x52, 0x54, hash[0], hash[1], hash[2], hash[3]]
-        },
         zone: line.setting("zone").map(name),
         anti_affinity: line.setting("group").map(name),
         affinity: line.setting("affinity").map(name),
-        setup: Default::default(),
-        hardware: Default::default(),
-        has_blank_disk: false,
         restart: match line.setting("restart") {
             None | Some("on-failure") => RestartPolicy::OnFailure,
             Some("always") => RestartPolicy::Always,
             Some("never") => RestartPolicy::Never,
             Some(other) => panic!("{other} is no restart policy"),
         },
-        power: Power::Running,
         reboots: line.number("reboots").unwrap_or(0),
+        ..VmSpec::new(own_name(line), project, name("small"), resources, image, mac)
     }
 }
 

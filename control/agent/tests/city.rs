@@ -3,7 +3,6 @@
 //! faults stop, every VM runs exactly once, and neither scheduler nor agents have work left: they never
 //! work against each other.
 
-#[path = "server/mod.rs"]
 mod server;
 #[path = "../../scheduler/tests/town/mod.rs"]
 mod town;

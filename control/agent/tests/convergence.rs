@@ -2,7 +2,6 @@
 //! snapshots and restarts. Once the faults stop, the node must reach the desired
 //! state. No op along the way may violate the design.
 
-#[path = "server/mod.rs"]
 mod server;
 #[path = "../../scheduler/tests/town/mod.rs"]
 mod town;
@@ -123,8 +122,7 @@ fn stranger() -> Instance {
 
 impl Life {
     fn new() -> Self {
-        let mut town = Town::new(&town::node("n1"));
-        town.join(&town::node("n2"));
+        let mut town = Town::of(&["n1", "n2"], 1);
         town.image("cirros", "n2");
         let me = town.node("n1");
         let mut server = Server { now: town.now, ..Server::default() };

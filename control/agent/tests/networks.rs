@@ -24,8 +24,7 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 /// `web` runs on `n1`, and an address forwards a port to it.
 fn town() -> Town {
-    let mut town = Town::new(&town::node("n1"));
-    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
+    let mut town = Town::of(&NODES, 1);
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
     let other = town.vm("other").spec.clone();

@@ -5,12 +5,11 @@ mod town;
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Command, Digest, Fact, ImageId, Op, OperationId, Timestamp,
+    Command, Digest, Fact, ImageId, Op, OperationId,
     command::AssignImage,
     image::Visibility,
     operation::{ChangeOperation, CopyImage, CopySource, OperationChange, Work},
 };
-use scp_scheduler::View;
 use town::Town;
 
 const OPERATION: OperationId = OperationId(COPY.0);
@@ -18,10 +17,7 @@ const COPY: ImageId = ImageId::from_u128(1 << 64);
 
 /// n2 runs an operation.
 fn town() -> Town {
-    let mut town = Town::new(&town::node("n1"));
-    town.join(&town::node("n2"));
-    town.join(&town::node("n3"));
-    (2..=4).for_each(|protocol| town.rise_to(protocol));
+    let mut town = Town::of(&["n1", "n2", "n3"], 4);
     town.image("cirros", "n1");
     let work = Work::CopyImage(CopyImage {
         image: COPY,
@@ -39,16 +35,7 @@ fn town() -> Town {
 
 /// Runs the scheduler, and returns whether n2 has lost the operation.
 fn is_replaced(town: &mut Town) -> bool {
-    let (suspicions, heard, servers_there) = Default::default();
-    let view = View {
-        now: town.now,
-        me: town.node("n1"),
-        leader_since: Timestamp(0),
-        suspicions,
-        heard,
-        servers_there,
-    };
-    scp_scheduler::plan(&town.state, &view).into_iter().for_each(|it| town.lead(it).expect("it fits"));
+    town.schedule(town.node("n1"));
     town.state.operations.running[&OPERATION].runner != town.node("n2")
 }
 

@@ -22,7 +22,6 @@
 //! here | state                            prints the server's instances and images | the state's view
 //! ```
 
-#[path = "server/mod.rs"]
 mod server;
 #[path = "../../scheduler/tests/town/mod.rs"]
 mod town;
@@ -71,8 +70,7 @@ fn stories() {
 
 impl Story {
     fn new() -> Self {
-        let mut town = Town::new(&town::node("n1"));
-        town.join(&town::node("n2"));
+        let mut town = Town::of(&["n1", "n2"], 1);
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(Vec::new());
         let server = Server { now: town.now, ..Server::default() };

@@ -7,8 +7,8 @@ use scp_agent::{Agent, Standing};
 use scp_model::{
     Command, DiskId, Epoch, EventKind, Fact, Level, Op, Report, ResourceId, Resources, Unit, VmId,
     command::{
-        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateResource, CreateVm,
-        DrainNode, EvacuateVm, RebootVm, RemoveDisk, VmAttachments, VmSize,
+        AddDisk, AssignReplica, BindVm, ChangeResource, ChangeVm, ControlVm, CreateVm, DrainNode, EvacuateVm,
+        RebootVm, RemoveDisk, VmAttachments, VmSize,
     },
     disk::DiskSeen,
     fact::{HeadFact, HeadRun, HeadSync, ReplicaFact, RunState, VmFact},
@@ -26,10 +26,7 @@ const DATA: ResourceId = ResourceId::from_u128(2);
 
 /// `web` runs on `n1` with its disk and another one, and beside it `other`, which has no volumes.
 fn town() -> Town {
-    let mut town = Town::new(&town::node("n1"));
-    town.join(&town::node("n2"));
-    town.join(&town::node("n3"));
-    town.rise();
+    let mut town = Town::of(&["n1", "n2", "n3"], 2);
     town.image("cirros", "n1");
     town.create(&town::vm("other"));
     let other = town.vm("other").clone();
@@ -38,9 +35,7 @@ fn town() -> Town {
     let create = CreateVm { id: WEB, spec, volumes: Vec::new(), attachments: Some(attachments) };
     town.lead(Command::CreateVm(Box::new(create))).expect("a VM");
     let spec = Spec::Volume(Volume { vm: Some(WEB), ..Volume::new(2048, 1) });
-    let project = Some(other.spec.project);
-    let create = CreateResource { id: DATA, name: town::name("data"), project, spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
+    town.add(DATA, "data", spec);
     for vm in [WEB, other.id] {
         let basis = town.state.compute.vms[&vm].generation;
         town.lead(Command::BindVm(BindVm { vm, node: town.node("n1"), basis })).expect("a place");
@@ -309,10 +304,9 @@ fn replicas_are_converted_one_at_a_time_and_only_while_all_are_intact() {
     use scp_model::volume::{ReplicaFormat::*, ReplicaStorage};
     let mut town = town();
     town.rise_to(Level::THIRD.0);
-    let (volume, project) = (ResourceId::from_u128(3), Some(town.vm("other").spec.project));
+    let volume = ResourceId::from_u128(3);
     let spec = Spec::Volume(Volume { vm: None, replicas: 2, ..*town.state.spec_of::<Volume>(DATA).unwrap() });
-    let create = CreateResource { id: volume, name: town::name("old"), project, spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
+    town.add(volume, "old", spec);
     let mut names = ["n2", "n3"];
     names.sort_by_key(|name| town.node(name));
     for node in names.map(|name| town.node(name)) {

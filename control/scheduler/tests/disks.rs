@@ -1,20 +1,18 @@
 //! Tests that replicas leave removed or persistently failing disks, and that a lack of capacity is explained.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
     Command, DiskId, Epoch, Kind, ProjectId, Rejection, Report, ResourceId, ResourceKey, Resources,
-    Timestamp,
-    command::{AddDisk, ChangeResource, CreateResource, DrainNode, RemoveDisk},
+    command::{AddDisk, ChangeResource, DrainNode, RemoveDisk},
     disk::DiskSeen,
     resource::Spec,
     volume::{Contents, Volume, VolumeStatus},
 };
-use scp_scheduler::{REBUILD_MS, View, explain, explain_copies};
-use town::{PROJECT, Town};
+use scp_scheduler::{REBUILD_MS, explain, explain_copies};
+use town::Town;
 
 const DATA: ResourceId = ResourceId::from_u128(7);
 const FIRST: DiskId = DiskId::from_u128(1);
@@ -26,16 +24,12 @@ fn seen(size_mib: u64, fault: Option<&str>) -> DiskSeen {
 
 /// Servers with that many volumes' room on an added disk each, and a volume that was written to on two of them.
 fn city(names: &[&str]) -> Town {
-    let mut town = Town::new(&town::node(names[0]));
-    names[1..].iter().for_each(|name| town.join(&town::node(name)));
-    town.rise();
+    let mut town = Town::of(names, 2);
     for name in names {
         let add = AddDisk { node: town.node(name), disk: FIRST, seen: seen(200_000, None), san: None };
         town.lead(Command::AddDisk(Box::new(add))).expect("a disk");
     }
-    let spec = Spec::Volume(Volume::new(1000, 2));
-    let create = CreateResource { id: DATA, name: town::name("data"), project: Some(PROJECT), spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("a volume");
+    town.add(DATA, "data", Spec::Volume(Volume::new(1000, 2)));
     settle(&mut town);
     // As if somebody had written to it: new copies have to be resynced.
     town.state.storage.volumes.get_mut(&DATA).expect("it is there").contents = Contents::Equal;
@@ -55,29 +49,17 @@ fn copies(town: &Town) -> BTreeMap<String, Option<DiskId>> {
 /// One round; heads make copies level at once, and nodes remove at once what they are to remove.
 fn round(town: &mut Town) -> bool {
     town.pass_ms(1_000);
-    let view = View {
-        now: town.now,
-        me: *town.state.nodes.keys().next().expect("a city has a node"),
-        leader_since: Timestamp(0),
-        suspicions: Vec::new(),
-        heard: BTreeSet::new(),
-        servers_there: BTreeSet::new(),
-    };
-    let plan = scp_scheduler::plan(&town.state, &view);
-    let is_done = plan.is_empty();
-    plan.into_iter().for_each(|command| town.lead(command).expect("it fits"));
+    let is_done = town.schedule(town.leader()) == 0;
     let evictions: Vec<_> = town.state.evictions.values().copied().collect();
     for it in evictions {
-        let name = town.node_name(it.node).to_owned();
-        town.report(&name, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
+        town.report_from(it.node, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
     }
     let status = status(town).clone();
     if let Some(head) = status.head {
         let level = status.replicas.keys().copied().collect();
         let (revision, lost) = (status.revision, BTreeSet::new());
         let sync = Report::VolumeSync { volume: DATA, epoch: head.epoch, revision, lost, level };
-        let name = town.node_name(head.node).to_owned();
-        town.report(&name, vec![sync]);
+        town.report_from(head.node, vec![sync]);
     }
     is_done && town.state.evictions.is_empty()
 }

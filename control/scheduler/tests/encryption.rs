@@ -1,32 +1,24 @@
 //! The members of a database are encrypted one at a time, and never while they are the primary.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_model::{
-    Actor, Command, Digest, NodeId, PublicKey, Report, ResourceId, Resources, Timestamp,
-    command::{ChangeResource, CreateResource, DealSecret, SetRecoveryKey},
-    database::{Backup, Database, Encryption, Engine, MemberHealth, Position},
+    Actor, Command, Digest, NodeId, PublicKey, Report, ResourceId,
+    command::{ChangeResource, DealSecret, SetRecoveryKey},
+    database::{Backup, Database, Encryption, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     keys::{Dealing, Wrapped},
     op::Role,
     resource::Spec,
 };
-use scp_scheduler::View;
-use town::{PROJECT, Town};
+use town::Town;
 
 const SHOP: ResourceId = ResourceId::from_u128(1);
 
 fn city() -> Town {
-    let mut town = Town::new(&town::node("n1"));
-    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
-    town.rise();
-    town.rise_to(3);
-    for name in ["n1", "n2", "n3"] {
-        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
-    }
+    let mut town = Town::with_postgres(&["n1", "n2", "n3"]);
     let (dealer, key) = (town.node("n1"), PublicKey([1; 32]));
     town.lead(Command::SetRecoveryKey(SetRecoveryKey { key, replaces: None })).expect("it is the first");
     let dealing = Dealing {
@@ -44,32 +36,13 @@ fn city() -> Town {
 }
 
 fn database(encryption: Encryption) -> Spec {
-    Spec::Database(Database {
-        encryption,
-        ..Database::new(
-            Engine::Postgres,
-            3,
-            Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
-            Digest([7; 32]),
-        )
-    })
+    Spec::Database(Database { encryption, ..town::postgres(3, 256) })
 }
 
 /// A member asks for its turn as the driver does, and has converted by the round after it got it.
 fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
     town.pass_ms(1_000);
-    let (suspicions, heard, servers_there) = Default::default();
-    let view = View {
-        now: town.now,
-        me: town.node("n1"),
-        leader_since: Timestamp(0),
-        suspicions,
-        heard,
-        servers_there,
-    };
-    scp_scheduler::plan(&town.state, &view)
-        .into_iter()
-        .for_each(|command| town.lead(command).expect("it fits"));
+    town.schedule(town.node("n1"));
     let status = town.state.storage.databases[&SHOP].clone();
     assert!(status.restarting.is_none() || status.restarting != status.primary);
     converted.extend(status.restarting.filter(|node| !converted.contains(node)));
@@ -88,17 +61,14 @@ fn round(town: &mut Town, generation: u64, converted: &mut Vec<NodeId>) {
             MemberHealth { configured: generation, needs_restart, is_encrypted, ..MemberHealth::default() };
         let (epoch, revision) = (member.epoch, town.state.storage.databases[&SHOP].revision);
         let fact = MemberFact { database: SHOP, epoch, generation, revision, run, sequence: 0, health };
-        let name = town.node_name(*node).to_owned();
-        town.report(&name, vec![Report::Member(fact)]);
+        town.report_from(*node, vec![Report::Member(fact)]);
     }
 }
 
 #[test]
 fn the_primary_hands_over_once_and_is_encrypted_last() {
     let (mut town, mut converted) = (city(), Vec::new());
-    let spec = database(Encryption::Off);
-    let create = CreateResource { id: SHOP, name: town::name("shop"), project: Some(PROJECT), spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    town.add(SHOP, "shop", database(Encryption::Off));
     (0..10).for_each(|_| round(&mut town, 1, &mut converted));
     let before = town.state.storage.databases[&SHOP].clone();
     assert_eq!((before.confirmed().count(), converted.len()), (2, 0));

@@ -1,24 +1,19 @@
 //! Tests that the file-backed disk of a VM created at the first level becomes a volume with the same contents.
 
-#[path = "town/mod.rs"]
 mod town;
 
-use std::collections::BTreeSet;
-
 use scp_model::{
-    Command, Epoch, NodeId, Report, ResourceId, Timestamp,
+    Command, Epoch, NodeId, Report, ResourceId,
     command::{BindVm, EvacuateVm, SetVmPower},
     sandbox::Power,
     vm::VmPhase,
     volume::{Contents, FileDisk},
 };
-use scp_scheduler::View;
 use town::Town;
 
 /// A VM runs on `n1`, made before the city was upgraded.
 fn city() -> (Town, NodeId) {
-    let mut town = Town::new(&town::node("n1"));
-    town.join(&town::node("n2"));
+    let mut town = Town::of(&["n1", "n2"], 1);
     town.image("cirros", "n1");
     town.create(&town::vm("web"));
     let (vm, node) = (town.vm_id("web"), town.node("n1"));
@@ -71,15 +66,7 @@ fn a_vm_that_starts_where_it_was_off_keeps_its_disk_as_a_volume_of_two_copies() 
     assert!(status.contents != Contents::Untouched, "a second copy has to be resynced");
     assert_eq!(epoch(&town), before, "its files are found by this grant");
     assert!(town.state.compute.file_disks.is_empty());
-    let view = View {
-        now: town.now,
-        me: node,
-        leader_since: Timestamp(0),
-        suspicions: Vec::new(),
-        heard: BTreeSet::new(),
-        servers_there: BTreeSet::new(),
-    };
-    let plan = scp_scheduler::plan(&town.state, &view);
+    let plan = town.plan(node);
     let n2 = town.node("n2");
     let is_copy =
         |command: &Command| matches!(command, Command::AssignReplica(it) if it.node == n2 && it.wanted);

@@ -1,12 +1,9 @@
 //! Property tests of failure detection, for any city and any observations by the leader and the observers.
 
-#[path = "town/mod.rs"]
 mod town;
 
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
-use scp_model::{Command, NodeId, Timestamp, node::Evidence};
+use scp_model::{Command, NodeId, node::Evidence};
 use scp_scheduler::{Suspicion, View, health::SILENCE_LEADER_MS};
 use town::Town;
 
@@ -28,14 +25,8 @@ fn dead(town: &Town, subjects: &[usize], leader_silence_ms: u64, answers: &[Opti
         let observers = others.zip(answers.iter().copied()).collect();
         Suspicion { node: town.node(NAMES[*subject]), evidence: Evidence { leader_silence_ms, observers } }
     };
-    let view = View {
-        now: town.now,
-        me: town.node(NAMES[0]),
-        leader_since: Timestamp(0),
-        suspicions: subjects.iter().map(suspicion).collect(),
-        heard: BTreeSet::new(),
-        servers_there: BTreeSet::new(),
-    };
+    let view =
+        View { suspicions: subjects.iter().map(suspicion).collect(), ..town.view(town.node(NAMES[0])) };
     let declared = scp_scheduler::plan(&town.state, &view).into_iter().filter_map(|command| match command {
         Command::MarkNodeDown(down) => Some(down.node),
         _ => None,

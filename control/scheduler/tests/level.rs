@@ -1,12 +1,11 @@
 //! Tests a node that was down while the city's level (format version) rose.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Actor, Command, Level, NodeId, Timestamp,
+    Actor, Command, Level, NodeId,
     command::{MarkNodeUp, UpdateNode},
     node::NodeProfile,
 };
@@ -22,8 +21,7 @@ fn upgrade(town: &mut Town, node: NodeId) {
 
 #[test]
 fn a_node_that_cannot_read_what_is_written_is_not_declared_up_before_it_is_upgraded() {
-    let mut town = Town::new(&town::node("n1"));
-    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
+    let mut town = Town::of(&["n1", "n2", "n3"], 1);
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| town.node(name));
     town.kill("n3");
     [n2, n1].into_iter().for_each(|node| upgrade(&mut town, node));
@@ -34,14 +32,7 @@ fn a_node_that_cannot_read_what_is_written_is_not_declared_up_before_it_is_upgra
     assert_eq!(town.state.level, Level(2));
 
     let planned = |town: &Town| {
-        let view = View {
-            now: town.now,
-            me: n1,
-            leader_since: Timestamp(0),
-            suspicions: Vec::new(),
-            heard: BTreeSet::from([n3]),
-            servers_there: BTreeSet::new(),
-        };
+        let view = View { heard: BTreeSet::from([n3]), ..town.view(n1) };
         scp_scheduler::plan(&town.state, &view)
     };
     assert_eq!(planned(&town), []);

@@ -1,24 +1,21 @@
 //! Evacuation holds, maintenance, rebuild limits and memory overhead.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use scp_model::{
-    Command, Epoch, Report, ResourceId, Resources, Timestamp,
-    command::{CreateResource, DrainNode, HoldEvacuation, MarkNodeUp, SettingsChange},
+    Command, Epoch, Report, ResourceId, Resources,
+    command::{DrainNode, HoldEvacuation, MarkNodeUp, SettingsChange},
     node::Compute,
     resource::Spec,
     volume::Contents,
 };
-use scp_scheduler::{View, explain};
-use town::{NodeShape, PROJECT, Town, VmShape};
+use scp_scheduler::explain;
+use town::{NodeShape, Town, VmShape};
 
 const MINUTE_MS: u64 = 60_000;
 
 fn city(names: &[&str]) -> Town {
-    let mut town = Town::new(&town::node(names[0]));
-    names[1..].iter().for_each(|name| town.join(&town::node(name)));
-    (2..=4).for_each(|level| town.rise_to(level));
+    let mut town = Town::of(names, 4);
     town.image("cirros", names[0]);
     town
 }
@@ -28,11 +25,7 @@ fn run_after(town: &mut Town, ms: u64) {
     town.pass_ms(ms);
     for _ in 0..4 {
         let me = town.state.nodes_up().next().expect("a node is up").id;
-        let (suspicions, heard, servers_there) = Default::default();
-        let view = View { now: town.now, me, leader_since: Timestamp(0), suspicions, heard, servers_there };
-        for command in scp_scheduler::plan(&town.state, &view) {
-            town.lead(command).expect("the plan is current");
-        }
+        town.schedule(me);
     }
 }
 
@@ -90,9 +83,8 @@ fn with_volumes(replicas: u8) -> Town {
     for number in 0..8 {
         let volume = serde_json::json!({ "size_mib": 1000, "replicas": replicas, "is_root": false });
         let spec = Spec::Volume(serde_json::from_value(volume).expect("the other fields have defaults"));
-        let (id, name) = (ResourceId::from_u128(number), town::name(&format!("data-{number}")));
-        let create = CreateResource { id, name, project: Some(PROJECT), spec };
-        town.lead(Command::CreateResource(Box::new(create))).expect("the volume is valid");
+        let id = ResourceId::from_u128(number);
+        town.add(id, &format!("data-{number}"), spec);
         run_after(&mut town, 0);
         town.state.storage.volumes.get_mut(&id).expect("the volume exists").contents = Contents::Equal;
     }
@@ -117,8 +109,7 @@ fn finish_rebuilds(town: &mut Town) {
         let (level, lost) = (status.replicas.keys().copied().collect(), Default::default());
         let synced = Report::VolumeSync { volume, epoch: head.epoch, revision: status.revision, lost, level };
         let gone = Report::UnitGone { unit: scp_model::Unit::Head(volume), epoch: Epoch(u64::MAX) };
-        let name = town.node_name(head.node).to_owned();
-        town.report(&name, vec![synced, gone]);
+        town.report_from(head.node, vec![synced, gone]);
     }
 }
 

@@ -2,14 +2,13 @@
 //! state's own rule. A placed VM must get the best-ranked feasible node, an unplaced VM must fit
 //! nowhere, and `apply` must accept every command.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use scp_model::{
-    Actor, Command, NodeId, Resources, Timestamp, VmId,
+    Actor, Command, NodeId, Resources, VmId,
     command::{DrainNode, SetNodeSchedulable},
     node::Compute,
 };
@@ -103,15 +102,7 @@ fn city(nodes: &[NodePlan], vms: &[VmPlan]) -> Town {
 }
 
 fn view(town: &Town) -> View {
-    let me = town.node("first");
-    View {
-        now: town.now,
-        me,
-        leader_since: Timestamp(0),
-        suspicions: Vec::new(),
-        heard: BTreeSet::new(),
-        servers_there: BTreeSet::new(),
-    }
+    town.view(town.node("first"))
 }
 
 /// Feasible nodes of a VM by brute force, with what makes one better than another computed again here:

@@ -1,13 +1,12 @@
 //! Tests that data moves off nodes that may no longer store it.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::BTreeSet;
 
 use scp_model::{
     Actor, Command, Epoch, ImageId, NodeId, Report, ResourceId, Timestamp, Unit,
-    command::{CreateImage, CreateResource, SetDataRules, UpdateNode},
+    command::{CreateImage, SetDataRules, UpdateNode},
     holding::Holding,
     image::{ReplicaStatus, Visibility},
     node::NodeProfile,
@@ -15,14 +14,13 @@ use scp_model::{
     resource::Spec,
     volume::Volume,
 };
-use scp_scheduler::View;
 use town::{PROJECT, Town, VmShape};
 
 /// Four servers, of which two are in the United Kingdom.
 fn city() -> Town {
-    let mut town = Town::new(&town::node("porto1"));
-    ["porto2", "leeds1", "leeds2"].iter().for_each(|name| town.join(&town::node(name)));
-    for name in ["porto1", "porto2", "leeds1", "leeds2"] {
+    let names = ["porto1", "porto2", "leeds1", "leeds2"];
+    let mut town = Town::of(&names, 1);
+    for name in names {
         let node = town.node(name);
         let country = if name.starts_with("leeds") { "GB" } else { "PT" };
         let country = country.parse().expect("a country");
@@ -49,26 +47,12 @@ fn set_rules(town: &mut Town, clauses: &[&str], moves_data: bool) {
 fn settle(town: &mut Town) {
     for _ in 0..200 {
         town.pass_ms(1_000);
-        let view = View {
-            now: town.now,
-            me: *town.state.nodes.keys().next().expect("a city has a node"),
-            leader_since: Timestamp(0),
-            suspicions: Vec::new(),
-            heard: BTreeSet::new(),
-            servers_there: BTreeSet::new(),
-        };
-        let plan = scp_scheduler::plan(&town.state, &view);
         let reports = reports(town);
-        if plan.is_empty() && reports.is_empty() {
+        if town.schedule(town.leader()) == 0 && reports.is_empty() {
             return;
         }
-        for command in plan {
-            let told = format!("{command:?}");
-            town.lead(command).unwrap_or_else(|rejection| panic!("{told}: {rejection}"));
-        }
         for (node, report) in reports {
-            let name = town.node_name(node).to_owned();
-            town.report(&name, vec![report]);
+            town.report_from(node, vec![report]);
         }
     }
     panic!("the city does not come to rest");
@@ -118,14 +102,8 @@ fn filled() -> Town {
         });
     }
     for (id, replicas) in [(1, 2), (2, 3)] {
-        let volume = Volume::new(1000, replicas);
-        let create = CreateResource {
-            id: ResourceId::from_u128(id),
-            name: town::name(&format!("volume{id}")),
-            project: Some(PROJECT),
-            spec: Spec::Volume(volume),
-        };
-        town.lead(Command::CreateResource(Box::new(create))).expect("the volume is made");
+        let spec = Spec::Volume(Volume::new(1000, replicas));
+        town.add(ResourceId::from_u128(id), &format!("volume{id}"), spec);
     }
     let (id, content) =
         (ImageId::from_u128(77), town.state.compute.images[&town.image_id("cirros")].content.clone());

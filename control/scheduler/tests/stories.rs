@@ -21,7 +21,6 @@
 //! explain web | survives n1,n2,n3 | voters n1 me=n1 caught_up=n2,n3
 //! ```
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::{

@@ -1,37 +1,24 @@
 //! A switchover begins when replicas follow the primary, and becomes a failover only when it is stuck or very slow.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Command, Digest, Kind, NodeId, Report, ResourceId, ResourceKey, Resources, Timestamp,
-    command::{CreateResource, DrainNode},
-    database::{Backup, Database, Engine, MemberHealth, Position},
+    Command, Kind, NodeId, Report, ResourceId, ResourceKey,
+    command::DrainNode,
+    database::{Backup, MemberHealth, Position},
     fact::{MemberFact, MemberRun},
     op::Role,
     resource::Spec,
 };
-use scp_scheduler::View;
-use town::{PROJECT, Town};
+use town::Town;
 
 const SHOP: ResourceId = ResourceId::from_u128(1);
 
-fn plan(town: &Town) -> Vec<Command> {
-    let (now, me) = (town.now, town.node("n1"));
-    let (suspicions, heard, servers_there) = Default::default();
-    let view = View { now, me, leader_since: Timestamp(0), suspicions, heard, servers_there };
-    scp_scheduler::plan(&town.state, &view)
-}
-
-fn carry_out_plan(town: &mut Town) {
-    plan(town).into_iter().for_each(|command| town.lead(command).expect("it fits"));
-}
-
 /// Whether the primary is to be replaced, and if so, whether by a switchover.
 fn replacement(town: &Town) -> Option<bool> {
-    plan(town).into_iter().find_map(|command| match command {
+    town.plan(town.node("n1")).into_iter().find_map(|command| match command {
         Command::ReplacePrimary(replace) => Some(replace.is_planned),
         _ => None,
     })
@@ -45,8 +32,7 @@ fn report_health(town: &mut Town, node: NodeId, run: MemberRun, health: MemberHe
     let status = &town.state.storage.databases[&SHOP];
     let (epoch, revision) = (status.members[&node].epoch, status.revision);
     let fact = MemberFact { database: SHOP, epoch, generation: 1, revision, run, sequence: 0, health };
-    let name = town.node_name(node).to_owned();
-    town.report(&name, vec![Report::Member(fact)]);
+    town.report_from(node, vec![Report::Member(fact)]);
 }
 
 fn following() -> MemberRun {
@@ -65,24 +51,11 @@ fn draining() -> (Town, NodeId, [NodeId; 2]) {
 }
 
 fn serving() -> (Town, NodeId, [NodeId; 2]) {
-    let mut town = Town::new(&town::node("n1"));
-    ["n2", "n3"].iter().for_each(|name| town.join(&town::node(name)));
-    town.rise();
-    town.rise_to(3);
-    for name in ["n1", "n2", "n3"] {
-        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
-    }
-    let spec = Spec::Database(Database::new(
-        Engine::Postgres,
-        3,
-        Resources { vcpus: 1, memory_mib: 256, disk_mib: 1024 },
-        Digest([7; 32]),
-    ));
-    let create = CreateResource { id: SHOP, name: town::name("shop"), project: Some(PROJECT), spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    let mut town = Town::with_postgres(&["n1", "n2", "n3"]);
+    town.add(SHOP, "shop", Spec::Database(town::postgres(3, 256)));
     for _ in 0..10 {
         town.pass_ms(1_000);
-        carry_out_plan(&mut town);
+        town.schedule(town.node("n1"));
         let nodes: Vec<NodeId> = town.state.storage.databases[&SHOP].members.keys().copied().collect();
         for node in nodes {
             let (lost, backup) = (BTreeSet::new(), Backup::default());
@@ -115,7 +88,7 @@ fn a_switchover_waits_until_the_replicas_follow() {
 #[test]
 fn a_slow_switchover_has_more_time_than_one_that_is_stuck() {
     let (mut town, former, replicas) = draining();
-    carry_out_plan(&mut town);
+    town.schedule(town.node("n1"));
     town.pass_ms(11_000);
     assert_eq!(replacement(&town), None);
 

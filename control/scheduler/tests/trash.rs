@@ -1,14 +1,14 @@
 //! The trash gives way to what is in use, oldest first and no further than needed, and its data leaves a drained node.
+//! Each node has 100,000 MiB of disk and 4 GiB of memory.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Command, Digest, DiskId, Epoch, Kind, Report, ResourceId, ResourceKey, Resources, Subject, Timestamp,
-    command::{AddDisk, ChangeResource, CreateResource, DrainNode, MoveToTrash, RemoveDisk},
-    database::{Backup, Database, DatabaseStatus, Engine, Position},
+    Command, DiskId, Epoch, Kind, Report, ResourceId, ResourceKey, Subject,
+    command::{AddDisk, ChangeResource, DrainNode, MoveToTrash, RemoveDisk},
+    database::{Backup, Database, DatabaseStatus, Position},
     disk::DiskSeen,
     fact::{MemberFact, MemberRun},
     op::{Acks, Role},
@@ -16,39 +16,20 @@ use scp_model::{
     trash::RETENTION_S,
     volume::Volume,
 };
-use scp_scheduler::{View, purges_for_full_disks};
+use scp_scheduler::purges_for_full_disks;
 use town::{PROJECT, Town};
-
-/// Each node has 100,000 MiB of disk and 4 GiB of memory.
-fn city(names: &[&str]) -> Town {
-    let mut town = Town::new(&town::node(names[0]));
-    names[1..].iter().for_each(|name| town.join(&town::node(name)));
-    town.rise();
-    town.rise_to(3);
-    for name in names {
-        town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
-    }
-    town
-}
 
 fn volume(size_mib: u64) -> Spec {
     Spec::Volume(Volume::new(size_mib, 1))
 }
 
 fn database(memory_mib: u64) -> Spec {
-    Spec::Database(Database::new(
-        Engine::Postgres,
-        1,
-        Resources { vcpus: 1, memory_mib, disk_mib: 1024 },
-        Digest([7; 32]),
-    ))
+    Spec::Database(town::postgres(1, memory_mib))
 }
 
 fn create(town: &mut Town, number: u128, spec: Spec) -> ResourceKey {
     let key = ResourceKey { kind: spec.kind(), id: ResourceId::from_u128(number) };
-    let create =
-        CreateResource { id: key.id, name: town::name(&format!("r{number}")), project: Some(PROJECT), spec };
-    town.lead(Command::CreateResource(Box::new(create))).expect("it is within the quota");
+    town.add(key.id, &format!("r{number}"), spec);
     settle(town);
     key
 }
@@ -71,17 +52,11 @@ fn trash(town: &Town) -> Vec<u128> {
 /// Nodes remove at once what they are to remove, and members are at once what they are to be.
 fn round(town: &mut Town) -> bool {
     town.pass_ms(1_000);
-    let me = *town.state.nodes.keys().next().expect("a city has a node");
-    let (suspicions, heard, servers_there) = Default::default();
-    let view = View { now: town.now, me, leader_since: Timestamp(0), suspicions, heard, servers_there };
     let evictions: Vec<_> = town.state.evictions.values().copied().collect();
-    let plan = scp_scheduler::plan(&town.state, &view);
-    let is_done = plan.is_empty() && evictions.is_empty();
-    plan.into_iter().for_each(|command| town.lead(command).expect("it fits"));
+    let is_done = town.schedule(town.leader()) == 0 && evictions.is_empty();
     // A round late, so that a plan sees space that is still being freed.
     for it in evictions {
-        let name = town.node_name(it.node).to_owned();
-        town.report(&name, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
+        town.report_from(it.node, vec![Report::UnitGone { unit: it.unit, epoch: Epoch(u64::MAX) }]);
     }
     for (database, status) in town.state.storage.databases.clone() {
         for (node, member) in &status.members {
@@ -106,8 +81,7 @@ fn round(town: &mut Town) -> bool {
             let revision = town.state.storage.databases[&database].revision;
             let (epoch, health) = (member.epoch, Default::default());
             let fact = MemberFact { database, epoch, generation: 1, revision, run, sequence: 0, health };
-            let name = town.node_name(*node).to_owned();
-            town.report(&name, vec![Report::Member(fact)]);
+            town.report_from(*node, vec![Report::Member(fact)]);
         }
     }
     is_done
@@ -126,7 +100,7 @@ fn settle(town: &mut Town) {
 
 #[test]
 fn a_loop_that_creates_and_deletes_never_runs_out_of_disk_or_memory() {
-    let mut town = city(&["n1"]);
+    let mut town = Town::with_postgres(&["n1"]);
     for number in 1..=10 {
         create_and_delete(&mut town, number, volume(30_000));
     }
@@ -139,7 +113,7 @@ fn a_loop_that_creates_and_deletes_never_runs_out_of_disk_or_memory() {
 
 #[test]
 fn nothing_is_purged_for_what_would_not_fit_anyway() {
-    let mut town = city(&["n1"]);
+    let mut town = Town::with_postgres(&["n1"]);
     create_and_delete(&mut town, 1, volume(30_000));
     create(&mut town, 2, volume(200_000));
     create(&mut town, 3, database(64_000));
@@ -148,7 +122,7 @@ fn nothing_is_purged_for_what_would_not_fit_anyway() {
 
 #[test]
 fn a_volume_grows_into_the_trash() {
-    let mut town = city(&["n1"]);
+    let mut town = Town::with_postgres(&["n1"]);
     (1..=2).for_each(|number| _ = create_and_delete(&mut town, number, volume(30_000)));
     let id = create(&mut town, 3, volume(30_000)).id;
     let mut grow = |size_mib| {
@@ -162,7 +136,7 @@ fn a_volume_grows_into_the_trash() {
 
 #[test]
 fn entries_go_when_they_expire_or_their_disk_is_full() {
-    let mut town = city(&["n1"]);
+    let mut town = Town::with_postgres(&["n1"]);
     (1..=3).for_each(|number| _ = create_and_delete(&mut town, number, volume(10)));
     let full = [(town.node("n1"), None)];
     for left in [&[2, 3], &[2, 3]] {
@@ -181,7 +155,7 @@ fn entries_go_when_they_expire_or_their_disk_is_full() {
 
 #[test]
 fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
-    let mut town = city(&["n1", "n2"]);
+    let mut town = Town::with_postgres(&["n1", "n2"]);
     let id = create_and_delete(&mut town, 1, database(512)).id;
     let status = |town: &Town| -> DatabaseStatus { town.state.storage.databases[&id].clone() };
     settle(&mut town);
@@ -198,7 +172,7 @@ fn a_dormant_database_wakes_to_leave_a_drained_node_and_sleeps_again() {
 #[test]
 fn members_leave_removed_disks_one_at_a_time_also_without_another_node() {
     let (names, disk) = (["n1", "n2", "n3"], DiskId::from_u128(1));
-    let mut town = city(&names);
+    let mut town = Town::with_postgres(&names);
     for name in names {
         let seen = DiskSeen { name: "ata-1".into(), size_mib: 20_000, fault: None };
         town.lead(Command::AddDisk(Box::new(AddDisk { node: town.node(name), disk, seen, san: None })))

@@ -1,6 +1,5 @@
 //! Property tests of voter selection, for any city and any nodes that are up or caught up.
 
-#[path = "town/mod.rs"]
 mod town;
 
 use std::collections::BTreeSet;

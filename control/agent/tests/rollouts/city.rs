@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Actor, Command, Fact, ImageId, Kind, NodeId, Op, ResourceId, ResourceKey, Timestamp, Unit,
+    Command, Fact, ImageId, Kind, NodeId, Op, ResourceId, ResourceKey, Unit,
     app::{
         App, InstanceKey, Template,
         order::{EnsureInstance, InstanceRun},
         status::{AppStatus, ReleasePhase},
     },
-    command::{AppStep, ChangeResource, CreateArchive, CreateResource, MarkNodeUp},
-    fact::ReportBatch,
+    command::{AppStep, ChangeResource, CreateArchive, MarkNodeUp},
     image::Visibility,
     op::OpSubject,
     resource::Spec,
@@ -46,10 +45,7 @@ pub struct City {
 impl City {
     /// Each node has 4 GiB.
     pub fn of(names: &[&str]) -> Self {
-        let mut town = Town::new(&town::node(names[0]));
-        names[1..].iter().for_each(|name| town.join(&town::node(name)));
-        town.rise();
-        town.rise_to(3);
+        let town = Town::of(names, 3);
         let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();
         let (sandboxes, images, off, bad, started) = <(Instances, _, _, _, _)>::default();
         sandboxes.install();
@@ -72,13 +68,8 @@ impl City {
     }
 
     pub fn add(&mut self, id: ResourceId, name: &str, spec: Spec) {
-        let project = (!spec.kind().about().is_of_city).then_some(PROJECT);
-        self.ask(Command::CreateResource(Box::new(CreateResource {
-            id,
-            name: town::name(name),
-            project,
-            spec,
-        })));
+        self.town.add(id, name, spec);
+        assert_eq!(scp_state::invariants::check(&self.town.state), Ok(()), "after creating {name}");
     }
 
     pub fn upload(&mut self) -> ImageId {
@@ -197,9 +188,8 @@ impl City {
     /// One round of the scheduler, without the agents.
     pub fn schedule(&mut self) {
         let on = self.nodes_on();
-        let (me, (suspicions, servers_there)) = (*on.first().expect("a node is on"), Default::default());
-        let view =
-            View { now: self.town.now, me, leader_since: Timestamp(0), suspicions, heard: on, servers_there };
+        let me = *on.first().expect("a node is on");
+        let view = View { heard: on, ..self.town.view(me) };
         for command in scp_scheduler::plan(&self.town.state, &view) {
             let is_cron =
                 matches!(&command, Command::StepApp(it) if matches!(it.step, AppStep::RunCron { .. }));
@@ -228,8 +218,7 @@ impl City {
         }
         self.agents.insert(node, agent);
         if !reports.is_empty() {
-            let batch = Command::Report(ReportBatch { node, reports });
-            self.town.propose(Actor::Node(node), batch).expect("a node may report");
+            self.town.report_from(node, reports);
         }
     }
 

@@ -7,18 +7,21 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Actor, CityId, Command, DepartmentId, Digest, ImageId, JoinTokenId, Name, NodeId, ProjectId, Proposal,
-    PublicKey, Rejection, Report, RequestId, Resources, Timestamp, UserId, VmId,
+    PublicKey, Rejection, Report, RequestId, ResourceId, Resources, Timestamp, UserId, VmId,
     command::{
-        AdmitNode, CreateImage, CreateJoinToken, CreateUser, CreateVm, InitCity, MarkNodeDown, SetQuota,
-        UpdateNode,
+        AdmitNode, CreateImage, CreateJoinToken, CreateResource, CreateUser, CreateVm, InitCity,
+        MarkNodeDown, SetQuota, UpdateNode,
     },
+    database::{Database, Engine},
     fact::ReportBatch,
     image::{ImageContent, ImageFormat, Visibility},
     node::{Compute, Evidence, NodeProfile},
+    resource::Spec,
     sandbox::{Power, RestartPolicy},
     tenancy::{CityRole, Quota},
     vm::{Vm, VmSpec},
 };
+use scp_scheduler::View;
 use scp_state::{State, node_id_of};
 
 pub const PROJECT: ProjectId = ProjectId::from_u128(1);
@@ -53,6 +56,11 @@ pub fn vm(name: &str) -> VmShape<'_> {
     let resources = Resources { vcpus: 1, memory_mib: 512, disk_mib: 1000 };
     let (power, restart) = (Power::Running, RestartPolicy::OnFailure);
     VmShape { name, resources, image: "cirros", zone: None, group: None, power, restart }
+}
+
+pub fn postgres(members: u8, memory_mib: u64) -> Database {
+    let resources = Resources { vcpus: 1, memory_mib, disk_mib: 1024 };
+    Database::new(Engine::Postgres, members, resources, Digest([7; 32]))
 }
 
 #[derive(Clone)]
@@ -102,6 +110,23 @@ impl Town {
         let quota =
             Quota { vms: much, vcpus: much, memory_mib: much, disk_mib: much, images: much, keypairs: 0 };
         town.must(local, Command::SetQuota(SetQuota { project: PROJECT, quota: quota.into() }));
+        town
+    }
+
+    /// A city of default nodes at a format level.
+    pub fn of(names: &[&str], level: u32) -> Self {
+        let mut town = Self::new(&node(names[0]));
+        names[1..].iter().for_each(|name| town.join(&node(name)));
+        (2..=level).for_each(|protocol| town.rise_to(protocol));
+        town
+    }
+
+    /// A city at level 3 whose nodes have PostgreSQL.
+    pub fn with_postgres(names: &[&str]) -> Self {
+        let mut town = Self::of(names, 3);
+        for name in names {
+            town.report(name, vec![Report::Engines([(Engine::Postgres, "15".into())].into())]);
+        }
         town
     }
 
@@ -181,6 +206,35 @@ impl Town {
             .expect("the VM is created");
     }
 
+    /// Creates a resource, in the project unless its kind belongs to the city.
+    pub fn add(&mut self, id: ResourceId, resource: &str, spec: Spec) {
+        let project = (!spec.kind().about().is_of_city).then_some(PROJECT);
+        let create = CreateResource { id, name: name(resource), project, spec };
+        self.must(Actor::Leader(self.leader()), Command::CreateResource(Box::new(create)));
+    }
+
+    pub fn leader(&self) -> NodeId {
+        *self.state.nodes.keys().next().expect("a city has a node")
+    }
+
+    /// The view of a leader that suspects no node.
+    pub fn view(&self, me: NodeId) -> View {
+        let (suspicions, heard, servers_there) = Default::default();
+        View { now: self.now, me, leader_since: Timestamp(0), suspicions, heard, servers_there }
+    }
+
+    pub fn plan(&self, me: NodeId) -> Vec<Command> {
+        scp_scheduler::plan(&self.state, &self.view(me))
+    }
+
+    /// Applies one round of the scheduler, and returns the number of its commands.
+    pub fn schedule(&mut self, me: NodeId) -> usize {
+        let plan = self.plan(me);
+        let count = plan.len();
+        plan.into_iter().for_each(|command| self.must(Actor::Leader(self.leader()), command));
+        count
+    }
+
     /// All servers are upgraded, and with them the city.
     pub fn rise(&mut self) {
         self.rise_to(2);
@@ -193,15 +247,14 @@ impl Town {
             let update = Command::UpdateNode(Box::new(UpdateNode { node: node.id, profile }));
             self.must(Actor::Node(node.id), update);
         }
-        let leader = *self.state.nodes.keys().next().expect("a city has a node");
+        let leader = self.leader();
         let raise = self.state.raise_level(leader, self.now).expect("all are upgraded");
         self.must(Actor::Leader(leader), raise);
     }
 
     /// As the leader, or a person through it.
     pub fn lead(&mut self, command: Command) -> Result<(), Rejection> {
-        let leader = *self.state.nodes.keys().next().expect("a city has a node");
-        self.propose(Actor::Leader(leader), command)
+        self.propose(Actor::Leader(self.leader()), command)
     }
 
     /// As some leader that is not `gone`, with evidence that suffices.
@@ -216,7 +269,10 @@ impl Town {
     }
 
     pub fn report(&mut self, node: &str, reports: Vec<Report>) {
-        let node = self.node(node);
+        self.report_from(self.node(node), reports);
+    }
+
+    pub fn report_from(&mut self, node: NodeId, reports: Vec<Report>) {
         self.must(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
     }
 

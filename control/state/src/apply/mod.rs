@@ -55,6 +55,7 @@ mod connect;
 mod control_vm;
 mod create_vm;
 mod database;
+mod database_news;
 mod database_settings;
 mod database_upgrade;
 mod delete_vm;

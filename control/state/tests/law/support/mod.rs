@@ -12,6 +12,7 @@ pub mod nodes;
 mod operations;
 pub mod residency;
 pub mod resources;
+mod storage_reports;
 mod tokens;
 mod trash;
 mod users;

@@ -18,7 +18,7 @@ use scp_model::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Line, World, apps, nodes, residency, resources, tokens,
+    Line, World, apps, nodes, residency, resources, storage_reports, tokens,
     users::{create_user, user},
 };
 
@@ -411,7 +411,7 @@ fn epoch(world: &World, line: &Line<'_>, vm: VmId) -> Epoch {
 
 /// `report NODE WHAT SUBJECT …`.
 fn report(world: &mut World, line: &Line<'_>) -> Vec<Report> {
-    if let Some(report) = resources::report(world, line).or_else(|| apps::report(world, line)) {
+    if let Some(report) = storage_reports::report(world, line).or_else(|| apps::report(world, line)) {
         return vec![report];
     }
     let subject = line.subjects.get(2).copied().unwrap_or_default();

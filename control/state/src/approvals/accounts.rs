@@ -1,0 +1,105 @@
+//! The approvals that are needed to grant a role, or to take over an account that has one.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Actor, Command, ProjectId, Subject, UserId,
+    approval::{ApprovalNeed, Guarded},
+    command::UpdateUser,
+    tenancy::{CityRole, ProjectRole, User},
+};
+
+use crate::State;
+
+impl State {
+    pub(super) fn account_needs(&self, actor: Actor, command: &Command) -> Vec<ApprovalNeed> {
+        let takeover = |id: UserId, what: &str| match self.tenancy.users.get(&id) {
+            // An API token is not its owner: somebody else may have created it.
+            Some(user)
+                if actor.without_address() != Actor::User(id, None)
+                    || matches!(actor, Actor::Program { .. }) =>
+            {
+                self.takeover_needs(user, what)
+            }
+            Some(_) | None => Vec::new(),
+        };
+        match command {
+            Command::CreateUser(create) => {
+                // Each attempt has another id.
+                let name = &create.name;
+                let what = format!("create the administrator {name}");
+                let admin = self.need(None, Guarded::Grant, Subject::City, what);
+                let roles = create.grants.iter().filter_map(|(project, role)| {
+                    self.role_need(actor, *project, *role, Subject::City, &format!("the new user {name}"))
+                });
+                admin
+                    .filter(|_| create.city_roles.contains(&CityRole::Admin))
+                    .into_iter()
+                    .chain(roles)
+                    .collect()
+            }
+            Command::UpdateUser(update) => {
+                let password =
+                    update.password_hash.iter().flat_map(|_| takeover(update.id, "set the password of"));
+                self.promotion_needs(actor, update).into_iter().chain(password).collect()
+            }
+            Command::SetTotp(set) => takeover(set.user, "change the second factor of"),
+            Command::CreateApiToken(create) => takeover(create.user, "create an API token of"),
+            _ => Vec::new(),
+        }
+    }
+
+    fn promotion_needs(&self, actor: Actor, update: &UpdateUser) -> Vec<ApprovalNeed> {
+        let Some(user) = self.tenancy.users.get(&update.id) else { return Vec::new() };
+        let subject = Subject::User(user.id);
+        let title = self.title(subject);
+        let was_admin = user.city_roles.contains(&CityRole::Admin);
+        let is_admin = update.city_roles.as_ref().map_or(was_admin, |roles| roles.contains(&CityRole::Admin));
+        let gains = is_admin && (!was_admin || !user.enabled && update.enabled == Some(true));
+        let admin = self
+            .need(None, Guarded::Grant, subject, format!("make {title} an administrator"))
+            .filter(|_| gains);
+        let raised =
+            update.grants.iter().filter(|(project, role)| **role > user.grants.get(project).copied());
+        let roles =
+            raised.filter_map(|(project, role)| self.role_need(actor, *project, (*role)?, subject, &title));
+        admin.into_iter().chain(roles).collect()
+    }
+
+    /// A project's managers grant roles in it by themselves.
+    fn role_need(
+        &self,
+        actor: Actor,
+        project: ProjectId,
+        role: ProjectRole,
+        subject: Subject,
+        who: &str,
+    ) -> Option<ApprovalNeed> {
+        let word = match role {
+            ProjectRole::Reader => "reader",
+            ProjectRole::Member => "member",
+            ProjectRole::Manager => "manager",
+        };
+        let what = format!("make {who} a {word} of {}", self.title(Subject::Project(project)));
+        let need = self.need(Some(project), Guarded::Grant, subject, what);
+        need.filter(|_| self.role_in_project(actor, project) != Some(ProjectRole::Manager))
+    }
+
+    /// One for each rule under which the account is worth something.
+    fn takeover_needs(&self, user: &User, what: &str) -> Vec<ApprovalNeed> {
+        let named =
+            self.tenancy.approvers.iter().filter(|(_, it)| it.contains(&user.id)).map(|(rule, _)| *rule);
+        let granted = user.grants.keys().filter_map(|project| Some(self.two_person_rule(Some(*project))?.0));
+        let requests = self
+            .tenancy
+            .approvals
+            .values()
+            .filter(|it| it.requester == Some(user.id) && self.time < it.expires_at);
+        let city = user.city_roles.contains(&CityRole::Admin).then_some(None);
+        let rules: BTreeSet<_> =
+            named.chain(granted).chain(requests.map(|it| it.need.rule)).chain(city).collect();
+        let subject = Subject::User(user.id);
+        let what = format!("{what} {}", self.title(subject));
+        rules.into_iter().filter_map(|rule| self.need(rule, Guarded::Grant, subject, what.clone())).collect()
+    }
+}

@@ -19,15 +19,13 @@ use std::{
     fs, io,
     net::Ipv4Addr,
     os::unix::fs::{MetadataExt, chown},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Command,
     time::Duration,
 };
 
-use rustix::fs::{Mode, OFlags};
 use scp_host::{
-    file::{make_dir, replace},
-    namespace::{NAMES, Namespace},
+    namespace::Namespace,
     process,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
@@ -40,7 +38,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Files, Record, export, head_size, ip, no_head, portal, tgtd};
+use super::{Files, Record, export, head_size, ip, portal, tgtd};
 use crate::{PerShare, Server, fuse::POLL_INTERVAL, ignore_missing, own_command, tool};
 
 const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -107,15 +105,7 @@ impl IscsiTargets {
     pub async fn stop_serving(&self, volume: ResourceId) -> io::Result<()> {
         let mut state = self.states.lock(volume).await;
         *state = State::default();
-        let (files, namespace) = (self.files(volume), target_namespace(volume));
-        if !files.0.exists() {
-            return Ok(());
-        }
-        files.stop(Duration::ZERO).await?;
-        if Path::new(NAMES).join(&namespace).exists() {
-            ip(format!("netns delete {namespace}")).await?;
-        }
-        fs::remove_dir_all(&files.0)
+        self.files(volume).remove(&target_namespace(volume), Duration::ZERO).await
     }
 
     /// Whether the target is configured and its processes run.
@@ -180,28 +170,9 @@ impl IscsiTargets {
     }
 
     async fn start(&self, target: &IscsiTarget, password: &str, files: &Files) -> io::Result<()> {
-        let Server { volume, epoch, ref head_socket, .. } = target.head;
-        let socket = rustix::fs::open(head_socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-        let socket = socket.map_err(|error| no_head(&error.into()))?;
-        let size = head_size(&target.head).await?;
-        let record =
-            Record { epoch, size, socket_inode: rustix::fs::fstat(&socket)?.st_ino, is_only_local: false };
-        [&self.run, &files.0].into_iter().try_for_each(|dir| make_dir(dir))?;
-        replace(&files.0.join("server.json"), &serde_json::to_vec(&record)?)?;
+        let (volume, export) = (target.head.volume, files.export());
         let namespace = target_namespace(volume);
-        if Namespace::open(&namespace).is_err() {
-            ignore_missing(fs::remove_file(Path::new(NAMES).join(&namespace)))?;
-            ip(format!("netns add {namespace}")).await?;
-        }
-        ip(format!("-n {namespace} link set lo up")).await?;
-        ip(format!("-n {namespace} address flush dev lo scope global")).await?;
-
-        let (export, program) = (files.export(), self.program.clone());
-        fs::File::create(&export.mount_point)?;
-        let config = export::Config { program, volume, files: files.clone(), size, user: export::User::Tgtd };
-        let command = own_command(&self.program, export::COMMAND, &config)?;
-        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
-        export.wait_until_mounted().await?;
+        files.start_export(&self.program, &target.head, &namespace, export::User::Tgtd).await?;
 
         let pid =
             process::find(&export.pid_file()).ok_or_else(|| io::Error::other("its export has ended"))?;

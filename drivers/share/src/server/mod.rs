@@ -98,6 +98,53 @@ impl Files {
         serde_json::from_slice(&fs::read(self.0.join("server.json")).ok()?).ok()
     }
 
+    /// Records the server, creates its network namespace, and mounts the volume as a file.
+    async fn start_export(
+        &self,
+        program: &Path,
+        server: &Server,
+        namespace: &str,
+        user: export::User,
+    ) -> io::Result<()> {
+        let socket = rustix::fs::open(&server.head_socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+        let socket = socket.map_err(|error| no_head(&error.into()))?;
+        let size = head_size(server).await?;
+        let socket_inode = rustix::fs::fstat(&socket)?.st_ino;
+        let is_only_local = user == export::User::Ext4 && server.local_use == LocalUse::Only;
+        let record = Record { epoch: server.epoch, size, socket_inode, is_only_local };
+        self.0.parent().into_iter().chain([&*self.0]).try_for_each(scp_host::file::make_dir)?;
+        scp_host::file::replace(&self.0.join("server.json"), &serde_json::to_vec(&record)?)?;
+        // The namespace stays when the server is replaced: the router may hold it open.
+        if Namespace::open(namespace).is_err() {
+            ignore_missing(fs::remove_file(Path::new(NAMES).join(namespace)))?;
+            ip(format!("netns add {namespace}")).await?;
+        }
+        ip(format!("-n {namespace} link set lo up")).await?;
+        if user == export::User::Tgtd {
+            // The portal gets its address only when the target exists.
+            ip(format!("-n {namespace} address flush dev lo scope global")).await?;
+        }
+
+        let (export, volume) = (self.export(), server.volume);
+        fs::File::create(&export.mount_point)?;
+        let config = export::Config { program: program.to_owned(), volume, files: self.clone(), size, user };
+        let command = own_command(program, export::COMMAND, &config)?;
+        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
+        export.wait_until_mounted().await
+    }
+
+    /// Stops the server, and deletes its network namespace and its run directory.
+    async fn remove(&self, namespace: &str, unmount_timeout: Duration) -> io::Result<()> {
+        if !self.0.exists() {
+            return Ok(());
+        }
+        self.stop(unmount_timeout).await?;
+        if Path::new(NAMES).join(namespace).exists() {
+            ip(format!("netns delete {namespace}")).await?;
+        }
+        fs::remove_dir_all(&self.0)
+    }
+
     /// Kills what serves clients: tgtd and its portal, or everything in ganesha's mount namespace, which unmounts the file system.
     fn kill_servers(&self) {
         let servers = [self.ganesha(), self.rpcbind(), self.portal(), self.tgtd()];
@@ -203,16 +250,7 @@ impl Shares {
         let mut state = self.servers.lock(volume).await;
         *state = State::default();
         lock(&self.usage).remove(&volume);
-        let files = self.server_files(volume);
-        if !files.0.exists() {
-            return Ok(());
-        }
-        files.stop(UNMOUNT_TIMEOUT).await?;
-        let namespace = share_namespace(volume);
-        if Path::new(NAMES).join(&namespace).exists() {
-            ip(format!("netns delete {namespace}")).await?;
-        }
-        fs::remove_dir_all(&files.0)
+        self.server_files(volume).remove(&share_namespace(volume), UNMOUNT_TIMEOUT).await
     }
 
     /// The size of the volume when the share's server started. A resize replaces the server.
@@ -283,37 +321,8 @@ impl Shares {
     }
 
     async fn start(&self, server: &Server, files: &Files) -> io::Result<()> {
-        let socket = rustix::fs::open(&server.head_socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
-        let socket = socket.map_err(|error| no_head(&error.into()))?;
-        let size = head_size(server).await?;
-        let (socket_inode, is_only_local) =
-            (rustix::fs::fstat(&socket)?.st_ino, server.local_use == LocalUse::Only);
-        let record = Record { epoch: server.epoch, size, socket_inode, is_only_local };
-        files.0.parent().into_iter().chain([&*files.0]).try_for_each(scp_host::file::make_dir)?;
-        scp_host::file::replace(&files.0.join("server.json"), &serde_json::to_vec(&record)?)?;
-        let namespace = share_namespace(server.volume);
-        // It stays when the server is replaced: the router may hold it open.
-        if Namespace::open(&namespace).is_err() {
-            ignore_missing(fs::remove_file(Path::new(NAMES).join(&namespace)))?;
-            ip(format!("netns add {namespace}")).await?;
-        }
-        ip(format!("-n {namespace} link set lo up")).await?;
-
-        let (export, program) = (files.export(), &self.config.program);
-        fs::File::create(&export.mount_point)?;
-        let command = own_command(
-            program,
-            export::COMMAND,
-            &export::Config {
-                program: program.clone(),
-                volume: server.volume,
-                files: files.clone(),
-                size,
-                user: export::User::Ext4,
-            },
-        )?;
-        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
-        export.wait_until_mounted().await?;
+        let (namespace, program) = (share_namespace(server.volume), &self.config.program);
+        files.start_export(program, server, &namespace, export::User::Ext4).await?;
 
         let inner = own_command(program, ganesha::COMMAND, files)?;
         let mut command = Command::new("nsenter");

@@ -15,6 +15,7 @@ use rustix::process::{Signal, kill_process, kill_process_group};
 use scp_host::{
     file::{make_dir, replace, sync_dir},
     process,
+    supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
@@ -59,7 +60,6 @@ pub struct Instances {
 #[derive(Default)]
 struct Heartbeats {
     watchdog: Watchdog,
-    read_at: Option<Instant>,
     last: BTreeMap<InstanceKey, Vec<u8>>,
 }
 
@@ -92,7 +92,7 @@ impl Instances {
         network::ensure(&spec).await?;
         let mut command = Command::new(&self.config.program);
         command.arg(supervisor::COMMAND).arg(paths.spec());
-        process::start(&command, &paths.pid(), &paths.pid().with_extension("log"))?;
+        Supervised::at(paths.pid()).start(&command)?;
         Ok(InstanceFact { key, run: InstanceRun::Starting })
     }
 
@@ -131,11 +131,7 @@ impl Instances {
         if let Some(supervisor) = process::find(&pid) {
             // Both signals fail only if it has ended.
             let _ = kill_process(supervisor, Signal::TERM);
-            let ended = async {
-                while process::find(&pid).is_some() {
-                    sleep(POLL_INTERVAL).await;
-                }
-            };
+            let ended = process::ended(&pid, POLL_INTERVAL);
             if timeout(self.config.limits.drain + EXIT_WITHIN, ended).await.is_err() {
                 let _ = kill_process_group(supervisor, Signal::KILL);
                 process::wait_for_end(&pid).await?;
@@ -286,17 +282,16 @@ impl Instances {
     /// A supervisor's event loop, which also serves its listeners, changes the heartbeat file every second.
     fn kill_hung(&self, keys: &BTreeSet<InstanceKey>) {
         let mut heartbeats = lock(&self.heartbeats);
-        if heartbeats.read_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+        if !heartbeats.watchdog.start_round(PROBE_INTERVAL) {
             return;
         }
-        heartbeats.read_at = Some(Instant::now());
         let mut before = std::mem::take(&mut heartbeats.last);
         for &key in keys {
             let paths = self.config.instance(key);
             let now = fs::read(paths.heartbeat()).unwrap_or_default();
-            if heartbeats.watchdog.is_hung(&paths.pid(), before.remove(&key).as_ref() != Some(&now)) {
+            let has_changed = before.remove(&key).as_ref() != Some(&now);
+            if Supervised::at(paths.pid()).kill_if_hung(&mut heartbeats.watchdog, has_changed) {
                 tracing::warn!(app = %key.app, epoch = key.epoch.0, "killing an instance's hung supervisor");
-                process::signal_kill(&paths.pid());
             }
             heartbeats.last.insert(key, now);
         }

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use scp_drivers::{
     Driver, DriverError,
     disk::{disk_error, make_dir},
-    process,
 };
+use scp_host::supervisor::Supervised;
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Unit,
     database::{Activity, Engine, MemberHealth},
@@ -126,7 +126,7 @@ impl Databases {
         let mut silence = self.proxy.lock().await;
         if silence.is_hung() {
             tracing::warn!("the database proxy does not answer, and is replaced");
-            process::kill(&run.join("proxy.pid")).await?;
+            self.proxy_process().kill().await?;
             *silence = ProxySilence::default();
         }
         self.ensure_proxy().await?;
@@ -223,10 +223,13 @@ impl Databases {
         Ok(Activity { used_mib, storage_mib, ..engine.activity().await? })
     }
 
+    fn proxy_process(&self) -> Supervised {
+        Supervised::at(self.config.paths.run.join("proxy.pid"))
+    }
+
     async fn ensure_proxy(&self) -> io::Result<()> {
         let Config { paths, identity, me, gate_port, program, .. } = &self.config;
         make_dir(&paths.run)?;
-        let (pid, log) = (paths.run.join("proxy.pid"), paths.run.join("proxy.log"));
         let config = proxy::Config {
             run: paths.run.clone(),
             identity: identity.clone(),
@@ -235,24 +238,12 @@ impl Databases {
         };
         let mut command = Command::new(program);
         command.arg(PROXY).arg(serde_json::to_string(&config)?);
-        if process::runs(&pid, &command) {
+        let (daemon, socket) = (self.proxy_process(), paths.proxy_socket());
+        if daemon.adopt_or_kill(&command).await? {
             return Ok(());
         }
-        // One of an earlier release.
-        process::kill(&pid).await?;
-        process::start(&command, &pid, &log)?;
-        let up = async {
-            while UnixStream::connect(paths.proxy_socket()).await.is_err() {
-                if process::find(&pid).is_none() {
-                    let log = fs::read_to_string(&log).unwrap_or_default();
-                    return Err(io::Error::other(
-                        log.lines().last().unwrap_or("it ended at once").to_owned(),
-                    ));
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-            Ok(())
-        };
+        daemon.start(&command)?;
+        let up = daemon.until_listening(LOOK_EVERY, &socket);
         timeout(UP_WITHIN, up).await.map_err(|_| io::Error::other("the proxy does not come up"))?
     }
 

@@ -188,9 +188,7 @@ impl Site {
 
 /// Returns when the process of a pid file has exited.
 pub(crate) async fn gone(pid: &Path) {
-    while process::find(pid).is_some() {
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+    process::ended(pid, LOOK_EVERY).await;
 }
 
 pub(crate) fn engine_of(engine: database::Engine, site: Site) -> Arc<dyn Engine> {

@@ -6,6 +6,7 @@
 //! | [`keys`] | unwrapped project keys, and the keys of volumes and databases |
 //! | [`priority`] | CPU, I/O and memory priorities |
 //! | [`process`] | processes that outlive `scpd` |
+//! | [`supervisor`] | starts, adopts, awaits and replaces such a process |
 //! | [`program`] | runs a program to its end, with a deadline or a progress check |
 //! | [`replaced`] | finds processes that use files from before a package update |
 //! | [`tripwire`] | detects other programs' writes to a process's file |
@@ -27,5 +28,6 @@ pub mod priority;
 pub mod process;
 pub mod program;
 pub mod replaced;
+pub mod supervisor;
 pub mod tripwire;
 pub mod watchdog;

@@ -163,14 +163,16 @@ pub fn signal_kill(file: &Path) {
     }
 }
 
+/// Returns when the process has ended. The caller sets the time limit.
+pub async fn ended(file: &Path, interval: Duration) {
+    while find(file).is_some() {
+        tokio::time::sleep(interval).await;
+    }
+}
+
 /// Waits for a process that is ending.
 pub async fn wait_for_end(file: &Path) -> io::Result<()> {
-    let gone = async {
-        while find(file).is_some() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    };
-    crate::patience::timeout(GONE_WITHIN, gone)
+    crate::patience::timeout(GONE_WITHIN, ended(file, LOOK_EVERY))
         .await
         .map_err(|_| io::Error::other(format!("the process of {} does not end", file.display())))
 }

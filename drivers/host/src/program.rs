@@ -1,4 +1,4 @@
-//! Runs a program to its end, always with a [`Limit`]. Daemons are started by [`crate::process`].
+//! Runs a program to its end, always with a [`Limit`]. Daemons are started by [`crate::supervisor`].
 //!
 //! At its limit, the program is killed with all its descendants, and the error has the kind `TimedOut`.
 

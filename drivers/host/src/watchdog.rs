@@ -14,6 +14,7 @@ use std::{
 };
 
 use rustix::process::Pid;
+use tokio::time::Instant;
 
 use crate::{patience, process};
 
@@ -26,23 +27,36 @@ const IDLE_PROBES_MAX: u32 = 5;
 /// Failed probes in a row of a process that is busy: it is in an endless loop.
 const BUSY_PROBES_MAX: u32 = 120;
 
-/// The processes that have failed their last probe, by their pid files.
+/// Paces the probes of a group of processes, and counts those that fail.
 #[derive(Default)]
-pub struct Watchdog(BTreeMap<PathBuf, (Pid, Silence)>);
+pub struct Watchdog {
+    /// The processes that have failed their last probe, by their pid files.
+    silent: BTreeMap<PathBuf, (Pid, Silence)>,
+    round_started_at: Option<Instant>,
+}
 
 impl Watchdog {
+    /// Starts a round of probes and returns true, unless the last round started less than `interval` ago.
+    pub fn start_round(&mut self, interval: Duration) -> bool {
+        let is_due = self.round_started_at.is_none_or(|at| at.elapsed() >= interval);
+        if is_due {
+            self.round_started_at = Some(Instant::now());
+        }
+        is_due
+    }
+
     /// Whether the process has failed its last probe.
     pub fn suspects(&self, pid_file: &Path) -> bool {
-        self.0.contains_key(pid_file)
+        self.silent.contains_key(pid_file)
     }
 
     /// Records the outcome of a probe. Returns whether the process is hung and must be killed.
     pub fn is_hung(&mut self, pid_file: &Path, has_answered: bool) -> bool {
-        let before = self.0.remove(pid_file);
+        let before = self.silent.remove(pid_file);
         let Some(pid) = (!has_answered).then(|| process::find(pid_file)).flatten() else { return false };
         let mut silence = before.filter(|(known, _)| *known == pid).map(|(_, it)| it).unwrap_or_default();
         let is_hung = silence.is_hung(activity(pid, patience::is_overloaded));
-        self.0.insert(pid_file.to_owned(), (pid, silence));
+        self.silent.insert(pid_file.to_owned(), (pid, silence));
         is_hung
     }
 }
@@ -74,6 +88,11 @@ pub struct Activity {
     pub cpu_ticks: u64,
     /// A thread is runnable, or waits for a disk.
     pub is_waiting: bool,
+}
+
+/// Whether a thread of the process is runnable, or waits for a disk.
+pub fn is_waiting(pid: Pid) -> bool {
+    activity(pid, || false).is_waiting
 }
 
 fn activity(pid: Pid, is_overloaded: fn() -> bool) -> Activity {

@@ -20,11 +20,8 @@ use std::{
     time::Duration,
 };
 
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    io::Errno,
-    process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal},
-};
+use rustix::process::{Pid, Signal, kill_process};
+use scp_host::{supervisor, watchdog};
 use tokio::time::Instant;
 
 use crate::{NetworkError, dns::Files, names, tools};
@@ -127,10 +124,7 @@ impl Dnsmasq {
         if listener.map_or(Ok(true), |listener| answers(listener.ip(), listener, ANSWERS_WITHIN))? {
             return Ok(false);
         }
-        let stat = self
-            .process()
-            .and_then(|(pid, _)| fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok());
-        let is_busy = stat.is_some_and(|stat| stat.contains(") R ") || stat.contains(") D "));
+        let is_busy = self.process().is_some_and(|(pid, _)| watchdog::is_waiting(pid));
         if is_busy && failed_checks < BUSY_CHECKS_MAX {
             self.failed_checks = failed_checks;
             return Ok(false);
@@ -179,20 +173,8 @@ impl Dnsmasq {
     fn end(&mut self, signals: &[Signal]) -> Result<(), NetworkError> {
         self.told = None;
         let Some((pid, _)) = self.process() else { return Ok(()) };
-        let failed = |error: Errno| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() };
-        let process = match pidfd_open(pid, PidfdFlags::empty()) {
-            Ok(process) => process,
-            Err(Errno::SRCH) => return Ok(()),
-            Err(error) => return Err(failed(error)),
-        };
-        let limit = Timespec::try_from(ENDS_WITHIN).expect("seconds fit");
-        for signal in signals {
-            let _ = pidfd_send_signal(&process, *signal);
-            if poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&limit)).map_err(failed)? > 0 {
-                return Ok(());
-            }
-        }
-        Err(failed(Errno::TIMEDOUT))
+        supervisor::end_blocking(pid, signals, ENDS_WITHIN)
+            .map_err(|error| NetworkError::Tool { program: "dnsmasq".into(), why: error.to_string() })
     }
 
     /// Its files stay.

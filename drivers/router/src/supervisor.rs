@@ -11,12 +11,13 @@ use rustix::process::Pid;
 use scp_host::{
     file::make_dir,
     process,
+    supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{NodeId, routing::Routing};
 use tokio::{
     sync::Mutex,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 use crate::{
@@ -110,7 +111,7 @@ impl Router {
 
     /// Empty while no process runs.
     pub async fn stats(&self) -> io::Result<Stats> {
-        if process::find(&self.pid_file()).is_none() {
+        if self.process().pid().is_none() {
             return Ok(Stats::default());
         }
         let stats = async { control::receive(&mut control::request(&self.config.run, "stats").await?).await };
@@ -121,12 +122,12 @@ impl Router {
         self.config.run.join("router.pid")
     }
 
-    fn log_file(&self) -> PathBuf {
-        self.config.run.join("router.log")
+    fn process(&self) -> Supervised {
+        Supervised::at(self.pid_file())
     }
 
     fn silent(&self) -> io::Error {
-        let text = format!("the router does not answer; its log is {}", self.log_file().display());
+        let text = format!("the router does not answer; its log is {}", self.process().log().display());
         io::Error::new(io::ErrorKind::TimedOut, text)
     }
 
@@ -139,15 +140,15 @@ impl Router {
     }
 
     async fn ensure_process(&self, state: &mut State) -> io::Result<Status> {
-        let file = self.pid_file();
-        if let Some(pid) = process::find(&file) {
+        let router = self.process();
+        if let Some(pid) = router.pid() {
             let status = self.probe(PROBE_INTERVAL).await;
-            if state.watchdog.is_hung(&file, status.is_some()) {
+            if router.kill_if_hung(&mut state.watchdog, status.is_some()) {
                 tracing::warn!("the router does not answer, and is replaced");
-                process::kill(&file).await?;
+                process::wait_for_end(&self.pid_file()).await?;
             } else if let Some(status) = status {
                 return Ok(self.upgrade_if_outdated(pid, state).await?.unwrap_or(status));
-            } else if process::find(&file).is_some() {
+            } else if router.pid().is_some() {
                 return Err(self.silent());
             }
         }
@@ -184,32 +185,28 @@ impl Router {
     }
 
     async fn start(&self) -> io::Result<Status> {
-        let (file, log) = (self.pid_file(), self.log_file());
+        let router = self.process();
         make_dir(&self.config.run)?;
-        process::start(&self.command()?, &file, &log)?;
+        router.start(&self.command()?)?;
         if let Some(status) = self.probe(START_TIMEOUT).await {
             return Ok(status);
         }
-        process::kill(&file).await?;
+        router.kill().await?;
+        let log = router.log();
         Err(io::Error::other(format!("the router's process did not start; its log is {}", log.display())))
     }
 
     /// The status of the process in the pid file, unless it ends or is silent for that long.
     async fn probe(&self, patience: Duration) -> Option<Status> {
-        let request = async || -> io::Result<Status> {
-            control::receive(&mut control::request(&self.config.run, "status").await?).await
+        let router = self.process();
+        let request = || async {
+            let pid = router.pid()?.as_raw_nonzero().get().unsigned_abs();
+            let mut stream = control::request(&self.config.run, "status").await.ok()?;
+            let status: Status = control::receive(&mut stream).await.ok()?;
+            // During a takeover the previous process answers.
+            (status.pid == pid).then_some(status)
         };
-        let poll = async {
-            loop {
-                let pid = process::find(&self.pid_file())?.as_raw_nonzero().get().unsigned_abs();
-                // During a takeover the previous process answers.
-                match request().await {
-                    Ok(status) if status.pid == pid => return Some(status),
-                    Ok(_) | Err(_) => sleep(POLL_INTERVAL).await,
-                }
-            }
-        };
-        timeout(patience, poll).await.ok().flatten()
+        timeout(patience, router.until_ready(POLL_INTERVAL, request)).await.ok()?.ok()
     }
 
     async fn configure(&self, routing: &Routing) -> io::Result<Status> {

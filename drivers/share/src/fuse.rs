@@ -18,7 +18,7 @@ use rustix::{
     io::Errno,
     mount::{MountFlags, UnmountFlags},
 };
-use scp_host::{process, watchdog::PROBE_INTERVAL};
+use scp_host::{supervisor::Supervised, watchdog::PROBE_INTERVAL};
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
@@ -46,8 +46,8 @@ impl Daemon {
         self.files.with_extension("pid")
     }
 
-    pub fn log(&self) -> PathBuf {
-        self.files.with_extension("log")
+    pub fn process(&self) -> Supervised {
+        Supervised::at(self.pid_file())
     }
 
     fn socket(&self) -> PathBuf {
@@ -86,26 +86,19 @@ impl Daemon {
 
     /// Waits until a process that was just started has mounted.
     pub async fn wait_until_mounted(&self) -> io::Result<()> {
-        let mounted = async {
-            while process::find(&self.pid_file()).is_some() {
-                if self.answers().await {
-                    return true;
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            false
-        };
-        if scp_host::patience::timeout(START_TIMEOUT, mounted).await == Ok(true) {
+        let daemon = self.process();
+        let mounted = daemon.until_ready(POLL_INTERVAL, || async { self.answers().await.then_some(()) });
+        if matches!(scp_host::patience::timeout(START_TIMEOUT, mounted).await, Ok(Ok(()))) {
             return Ok(());
         }
-        let (path, cause) = (self.mount_point.display(), crate::last_line(&self.log()));
+        let (path, cause) = (self.mount_point.display(), daemon.last_log_line());
         Err(io::Error::other(format!("cannot mount {path}: {cause}")))
     }
 
     /// Fails every request, unmounts, and only then kills the process.
     pub async fn end(&self) -> io::Result<()> {
         abort_and_unmount(&self.mount_point)?;
-        process::kill(&self.pid_file()).await?;
+        self.process().kill().await?;
         // It may have been about to mount.
         abort_and_unmount(&self.mount_point)
     }

@@ -50,6 +50,7 @@ use std::{
     time::Duration,
 };
 
+use scp_host::watchdog::Watchdog;
 use scp_model::{Epoch, ResourceId};
 use serde::Serialize;
 
@@ -108,7 +109,7 @@ pub struct Usage {
 pub struct Shares {
     config: Config,
     servers: PerShare<server::State>,
-    clients: PerShare<client::State>,
+    clients: PerShare<Watchdog>,
     usage: Mutex<BTreeMap<ResourceId, Usage>>,
 }
 
@@ -172,11 +173,6 @@ fn bound_logs(dir: &Path) {
     if let Err(error) = scp_host::process::bound_logs(dir) {
         tracing::debug!(%error, "cannot rotate a share's logs");
     }
-}
-
-fn last_line(log: &Path) -> String {
-    let text = fs::read(log).unwrap_or_default();
-    String::from_utf8_lossy(&text).lines().last().unwrap_or("it logged nothing").to_owned()
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

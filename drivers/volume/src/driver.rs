@@ -22,14 +22,14 @@ use scp_drivers::{
     disk::{disk_error, make_dir},
     process,
 };
-use scp_host::{patience, tripwire};
+use scp_host::{patience, supervisor::Supervised, tripwire};
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     disk::{Device, DiskSeen},
     fact::{HeadFact, HeadRun},
     op::{EnsureHead, EnsureReplica},
 };
-use tokio::{net::UnixStream, sync::mpsc};
+use tokio::sync::mpsc;
 
 use self::last_head::{Ended, LastHead};
 use crate::{
@@ -78,8 +78,6 @@ pub struct Volumes {
     published: Mutex<BTreeMap<ResourceId, Status>>,
     /// Volumes whose new head is recorded and may have no process yet. That head is not lost.
     starting: Mutex<BTreeSet<ResourceId>>,
-    /// When the watchdog last probed all processes.
-    probed_at: Mutex<Option<tokio::time::Instant>>,
     facts: mpsc::Sender<Fact>,
     events: Mutex<Option<mpsc::Receiver<Fact>>>,
 }
@@ -97,7 +95,6 @@ impl Volumes {
             heads: tokio::sync::RwLock::default(),
             published: Mutex::default(),
             starting: Mutex::default(),
-            probed_at: Mutex::default(),
             facts,
             events: Mutex::new(Some(events)),
         });
@@ -226,7 +223,7 @@ impl Volumes {
         let (run, socket) = (&self.paths().run, self.paths().gate_socket());
         let _turn = self.gate.lock().await;
         make_dir(run)?;
-        let pid = run.join("gate.pid");
+        let gate = Supervised::at(run.join("gate.pid"));
         let mut command = Command::new(&self.config.program);
         command
             .arg(GATE)
@@ -234,14 +231,11 @@ impl Volumes {
             .arg(&self.paths().data)
             .arg(&self.config.identity)
             .arg(self.config.gate.to_string());
-        if process::runs(&pid, &command) {
+        if gate.adopt_or_kill(&command).await? {
             return Ok(());
         }
-        // One of an earlier release, or at an earlier address.
-        process::kill(&pid).await?;
         let _ = fs::remove_file(&socket);
-        process::start(&command, &pid, &run.join("gate.log"))?;
-        until_up(&socket, &pid, &run.join("gate.log")).await
+        start_listener(&gate, &command, &socket).await
     }
 
     /// Starts the gate again if it has ended, and reports replicas whose daemon has ended or has news, or whose file another
@@ -347,9 +341,7 @@ impl Volumes {
         };
         let mut command = Command::new(&self.config.program);
         command.arg(HEAD).arg(serde_json::to_string(&config)?);
-        let (pid, log) = (self.head_pid(volume), running.join("head.log"));
-        process::start(&command, &pid, &log)?;
-        until_up(&socket, &pid, &log).await
+        start_listener(&Supervised::at(self.head_pid(volume)), &command, &socket).await
     }
 
     async fn remove_head(&self, volume: ResourceId, epoch: Epoch) -> Result<Vec<Fact>, DriverError> {
@@ -395,18 +387,10 @@ impl Volumes {
     }
 }
 
-/// Until a process listens; what it said last, if it ends instead.
-async fn until_up(socket: &std::path::Path, pid: &std::path::Path, log: &std::path::Path) -> io::Result<()> {
-    let up = async {
-        while UnixStream::connect(socket).await.is_err() {
-            if process::find(pid).is_none() {
-                let log = fs::read_to_string(log).unwrap_or_default();
-                return Err(io::Error::other(log.lines().last().unwrap_or("it ended at once").to_owned()));
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        Ok(())
-    };
+/// Starts a process, and waits until it listens.
+async fn start_listener(daemon: &Supervised, command: &Command, socket: &std::path::Path) -> io::Result<()> {
+    daemon.start(command)?;
+    let up = daemon.until_listening(LOOK_EVERY, socket);
     patience::timeout(UP_WITHIN, up).await.map_err(|_| io::Error::other("it does not come up"))?
 }
 

@@ -11,13 +11,9 @@ mod writes;
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, time::SystemTime};
 
-use scp_host::{
-    process,
-    watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL, Watchdog},
-};
+use scp_host::watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL};
 use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use crate::{Shares, fuse::Daemon, ignore_missing, own_command};
 
@@ -51,12 +47,6 @@ async fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'sta
     tokio::spawn(work).await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-#[derive(Default)]
-pub struct State {
-    probed: Option<Instant>,
-    watchdog: Watchdog,
-}
-
 impl Shares {
     fn client_dir(&self, volume: ResourceId) -> PathBuf {
         self.config.run.join(format!("{PREFIX}{volume}"))
@@ -71,16 +61,15 @@ impl Shares {
     ///
     /// It does not wait for the share's server, but every access to that path does.
     pub async fn mount(&self, volume: ResourceId) -> io::Result<PathBuf> {
-        let mut state = self.clients.lock(volume).await;
+        let mut watchdog = self.clients.lock(volume).await;
         let daemon = self.client(volume);
         if self.generation(volume).is_some() {
-            let is_suspected = state.watchdog.suspects(&daemon.pid_file());
+            let is_suspected = watchdog.suspects(&daemon.pid_file());
             let interval = if is_suspected { PROBE_INTERVAL } else { HEALTHY_PROBE_INTERVAL };
-            if state.probed.is_some_and(|probed| probed.elapsed() < interval) {
+            if !watchdog.start_round(interval) {
                 return Ok(daemon.mount_point);
             }
-            state.probed = Some(Instant::now());
-            if !state.watchdog.is_hung(&daemon.pid_file(), daemon.answers().await) {
+            if !watchdog.is_hung(&daemon.pid_file(), daemon.answers().await) {
                 return Ok(daemon.mount_point);
             }
             tracing::warn!(%volume, "replacing a share's client, which hangs");
@@ -92,11 +81,7 @@ impl Shares {
         fs::set_permissions(self.config.run.join(MOUNTS), fs::Permissions::from_mode(0o700))?;
         let config =
             Config { volume, router_socket: self.config.router_socket.clone(), daemon: daemon.clone() };
-        process::start(
-            &own_command(&self.config.program, COMMAND, &config)?,
-            &daemon.pid_file(),
-            &daemon.log(),
-        )?;
+        daemon.process().start(&own_command(&self.config.program, COMMAND, &config)?)?;
         daemon.wait_until_mounted().await?;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros();
         scp_host::file::replace(&self.client_dir(volume).join("generation"), now.to_string().as_bytes())?;
@@ -118,7 +103,7 @@ impl Shares {
 
     /// Differs for each new mount; bind mounts of an earlier one are dead. None: there is no working mount.
     pub fn generation(&self, volume: ResourceId) -> Option<u64> {
-        process::find(&self.client(volume).pid_file())?;
+        self.client(volume).process().pid()?;
         fs::read_to_string(self.client_dir(volume).join("generation")).ok()?.parse().ok()
     }
 

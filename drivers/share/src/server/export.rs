@@ -78,7 +78,8 @@ pub fn run(Config { program, volume, files, size, user }: Config) -> io::Result<
     let (jobs, queue) = mpsc::channel::<Job>();
     let device = crate::fuse::open_device()?;
     let guard = crate::own_command(&program, GUARD_COMMAND, &files)?;
-    process::start_holding(&guard, &files.guard(), &files.export().log(), Some(device.try_clone()?))?;
+    let log = files.export().process().log();
+    process::start_holding(&guard, &files.guard(), &log, Some(device.try_clone()?))?;
     let (disk, queue) = (Arc::<Disk>::default(), Arc::new(Mutex::new(queue)));
     for _ in 0..if user == User::Ext4 { WORKERS } else { 1 } {
         let (disk, queue) = (disk.clone(), queue.clone());

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, unmount};
-use scp_host::process;
+use scp_host::supervisor::Supervised;
 use scp_model::volume::NFS_PORT;
 
 use super::{
@@ -117,18 +117,18 @@ fn bind(device: &Path, root: &Path) -> io::Result<()> {
 
 /// Ganesha does not serve NFS 3 without registering. No client asks rpcbind.
 fn start_rpcbind(files: &Files) -> io::Result<()> {
-    let (pid_file, log) = (files.rpcbind(), files.rpcbind().with_extension("log"));
-    process::start(Command::new("rpcbind").arg("-f"), &pid_file, &log)?;
+    let rpcbind = Supervised::at(files.rpcbind());
+    rpcbind.start(Command::new("rpcbind").arg("-f"))?;
     for _ in 0..RPCBIND_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if std::os::unix::net::UnixStream::connect("/run/rpcbind.sock").is_ok() {
             return Ok(());
         }
-        if process::find(&pid_file).is_none() {
+        if rpcbind.pid().is_none() {
             break;
         }
         std::thread::park_timeout(POLL_INTERVAL);
     }
-    Err(io::Error::other(format!("rpcbind does not start: {}", crate::last_line(&log))))
+    Err(io::Error::other(format!("rpcbind does not start: {}", rpcbind.last_log_line())))
 }
 
 /// A handle consists of `Export_Id`, the UUID, and the inode's number and generation, so it is valid on every node.

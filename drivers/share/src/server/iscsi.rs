@@ -27,6 +27,7 @@ use std::{
 use scp_host::{
     namespace::Namespace,
     process,
+    supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
@@ -160,8 +161,7 @@ impl IscsiTargets {
     }
 
     async fn reason_to_renew(&self, head: &Server, record: &Record, files: &Files) -> Option<&'static str> {
-        let export = process::find(&files.export().pid_file());
-        if export.is_some_and(|pid| process::is_outdated(pid, &self.program)) {
+        if files.export().process().is_outdated(&self.program) {
             return Some("scpd was upgraded");
         }
         let has_grown =
@@ -174,23 +174,20 @@ impl IscsiTargets {
         let namespace = target_namespace(volume);
         files.start_export(&self.program, &target.head, &namespace, export::User::Tgtd).await?;
 
-        let pid =
-            process::find(&export.pid_file()).ok_or_else(|| io::Error::other("its export has ended"))?;
+        let pid = export.process().pid().ok_or_else(|| io::Error::other("its export has ended"))?;
         let (user, control) = (tgtd::user_of(pid), files.0.join("control"));
         ignore_missing(fs::remove_dir_all(&control))?;
         fs::create_dir(&control)?;
         chown(&control, Some(user), Some(user))?;
         fs::set_permissions(&control, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
         let setup = tgtd::Setup { volume, user, control, disk: export.mount_point };
-        let log = files.tgtd().with_extension("log");
+        let daemon = Supervised::at(files.tgtd());
         let mut command = Command::new("unshare");
         command.arg("--net").args(setup.command_line());
-        process::start(&command, &files.tgtd(), &log)?;
+        daemon.start(&command)?;
         setup.configure(&self.program, password).await.map_err(|error| {
-            io::Error::other(format!(
-                "tgtd does not start: {error}; its log ends with: {}",
-                crate::last_line(&log)
-            ))
+            let cause = daemon.last_log_line();
+            io::Error::other(format!("tgtd does not start: {error}; its log ends with: {cause}"))
         })?;
         self.start_portal(target, user, files).await?;
         scp_host::file::write_private(files.device(), "")
@@ -211,12 +208,12 @@ impl IscsiTargets {
                 .await??;
         }
         let inner = own_command(&self.program, portal::COMMAND, &portal::Config { volume, address, user })?;
-        let log = files.portal().with_extension("log");
-        process::start(beside_tgtd().arg(&self.program).args(inner.get_args()), &files.portal(), &log)?;
+        let daemon = Supervised::at(files.portal());
+        daemon.start(beside_tgtd().arg(&self.program).args(inner.get_args()))?;
         let deadline = Instant::now() + PORTAL_START_TIMEOUT;
         while let Err(error) = probe(target).await {
-            if Instant::now() > deadline || process::find(&files.portal()).is_none() {
-                let cause = crate::last_line(&log);
+            if Instant::now() > deadline || daemon.pid().is_none() {
+                let cause = daemon.last_log_line();
                 return Err(io::Error::other(format!(
                     "its portal does not answer: {error}; its log ends with: {cause}"
                 )));

@@ -26,6 +26,7 @@ use rustix::{
 use scp_host::{
     namespace::{NAMES, Namespace},
     process,
+    supervisor::Supervised,
     watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL, Watchdog},
 };
 use scp_model::{
@@ -129,7 +130,7 @@ impl Files {
         fs::File::create(&export.mount_point)?;
         let config = export::Config { program: program.to_owned(), volume, files: self.clone(), size, user };
         let command = own_command(program, export::COMMAND, &config)?;
-        process::start_holding(&command, &export.pid_file(), &export.log(), Some(socket))?;
+        export.process().start_holding(&command, Some(socket))?;
         export.wait_until_mounted().await
     }
 
@@ -287,11 +288,10 @@ impl Shares {
                 files.stop(Duration::ZERO).await?;
             } else {
                 let answer = self.ping(server.volume, state).await;
-                let export = process::find(&files.export().pid_file());
                 // An application that uses the file system directly would restart, so the old program stays until it does.
                 let is_outdated = answer.is_ok()
                     && files.user_files().is_empty()
-                    && export.is_some_and(|pid| process::is_outdated(pid, &self.config.program));
+                    && files.export().process().is_outdated(&self.config.program);
                 let reason = reason_to_replace(server, &record, state, answer.is_ok(), &files).await;
                 let Some(reason) = reason.or(is_outdated.then_some("scpd was upgraded")) else {
                     return verdict(&files, answer);
@@ -332,7 +332,7 @@ impl Shares {
             "--propagation=private",
         ]);
         command.arg(program).args(inner.get_args());
-        process::start(&command, &files.ganesha(), &files.ganesha().with_extension("log"))
+        Supervised::at(files.ganesha()).start(&command)
     }
 
     /// Sends the server on this node a request now, without waiting for [`Self::serve`]. The caller sets the time limit. Whether
@@ -411,12 +411,10 @@ fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
     if let Ok(problem) = fs::read_to_string(files.problem()) {
         return Err(io::Error::other(problem));
     }
-    answer.map_err(|error| match process::find(&files.ganesha()) {
+    let ganesha = Supervised::at(files.ganesha());
+    answer.map_err(|error| match ganesha.pid() {
         Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),
-        None => {
-            let cause = crate::last_line(&files.ganesha().with_extension("log"));
-            io::Error::other(format!("the share's server has ended: {cause}"))
-        }
+        None => io::Error::other(format!("the share's server has ended: {}", ganesha.last_log_line())),
     })
 }
 

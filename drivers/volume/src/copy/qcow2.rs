@@ -9,11 +9,8 @@ use std::{
     time::Duration,
 };
 
-use scp_drivers::{
-    disk::{DiskCache, cache_of, overlay_of, sync_dir},
-    process,
-};
-use scp_host::{program::blocking, tripwire};
+use scp_drivers::disk::{DiskCache, cache_of, overlay_of, sync_dir};
+use scp_host::{program::blocking, supervisor::Supervised, tripwire};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 use serde_json::{Value, json};
 
@@ -58,9 +55,8 @@ impl Copies {
     }
 
     pub(super) async fn start_qcow2(&self, order: &EnsureReplica, dir: &Path) -> io::Result<()> {
-        let running = self.paths.running(order.volume);
         let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
-        let pid = running.join("copy.pid");
+        let daemon = Supervised::at(self.paths.copy_pid(order.volume));
         let unguarded = |error: &io::Error| tracing::warn!(%error, "writes of other programs to a replica will not be noticed");
         let tripwire = tripwire::set(&dir.join(DISK)).inspect_err(unguarded).ok();
         let mut command = Command::new("qemu-storage-daemon");
@@ -71,23 +67,14 @@ impl Copies {
             .arg(blockdev(order, dir, [cache_of(&place::dir_of_file(dir))?, cache_of(dir)?]).to_string())
             .arg("--nbd-server")
             .arg(format!("addr.type=unix,addr.path={}", socket.display()));
-        process::start_holding(&command, &pid, &running.join("copy.log"), tripwire)?;
-        let up = async {
-            // A socket's file exists before it listens. The monitor's comes first.
-            while tokio::net::UnixStream::connect(&socket).await.is_err() {
-                if process::find(&pid).is_none() {
-                    let log = fs::read_to_string(running.join("copy.log")).unwrap_or_default();
-                    let said = log.lines().last().unwrap_or("it ended at once").to_owned();
-                    return Err(io::Error::other(format!("qemu-storage-daemon: {said}")));
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-            // Heads run as root.
-            fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
-        };
-        tokio::time::timeout(UP_WITHIN, up)
+        daemon.start_holding(&command, tripwire)?;
+        // The monitor listens before the NBD socket does.
+        tokio::time::timeout(UP_WITHIN, daemon.until_listening(LOOK_EVERY, &socket))
             .await
             .map_err(|_| io::Error::other("qemu-storage-daemon does not come up"))?
+            .map_err(|error| io::Error::other(format!("qemu-storage-daemon: {error}")))?;
+        // Heads run as root.
+        fs::set_permissions(&socket, fs::Permissions::from_mode(0o600))
     }
 }
 

@@ -1,19 +1,16 @@
 //! Probes the gateway, the heads and the storage daemons with real requests, and kills those that hang. They are then
 //! replaced like processes that crashed.
 
-use std::{io, path::PathBuf, sync::PoisonError};
+use std::{io, path::PathBuf};
 
 use futures::future::join_all;
 use scp_host::{
     process,
+    supervisor::Supervised,
     watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL, Watchdog},
 };
 use scp_model::ResourceId;
-use tokio::{
-    io::AsyncWriteExt,
-    net::UnixStream,
-    time::{Instant, timeout},
-};
+use tokio::{io::AsyncWriteExt, net::UnixStream, time::timeout};
 
 use super::Volumes;
 use crate::{
@@ -36,7 +33,8 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run).unwrap_or_default().into_iter();
         let processes = volumes.flat_map(|volume| [Process::Head(volume), Process::StorageDaemon(volume)]);
         let mut due: Vec<Process> = processes.chain([Process::Gateway]).collect();
-        if !self.starts_round() {
+        // Half an interval less, so that a call that comes slightly early does not postpone the round.
+        if !watchdog.start_round(HEALTHY_PROBE_INTERVAL - PROBE_INTERVAL / 2) {
             due.retain(|it| watchdog.suspects(&self.pid_file(*it)));
         }
         let probes = due.into_iter().map(async |it| {
@@ -44,23 +42,10 @@ impl Volumes {
             (it, is_running && matches!(timeout(PROBE_INTERVAL, self.ping(it)).await, Ok(Ok(()))))
         });
         for (it, has_answered) in join_all(probes).await {
-            let pid_file = self.pid_file(it);
-            if watchdog.is_hung(&pid_file, has_answered) {
+            if Supervised::at(self.pid_file(it)).kill_if_hung(watchdog, has_answered) {
                 tracing::warn!(process = ?it, "a volume process does not answer; it is killed and replaced");
-                // Without waiting: a process whose disk hangs takes long to end, and the others must still be probed.
-                process::signal_kill(&pid_file);
             }
         }
-    }
-
-    /// Whether the processes that have answered are due again.
-    fn starts_round(&self) -> bool {
-        let mut probed_at = self.probed_at.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = probed_at.is_none_or(|at| at.elapsed() + PROBE_INTERVAL / 2 >= HEALTHY_PROBE_INTERVAL);
-        if is_due {
-            *probed_at = Some(Instant::now());
-        }
-        is_due
     }
 
     /// Reads and flushes through the head on this node. Also fails while the guest's requests wait or its writes are refused: with

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use scp_host::process;
+use scp_host::supervisor::Supervised;
 use scp_model::ResourceId;
 
 use super::Volumes;
@@ -12,12 +12,9 @@ use crate::{head::orders, paths::volumes_in};
 impl Volumes {
     /// Volumes whose heads here run another program than the installed one.
     pub fn old_heads(&self) -> Vec<ResourceId> {
-        let is_old = |head| process::is_outdated(head, &self.config.program);
+        let is_old = |volume| Supervised::at(self.head_pid(volume)).is_outdated(&self.config.program);
         let mut volumes = volumes_in(&self.paths().run).unwrap_or_default();
-        volumes.retain(|volume| {
-            self.paths().head_socket(*volume).exists()
-                && process::find(&self.head_pid(*volume)).is_some_and(is_old)
-        });
+        volumes.retain(|volume| self.paths().head_socket(*volume).exists() && is_old(*volume));
         volumes
     }
 

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use scp_host::{keys::Keyring, process};
+use scp_host::{keys::Keyring, process, supervisor::Supervised};
 use scp_model::{ResourceId, fact::ReplicaFile, op::EnsureReplica, volume::ReplicaFormat};
 use scp_store::{
     Cipher, Header, Store,
@@ -192,24 +192,14 @@ impl Copies {
             scrub_lock: paths.run.join("scrub.lock"),
             is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
         };
-        let (pid, log) = (paths.running(volume).join("copy.pid"), paths.running(volume).join("copy.log"));
-        process::start(
-            Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?),
-            &pid,
-            &log,
-        )?;
-        let listens = async {
-            while tokio::net::UnixStream::connect(&config.control).await.is_err()
-                && process::find(&pid).is_some()
-            {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
+        let replica = Supervised::at(paths.copy_pid(volume));
+        replica.start(Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?))?;
+        let listens = replica.until_listening(POLL_INTERVAL, &config.control);
         // If it does not, the request fails.
         let _ = scp_host::patience::timeout(UP_WITHIN, listens).await;
         let opened = request(paths, volume, Request::Open { key: key.map(|key| key.bytes().to_vec()) }).await;
         if opened.is_err() {
-            process::kill(&pid).await?;
+            replica.kill().await?;
         }
         opened.map_err(|error| io::Error::other(format!("the replica cannot be opened: {error}")))
     }

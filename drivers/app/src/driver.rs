@@ -7,14 +7,14 @@ use std::{
     os::unix::fs::{PermissionsExt, chown},
     path::PathBuf,
     process::Command,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 use scp_host::{
     file::{make_dir, replace, sync_dir},
-    process,
+    lock, process,
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
 };
@@ -69,10 +69,6 @@ impl Drop for Claim<'_> {
     fn drop(&mut self) {
         lock(&self.0.claimed).remove(&self.1);
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Instances {

@@ -11,13 +11,11 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
+use scp_host::lock;
 use scp_model::app::order::{EnsureInstance, LogLine, Work};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::{
-    driver::lock,
-    layout::{Spec, names},
-};
+use crate::layout::{Spec, names};
 
 const FILE: &str = "instances.log";
 /// Of the file, and of its predecessor.

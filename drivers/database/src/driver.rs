@@ -5,7 +5,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -14,7 +14,7 @@ use scp_drivers::{
     Driver, DriverError,
     disk::{disk_error, make_dir},
 };
-use scp_host::supervisor::Supervised;
+use scp_host::{lock, supervisor::Supervised};
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Unit,
     database::{Activity, Engine, MemberHealth},
@@ -266,7 +266,7 @@ impl Databases {
     }
 
     fn members(&self) -> MutexGuard<'_, Members> {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.members)
     }
 
     async fn ensure(&self, order: &EnsureMember) -> Result<Vec<Fact>, DriverError> {
@@ -414,6 +414,6 @@ impl Driver for Databases {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.events).take()
     }
 }

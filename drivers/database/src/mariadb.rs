@@ -40,13 +40,14 @@ use std::{
     path::PathBuf,
     process::Stdio,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use async_trait::async_trait;
+use scp_host::lock;
 use scp_model::{
     NodeId,
     database::{Activity, Position},
@@ -204,11 +205,11 @@ impl MariaDb {
     }
 
     fn copies(&self) -> std::sync::MutexGuard<'_, Option<Copies>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.copies)
     }
 
     fn advisor(&self) -> std::sync::MutexGuard<'_, Option<Advisor>> {
-        self.advisor.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.advisor)
     }
 
     /// Signs what follows as a new primary, unless it is the one that signed last.

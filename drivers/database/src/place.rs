@@ -4,11 +4,11 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::UNIX_EPOCH,
 };
 
-use scp_host::file::replace;
+use scp_host::{file::replace, lock};
 use scp_model::{Epoch, NodeId, ResourceId, Timestamp};
 use scp_sandbox::Sandboxes;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ impl Note {
     /// For a new member, with user ids that no member below `data` has.
     pub(crate) fn create(dir: &Path, data: &Path) -> io::Result<Self> {
         static TURN: Mutex<()> = Mutex::new(());
-        let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&TURN);
         let note = Self { first_id: free_ids(data), ..Self::default() };
         note.write(dir).map(|()| note)
     }

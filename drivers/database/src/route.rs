@@ -7,12 +7,13 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
+use scp_host::lock;
 use scp_model::{
     Epoch, Name, ResourceId,
     app::Binding,
@@ -59,7 +60,7 @@ struct Shared {
 
 impl Clients {
     fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn resolve(&self, database: ResourceId, id: u64) -> u64 {

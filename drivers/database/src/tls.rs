@@ -5,7 +5,7 @@ use std::{
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use rustls::{
@@ -13,6 +13,7 @@ use rustls::{
     crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use scp_host::lock;
 use scp_model::ResourceId;
 use sha2::{Digest as _, Sha256};
 use tokio_rustls::TlsAcceptor;
@@ -44,7 +45,7 @@ impl Certificate {
     pub(crate) fn load(run: &Path, id: ResourceId) -> Option<Self> {
         static PARSED: Mutex<BTreeMap<ResourceId, (Vec<u8>, Certificate)>> = Mutex::new(BTreeMap::new());
         let pem = fs::read(file(run, id)).ok()?;
-        let mut parsed = PARSED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut parsed = lock(&PARSED);
         if let Some((_, certificate)) = parsed.get(&id).filter(|(known, _)| *known == pem) {
             return Some(certificate.clone());
         }

@@ -5,10 +5,10 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
-use scp_host::program::blocking;
+use scp_host::{lock, program::blocking};
 use scp_model::{
     database::Engine,
     op::EnsureMember,
@@ -40,7 +40,7 @@ fn program(engine: Engine) -> Option<PathBuf> {
 /// The version that is installed, if any is. The program is run once for each file that is installed.
 pub(crate) fn installed(engine: Engine) -> Option<String> {
     static KNOWN: Mutex<BTreeMap<(Engine, u64, i64), String>> = Mutex::new(BTreeMap::new());
-    let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = || lock(&KNOWN);
     let program = program(engine)?;
     let file = program.metadata().ok()?;
     let key = (engine, file.ino(), file.ctime());

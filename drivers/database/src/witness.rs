@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -64,7 +64,7 @@ pub(crate) async fn record(database: PathBuf, member: NodeId, number: u64) -> io
 /// While a file is being written, later requests only raise the number that is written next. So none queue behind a slow disk.
 fn store(database: &Path, member: NodeId, number: u64) -> io::Result<u64> {
     static WRITING: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
-    let lock = || WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || scp_host::lock(&WRITING);
     let (file, mut writing) = (database.join(format!("sequence-of-{member}")), lock());
     if let Some(next) = writing.get_mut(&file) {
         *next = number.max(*next);

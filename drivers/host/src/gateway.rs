@@ -11,7 +11,7 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
@@ -24,7 +24,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::{keepalive::Socket, patience::timeout};
+use crate::{keepalive::Socket, lock, patience::timeout};
 
 /// The time for each step before data flows: the handshake, the request, the answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,7 +62,7 @@ struct Papers {
 fn load_identity(path: &Path) -> io::Result<Arc<Papers>> {
     static LOADED: Mutex<Option<Loaded>> = Mutex::new(None);
     let directory = (path.to_owned(), path.metadata()?.modified()?);
-    let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut loaded = lock(&LOADED);
     if let Some(known) =
         loaded.as_ref().filter(|it| it.directory == directory && it.at.elapsed().as_secs() == 0)
     {

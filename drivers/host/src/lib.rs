@@ -31,3 +31,10 @@ pub mod replaced;
 pub mod supervisor;
 pub mod tripwire;
 pub mod watchdog;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks a mutex even if it is poisoned, so that one task's panic does not stop a whole driver.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

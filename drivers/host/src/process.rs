@@ -4,15 +4,17 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{self, Read, Seek, SeekFrom, Write},
-    os::fd::OwnedFd,
-    os::unix::{
-        ffi::OsStrExt,
-        fs::{MetadataExt, OpenOptionsExt},
-        process::CommandExt,
+    os::{
+        fd::OwnedFd,
+        unix::{
+            ffi::OsStrExt,
+            fs::{MetadataExt, OpenOptionsExt},
+            process::CommandExt,
+        },
     },
     path::Path,
     process::{Command, Stdio},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -20,6 +22,8 @@ use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
 };
+
+use crate::lock;
 
 /// A killed process is gone in moments, unless its disk hangs.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
@@ -129,7 +133,7 @@ pub fn find(file: &Path) -> Option<Pid> {
     let (number, since) = str::from_utf8(&text[..length]).ok()?.trim().split_once(' ')?;
     let (number, since): (u32, u64) = (number.parse().ok()?, since.parse().ok()?);
     let pid = Pid::from_raw(i32::try_from(number).ok()?)?;
-    let found = || FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    let found = || lock(&FOUND);
     if found().get(&(number, since)).is_some_and(is_running) {
         return Some(pid);
     }

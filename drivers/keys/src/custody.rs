@@ -4,11 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use scp_host::keys::{Keyring, forbid_core_dumps};
+use scp_host::{
+    keys::{Keyring, forbid_core_dumps},
+    lock,
+};
 use scp_model::{
     Command, Digest, NodeId, ProjectId,
     command::{AddProjectKey, DealSecret},
@@ -86,7 +89,7 @@ impl Custody {
     }
 
     fn secrets(&self) -> MutexGuard<'_, Secrets> {
-        self.secrets.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.secrets)
     }
 
     pub fn is_unlocked(&self, dealing: &Dealing) -> bool {

@@ -5,10 +5,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
+use scp_host::lock;
 use scp_model::{
     ResourceId,
     network::{
@@ -55,7 +56,7 @@ pub(crate) struct Known {
 
 impl Shared {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 
     pub(crate) fn namespace(&self, router: NetNumber) -> Option<Arc<Namespace>> {

@@ -4,10 +4,11 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, TcpListener},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use scp_host::lock;
 use scp_model::{ResourceId, VmId, network::node::Router};
 use tokio::{
     net::TcpStream,
@@ -64,7 +65,7 @@ impl Listener {
         let guests = ports.flat_map(|port| {
             port.addresses.iter().filter_map(|address| Some((*address, (port.id, port.vm?))))
         });
-        *self.guests.lock().unwrap_or_else(PoisonError::into_inner) = guests.collect();
+        *lock(&self.guests) = guests.collect();
     }
 }
 
@@ -83,7 +84,7 @@ async fn accept(listener: TcpListener, guests: Guests, visits: mpsc::Sender<Visi
                 continue;
             }
         };
-        let guest = guests.lock().unwrap_or_else(PoisonError::into_inner).get(&from.ip()).copied();
+        let guest = lock(&guests).get(&from.ip()).copied();
         if let Some((port, vm)) = guest
             && visits.send((stream, port, vm)).await.is_err()
         {

@@ -4,9 +4,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, ErrorKind},
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
+    sync::{Arc, Mutex as StdMutex, Weak},
 };
 
+use scp_host::lock;
 use scp_model::{
     ResourceId, VmId,
     network::{
@@ -87,7 +88,7 @@ impl Networks {
 
     /// Whether this node answers ARP for a floating IP.
     pub fn holds(&self, address: Ipv4Addr) -> bool {
-        self.shared.held.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&address)
+        lock(&self.shared.held).contains_key(&address)
     }
 
     /// The port's tap is in the server's own namespace, under this name: there a hypervisor opens it. Before each start of
@@ -138,7 +139,7 @@ impl Networks {
 
     /// Connections of guests to 169.254.169.254:80, with the port whose guest it is. Taken once.
     pub fn metadata(&self) -> Option<mpsc::Receiver<(TcpStream, ResourceId, VmId)>> {
-        self.visits.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.visits).take()
     }
 
     /// Bytes received and sent by each port's guest, since its tap was made.
@@ -195,7 +196,7 @@ async fn give_way(arp: UdpSocket, held: Held, driver: Weak<Mutex<Driver>>) {
             }
         };
         let Some(said) = said.filter(|said| said.is_announcement) else { continue };
-        let own = held.lock().unwrap_or_else(PoisonError::into_inner).get(&said.address).map(|held| held.1);
+        let own = lock(&held).get(&said.address).map(|held| held.1);
         if own.is_none_or(|own| own == said.mac || own == said.to) {
             continue;
         }

@@ -5,9 +5,10 @@ use std::{
     fs,
     net::Ipv4Addr,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use scp_host::lock;
 use scp_model::network::{
     egress::Perimeter,
     node::{ForwardProtocol, Mac, NetNumber, NodeNetwork, OwnFloating, Uplink},
@@ -260,7 +261,7 @@ impl NodeSide {
 
     /// Another machine announced an address. What was taken after that stays.
     pub(crate) fn lose(&mut self, address: Ipv4Addr, heard: Instant) -> Result<(), NetworkError> {
-        let since = self.held.lock().unwrap_or_else(PoisonError::into_inner).get(&address).map(|held| held.0);
+        let since = lock(&self.held).get(&address).map(|held| held.0);
         if since.is_none_or(|since| since > heard) {
             return Ok(());
         }
@@ -336,7 +337,7 @@ impl NodeSide {
         let devices: BTreeMap<_, _> =
             self.claims.answered().map(|(address, ordered)| (address, ordered.device.clone())).collect();
         let speakers = self.speakers(now, |address| devices.get(&address))?;
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = lock(&self.held);
         let before = std::mem::take(&mut *held);
         for (speaker, addresses) in &speakers {
             let since = |address: &Ipv4Addr| match before.get(address) {

@@ -63,11 +63,6 @@ pub fn run(arguments: &[String]) -> Option<io::Result<()>> {
     })
 }
 
-/// No lock of this crate guards an invariant that a panic could break.
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
 /// 64 bits of SHA-256, in hexadecimal.
 fn digest(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(&<sha2::Sha256 as sha2::Digest>::digest(bytes)[..8])

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -20,7 +20,7 @@ static LOCKS: Mutex<BTreeMap<PathBuf, Weak<AsyncMutex<()>>>> = Mutex::new(BTreeM
 
 async fn lock(dir: &Path) -> io::Result<OwnedMutexGuard<()>> {
     let lock = {
-        let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = scp_host::lock(&LOCKS);
         locks.retain(|_, lock| lock.strong_count() > 0);
         let lock = locks.get(dir).and_then(Weak::upgrade).unwrap_or_default();
         locks.insert(dir.into(), Arc::downgrade(&lock));

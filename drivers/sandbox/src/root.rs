@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::lock;
+
 use crate::USER;
 
 /// Where the programs of a sandbox come from.
@@ -68,7 +70,7 @@ const DIRECTORY_PIECES: [&str; 3] = ["alternatives", "ssl/certs", "ld.so.conf.d"
 pub(crate) fn ensure(run: &Path) -> io::Result<PathBuf> {
     // Sandboxes start on several threads at once.
     static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _turn = TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let _turn = lock(&TURN);
     let root = run.join("root");
     fs::create_dir_all(&root)?;
     fs::set_permissions(&root, fs::Permissions::from_mode(0o755))?;

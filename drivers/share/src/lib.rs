@@ -46,11 +46,11 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use scp_host::watchdog::Watchdog;
+use scp_host::{lock, watchdog::Watchdog};
 use scp_model::{Epoch, ResourceId};
 use serde::Serialize;
 
@@ -142,10 +142,6 @@ impl<T: Default> PerShare<T> {
         let state = lock(&self.0).entry(volume).or_default().clone();
         state.lock_owned().await
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The volumes that have an entry `PREFIXVOLUME` in a directory.

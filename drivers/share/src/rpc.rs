@@ -16,6 +16,7 @@ use nfs3_types::{
     rpc::{self, accept_stat_data, fragment_header, msg_body, opaque_auth, reply_body, rpc_msg},
     xdr_codec::{Opaque, Pack, Unpack},
 };
+use scp_host::lock;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     sync::{mpsc, oneshot, watch},
@@ -23,7 +24,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{fuse::TRANSFER_BYTES_MAX, lock};
+use crate::fuse::TRANSFER_BYTES_MAX;
 
 const REPLY_BYTES_MAX: usize = 2 * TRANSFER_BYTES_MAX as usize;
 const MOUNTPROC3_MNT: u32 = 1;

@@ -6,12 +6,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use scp_host::lock;
 use scp_model::{
     Epoch, Fact, ImageId, Op, Timestamp, VmId,
     fact::{RunState, VmFact},
@@ -167,7 +168,7 @@ pub struct Engine {
 
 impl Engine {
     fn lock(&self) -> MutexGuard<'_, Server> {
-        self.server.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.server)
     }
 
     /// Changes what goes wrong.
@@ -425,7 +426,7 @@ impl Driver for Fake {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.events).take()
     }
 }
 

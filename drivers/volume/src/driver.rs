@@ -12,7 +12,7 @@ use std::{
     net::IpAddr,
     path::PathBuf,
     process::Command,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -22,7 +22,7 @@ use scp_drivers::{
     disk::{disk_error, make_dir},
     process,
 };
-use scp_host::{patience, supervisor::Supervised, tripwire};
+use scp_host::{lock, patience, supervisor::Supervised, tripwire};
 use scp_model::{
     DiskId, Epoch, Fact, NodeId, Op, ResourceId, Unit,
     disk::{Device, DiskSeen},
@@ -245,10 +245,7 @@ impl Volumes {
         let published =
             volumes.iter().filter_map(|volume| Some((*volume, Status::read(self.paths(), *volume)?)));
         let published: BTreeMap<_, _> = published.collect();
-        let before = std::mem::replace(
-            &mut *self.published.lock().unwrap_or_else(PoisonError::into_inner),
-            published.clone(),
-        );
+        let before = std::mem::replace(&mut *lock(&self.published), published.clone());
         published.iter().for_each(|(volume, status)| status.log_changes(*volume, before.get(volume)));
         for volume in &volumes {
             let running = self.paths().running(*volume);
@@ -445,6 +442,6 @@ impl Driver for Volumes {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.events).take()
     }
 }

@@ -16,13 +16,16 @@ use std::{
     net::SocketAddr,
     os::unix::fs::PermissionsExt,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use scp_drivers::relay;
-use scp_host::gateway::{self, pass, reply};
 pub use scp_host::gateway::{Others, Stream, answer, reach};
+use scp_host::{
+    gateway::{self, pass, reply},
+    lock,
+};
 use scp_mesh::IdentityDirectory;
 use scp_model::{Epoch, NodeId, ResourceId, op::Serves};
 use tokio::{
@@ -214,7 +217,7 @@ impl Gate {
                 let copy = UnixStream::connect(self.config.paths.copy_socket(volume)).await?;
                 crate::nbd::enlarge_buffer(&copy);
                 let passing = tokio::spawn(pass(stream, copy));
-                self.passing().insert(volume, passing.abort_handle());
+                lock(&self.passing).insert(volume, passing.abort_handle());
                 match passing.await {
                     Ok(passed) => passed,
                     // Cut off for the sake of a newer one.
@@ -236,7 +239,7 @@ impl Gate {
         while !paths.copy_socket(volume).exists() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(REPLICA_START_POLL).await;
         }
-        let is_first = self.frozen.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
+        let is_first = lock(&self.frozen).insert(volume);
         if !is_first {
             return reply(&mut stream, &Err(io::Error::other(BUSY))).await;
         }
@@ -248,12 +251,8 @@ impl Gate {
         };
         let shown = shown.await;
         let ended = self.store.thaw(volume).await;
-        self.frozen.lock().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+        lock(&self.frozen).remove(&volume);
         shown.and(ended)
-    }
-
-    fn passing(&self) -> std::sync::MutexGuard<'_, BTreeMap<ResourceId, AbortHandle>> {
-        self.passing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn check(&self, volume: ResourceId, head: (NodeId, Epoch)) -> io::Result<()> {
@@ -271,7 +270,7 @@ impl Gate {
             return Ok(());
         }
         self.check(volume, head)?;
-        if let Some(before) = self.passing().remove(&volume) {
+        if let Some(before) = lock(&self.passing).remove(&volume) {
             before.abort();
         }
         self.store.reset(volume, Serves { node: head.0, epoch: head.1 }).await

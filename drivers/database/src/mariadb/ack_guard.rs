@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
@@ -26,7 +26,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use rustix::process::Pid;
-use scp_host::process;
+use scp_host::{lock, process};
 use scp_model::database::Position;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -99,7 +99,7 @@ struct Monitor {
 
 impl Monitor {
     async fn of(dir: &Path, access: String) -> io::Result<Arc<Self>> {
-        let monitors = || MONITORS.lock().unwrap_or_else(PoisonError::into_inner);
+        let monitors = || lock(&MONITORS);
         let process = process::find(&dir.join("engine.pid"));
         let process = process.ok_or_else(|| io::Error::other("the engine does not run"))?;
         let known = monitors().get(dir).cloned();
@@ -131,7 +131,7 @@ impl Monitor {
 
     /// The counter, if this thread may read it.
     fn count_now(&self) -> io::Result<Option<u64>> {
-        let mut offloaded_until = self.offloaded_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offloaded_until = lock(&self.offloaded_until);
         let started_at = Instant::now();
         let Some(counter) = self.counter.as_ref().filter(|_| *offloaded_until <= started_at) else {
             return Ok(None);

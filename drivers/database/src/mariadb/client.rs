@@ -6,7 +6,7 @@ use std::{
     net::Ipv4Addr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -14,7 +14,7 @@ use std::{
 
 use mysql::{Conn, OptsBuilder, Row, Value, prelude::Queryable};
 use rustix::process::Pid;
-use scp_host::{namespace::Namespace, process};
+use scp_host::{lock, namespace::Namespace, process};
 use scp_sandbox::Sandboxes;
 
 use super::RESERVED_PORT;
@@ -145,7 +145,7 @@ impl Client {
 
     /// Executes one entry after the other, and returns the rows of the last. An entry may have several statements.
     pub(super) async fn ask(&self, statements: &[String]) -> io::Result<Vec<Line>> {
-        let current = || self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = || lock(&self.session);
         let session = current().clone();
         let answer = async {
             let (client, statements, session) = (self.clone(), statements.to_vec(), session.clone());

@@ -5,8 +5,9 @@
 //!
 //! Databases of release 0.2 never ran their events, and an upgrade does not start them.
 
-use std::{io, sync::PoisonError};
+use std::io;
 
+use scp_host::lock;
 use tokio::task::JoinHandle;
 
 use super::{
@@ -79,7 +80,7 @@ impl MariaDb {
         if column(&status, "scheduler") != wanted {
             self.run(&[&format!("SET GLOBAL event_scheduler = {wanted}")]).await?;
         }
-        let mut listing = self.event_listing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listing = lock(&self.event_listing);
         let is_idle = listing.as_ref().is_none_or(JoinHandle::is_finished);
         if column(&status, "differs") == "1" && is_idle && !is_stalled {
             let (client, database) = (self.here.replicated(), self.site.database);

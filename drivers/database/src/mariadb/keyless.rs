@@ -4,14 +4,9 @@
 //! platform watches the applier for that. It then rolls the transaction back, and adds an index on this member alone.
 //! The caller applies the transaction again, and drops the index afterwards. Queries never use the index.
 
-use std::{
-    collections::BTreeMap,
-    fs, io,
-    path::PathBuf,
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::MutexGuard, time::Duration};
 
+use scp_host::lock;
 use scp_model::{ResourceId, database::Position};
 use tokio::{
     task::JoinHandle,
@@ -106,7 +101,7 @@ impl Applier {
 
 impl MariaDb {
     pub(super) fn applier(&self) -> MutexGuard<'_, Applier> {
-        self.applier.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.applier)
     }
 
     /// Ends the scans of a replica that is connected to its primary. It goes on receiving and acknowledging meanwhile, so commits
@@ -214,7 +209,7 @@ impl MariaDb {
 
     /// For a member that serves or follows, and so needs none.
     pub(super) async fn drop_leftover_indexes(&self) {
-        let tried_at = || self.index_drop_tried_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let tried_at = || lock(&self.index_drop_tried_at);
         let is_due = tried_at().is_none_or(|at| at.elapsed() >= DROP_INTERVAL);
         if is_due {
             self.drop_replay_indexes().await;

@@ -3,12 +3,9 @@
 //! Each query of `information_schema.PROCESSLIST` creates a temporary table on disk. A poll therefore uses `SHOW PROCESSLIST`, and
 //! looks closer only if that shows a reason.
 
-use std::{
-    io,
-    sync::{MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::MutexGuard, time::Duration};
 
+use scp_host::lock;
 use scp_model::{database::Position, followers::Asked};
 use tokio::task::JoinHandle;
 
@@ -43,7 +40,7 @@ pub(super) struct Polled {
 
 impl MariaDb {
     pub(super) fn polled(&self) -> MutexGuard<'_, Polled> {
-        self.polled.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.polled)
     }
 
     /// The additional time that replicas get on slow servers.

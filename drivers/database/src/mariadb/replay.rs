@@ -9,10 +9,12 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::PoisonError,
 };
 
-use scp_host::file::{make_dir, sync_dir};
+use scp_host::{
+    file::{make_dir, sync_dir},
+    lock,
+};
 use scp_model::database::Position;
 use tokio::time::sleep;
 
@@ -57,7 +59,7 @@ impl MariaDb {
             _ => return Ok(known),
         };
         let files = config::logs(&dir, "relay");
-        let scanned = || self.scanned.lock().unwrap_or_else(PoisonError::into_inner);
+        let scanned = || lock(&self.scanned);
         if scanned().files != files {
             let all = binlog::transactions(relay_logs(&dir)).await?;
             *scanned() = Scanned { files, end: all.last().map(Transaction::position).unwrap_or_default() };

@@ -1,7 +1,8 @@
 //! Starts replication on a MariaDB member, and stops it without losing transactions.
 
-use std::{io, sync::PoisonError, time::Duration};
+use std::{io, time::Duration};
 
+use scp_host::lock;
 use scp_model::database::Position;
 use tokio::time::{Instant, sleep};
 
@@ -133,9 +134,9 @@ impl MariaDb {
     /// before it was noticed, until another one comes. Reconnecting discards a transaction that has partly arrived, so it is never
     /// done while one is arriving.
     pub(super) fn is_to_join(&self, replica: &Replica, answer: &Answer) -> bool {
-        let joined = *self.joined.lock().unwrap_or_else(PoisonError::into_inner);
+        let joined = *lock(&self.joined);
         let is_new = joined.is_some_and(|at| at.elapsed() < JOIN_EVERY);
-        let mut stall = self.stall.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stall = lock(&self.stall);
         let unchanged = stall.take().filter(|it| it.read_to == replica.read_to);
         let since = unchanged.map_or_else(Instant::now, |it| it.since);
         *stall = answer.is_waiting.then(|| Stall { since, read_to: replica.read_to.clone() });
@@ -148,7 +149,7 @@ impl MariaDb {
 
     /// Whether it is on its way to the primary. One that starts over all the time does not arrive.
     pub(super) async fn is_joining(&self, answer: &Answer) -> io::Result<bool> {
-        let joined = *self.joined.lock().unwrap_or_else(PoisonError::into_inner);
+        let joined = *lock(&self.joined);
         let Some(elapsed) = joined.map(|at| at.elapsed()) else { return Ok(false) };
         let is_right = |it: Replica| {
             // It may have arrived since the caller looked.
@@ -178,7 +179,7 @@ impl MariaDb {
             "START SLAVE",
         ])
         .await?;
-        *self.joined.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *lock(&self.joined) = Some(Instant::now());
         Ok(())
     }
 }

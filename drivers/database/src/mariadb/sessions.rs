@@ -4,8 +4,9 @@
 //! all earlier transactions, so this module writes a new transaction. That may be too late: MariaDB writes only one more group
 //! of transactions while a group waits.
 
-use std::{io, sync::PoisonError, time::Duration};
+use std::{io, time::Duration};
 
+use scp_host::lock;
 use scp_model::database::Position;
 use tokio::{
     task::JoinHandle,
@@ -37,7 +38,7 @@ pub(super) struct Waits {
 
 impl MariaDb {
     pub(super) fn forget_waits(&self) {
-        let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waits = lock(&self.waits);
         (waits.since, waits.received) = (None, None);
     }
 
@@ -52,7 +53,7 @@ impl MariaDb {
         let sessions = self.here.one(&waiting).await?;
         let is_waiting = column(&sessions, "waiting") != "0";
         let (_, written) = self.applied().await?;
-        let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waits = lock(&self.waits);
         if !is_waiting {
             waits.since = None;
             return Ok(None);
@@ -72,7 +73,7 @@ impl MariaDb {
 
     /// Whether commits have waited for a while, as of the last look.
     pub(super) fn has_waiting_commits(&self) -> bool {
-        let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let waits = lock(&self.waits);
         waits.since.is_some_and(|(since, _)| since.elapsed() > STUCK_AFTER)
     }
 
@@ -92,7 +93,7 @@ impl MariaDb {
             return Ok(());
         }
         let (since, _) = {
-            let received = &mut self.waits.lock().unwrap_or_else(PoisonError::into_inner).received;
+            let received = &mut lock(&self.waits).received;
             *received.insert(received.filter(|(_, at)| *at == written).unwrap_or((Instant::now(), written)))
         };
         // A replica reports a transaction before its last sync, and acknowledges it afterwards.

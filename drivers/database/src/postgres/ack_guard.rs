@@ -16,11 +16,12 @@ use std::{
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    sync::{Arc, LazyLock, Mutex, Weak},
     task::{Context, Poll, ready},
 };
 
 use regex::bytes::Regex;
+use scp_host::lock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{engine::Site, paths::running, reach::Stream};
@@ -57,7 +58,7 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(engine),
         path => path?,
     };
-    let mut logs = LOGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut logs = lock(&LOGS);
     logs.retain(|_, log| log.strong_count() > 0);
     let log = match logs.get(&path).and_then(Weak::upgrade) {
         Some(log) => log,
@@ -65,7 +66,7 @@ pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Resul
     };
     logs.insert(path, Arc::downgrade(&log));
     // An earlier connection may have had this port.
-    log.lock().unwrap_or_else(PoisonError::into_inner).cancelled()?.remove(&port);
+    lock(&log).cancelled()?.remove(&port);
     Ok(Box::new(Guarded { engine, log, port }))
 }
 
@@ -128,8 +129,7 @@ struct Guarded {
 
 impl Guarded {
     fn check(&self, answer: &[u8]) -> io::Result<()> {
-        let is_cancelled =
-            self.log.lock().unwrap_or_else(PoisonError::into_inner).cancelled()?.contains(&self.port);
+        let is_cancelled = lock(&self.log).cancelled()?.contains(&self.port);
         // With the warning, the proxy ends the session and tells the client why.
         if is_cancelled && !answer.windows(WARNING_FIELD.len()).any(|bytes| bytes == WARNING_FIELD) {
             return Err(io::Error::other("a commit's wait for a replica was cancelled"));

@@ -22,9 +22,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::Path,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Mutex, OnceLock},
 };
 
+use scp_host::lock;
 use scp_model::network::{
     egress::TUNNEL_PORT,
     node::NetNumber,
@@ -182,7 +183,7 @@ impl Ovs {
 
     /// Each call of a tool would wait for a hung daemon again, for each router.
     fn check_outage(&self) -> Result<(), NetworkError> {
-        let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let outage = lock(&self.outage).clone();
         outage.map(NetworkError::Lacks).map_or(Ok(()), Err)
     }
 
@@ -291,9 +292,9 @@ impl TunnelLayer for Ovs {
 
     fn prepare(&self, underlay: &Underlay) -> Result<Vec<String>, NetworkError> {
         let outage = check_running().err();
-        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = outage;
+        *lock(&self.outage) = outage;
         self.check_outage()?;
-        let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut prepared = lock(&self.prepared);
         let last = prepared.take().map(|(last, listed)| (listed != listing(), last, listed));
         let is_touched = last.as_ref().is_some_and(|(is_touched, _, _)| *is_touched);
         let listed = match last {
@@ -308,7 +309,7 @@ impl TunnelLayer for Ovs {
     }
 
     fn release(&self) -> Result<(), NetworkError> {
-        *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.prepared) = None;
         remove_bridge()
     }
 

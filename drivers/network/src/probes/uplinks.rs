@@ -4,9 +4,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::{IpAddr, Ipv4Addr},
-    sync::PoisonError,
 };
 
+use scp_host::lock;
 use scp_model::network::{IpRange, node::Uplink, uplink::UplinkState};
 
 use super::ProbeRound;
@@ -112,7 +112,7 @@ impl History {
 
     fn announce(&mut self, uplink: &Uplink, row: &LinkRow, speaker: Speaker, held: &Held) -> io::Result<()> {
         let held_now = || -> BTreeSet<Ipv4Addr> {
-            let held = held.lock().unwrap_or_else(PoisonError::into_inner);
+            let held = lock(held);
             held.keys().copied().filter(|address| uplink.range.contains((*address).into())).collect()
         };
         let changes = fs::read_to_string(format!("/sys/class/net/{}/carrier_changes", row.name()));

@@ -10,10 +10,9 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use scp_host::lock;
 use scp_model::{ResourceId, app::order::LogLine};
 use tokio::{sync::Notify, time::sleep};
-
-use crate::lock;
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 const FILE_BYTES_MAX: usize = 1 << 20;

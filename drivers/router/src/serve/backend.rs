@@ -11,13 +11,13 @@ use std::{
     time::Duration,
 };
 
-use scp_host::gateway::Stream;
+use scp_host::{gateway::Stream, lock};
 use scp_model::{endpoint::NodeAddress, routing};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{http::upstream::IdleConnections, sockets::Sockets, tunnel::Peer};
-use crate::{Health, digest, lock};
+use crate::{Health, digest};
 
 pub(super) struct Backend {
     pub id: String,

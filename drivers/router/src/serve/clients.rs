@@ -7,8 +7,9 @@ use std::{
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use scp_host::lock;
 
-use crate::{Limits, lock};
+use crate::Limits;
 
 const FILES_WANTED: u64 = 262_144;
 /// For listeners, health checks, tunnels and logs.

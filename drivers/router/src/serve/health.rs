@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use hyper::{Request, header};
+use scp_host::lock;
 use scp_model::{routing::Check, site::Monitor};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -12,7 +13,7 @@ use super::{
     http::upstream::{self, RequestBody},
     pool::{LAST_CONNECT_TIMEOUT, Pool},
 };
-use crate::{Health, lock};
+use crate::Health;
 
 const TICK: Duration = Duration::from_millis(500);
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -5,11 +5,12 @@ use std::{
     time::Duration,
 };
 
+use scp_host::lock;
 use scp_model::routing::{self, Check};
 use tokio::time::Instant;
 
 use super::backend::{Backend, Lease};
-use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest, lock};
+use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest};
 
 /// A dead server sends no reset, so only time tells.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

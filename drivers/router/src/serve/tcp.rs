@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use scp_host::gateway::Stream;
+use scp_host::{gateway::Stream, lock};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -22,7 +22,6 @@ use super::{
     backend::Lease,
     pool::{Choice, LAST_CONNECT_TIMEOUT},
 };
-use crate::lock;
 
 /// Less than the 5 s for which `gateway::answer` waits.
 const BACKEND_WAIT: Duration = Duration::from_secs(4);

@@ -11,9 +11,8 @@ use std::{
 
 use fuser::Notifier;
 use nfs3_types::nfs3::fattr3;
+use scp_host::lock;
 use tokio::time::Instant;
-
-use crate::lock;
 
 const CACHE_TIME: Duration = Duration::from_secs(1);
 /// A file that has changed within this time is likely to change again, and its change time is too coarse to tell.

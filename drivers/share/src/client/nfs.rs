@@ -15,7 +15,7 @@ use nfs3_types::{
     xdr_codec::{Pack, Unpack},
 };
 use rustix::io::Errno;
-use scp_host::patience;
+use scp_host::{lock, patience};
 use scp_model::{ResourceId, backoff::Backoff};
 use tokio::{
     io::AsyncWriteExt,
@@ -100,7 +100,7 @@ impl Nfs {
         loop {
             self.connection().await;
             let earlier = {
-                let mut all = crate::lock(&self.unsettled);
+                let mut all = lock(&self.unsettled);
                 all.retain(|connection| !connection.is_settled());
                 all.first().cloned()
             };
@@ -121,7 +121,7 @@ impl Nfs {
         match self.await_reply(connection.nfs::<Nfs3Result<T, E>>(procedure, arguments), attempts).await {
             Ok(Nfs3Result::Ok(result)) => {
                 if matches!(procedure, NFS_PROGRAM::NFSPROC3_WRITE | NFS_PROGRAM::NFSPROC3_CREATE) {
-                    *crate::lock(&self.written_at) = Some(Instant::now());
+                    *lock(&self.written_at) = Some(Instant::now());
                 }
                 return Some(Answer { result: Ok(result), was_repeated });
             }
@@ -165,7 +165,7 @@ impl Nfs {
         attempts: &mut Attempts,
     ) -> io::Result<T> {
         let limit = CALL_TIMEOUTS.pause(attempts.timeouts);
-        let is_slow = || crate::lock(&self.written_at).is_some_and(|at| at.elapsed() < limit);
+        let is_slow = || lock(&self.written_at).is_some_and(|at| at.elapsed() < limit);
         patience::extended(limit, call, is_slow).await.unwrap_or_else(|elapsed| {
             tracing::warn!("the share's server does not answer; connecting again");
             attempts.timeouts += 1;
@@ -188,7 +188,7 @@ impl Nfs {
         if let Some(connection) = current.as_ref().filter(|connection| !connection.is_closed()) {
             return connection.clone();
         }
-        crate::lock(&self.unsettled).extend(current.take().filter(|closed| !closed.is_settled()));
+        lock(&self.unsettled).extend(current.take().filter(|closed| !closed.is_settled()));
         let connection = until_success(|| self.connect("")).await;
         self.connections_made.fetch_add(1, Ordering::Relaxed);
         current.insert(Arc::new(connection)).clone()

@@ -12,6 +12,7 @@ use nfs3_types::{
     xdr_codec::{Opaque, Pack, Unpack, Void},
 };
 use rustix::io::{Errno, Result};
+use scp_host::lock;
 
 use super::{
     cache::Cache,
@@ -100,7 +101,7 @@ impl Share {
     }
 
     pub fn inodes(&self) -> MutexGuard<'_, Inodes> {
-        crate::lock(&self.inodes)
+        lock(&self.inodes)
     }
 
     /// Fails if this node has lost a lock since the request arrived. A lock often protects other files than its own.

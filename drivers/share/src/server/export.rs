@@ -20,7 +20,7 @@ use rustix::{
     event::{PollFd, PollFlags, poll},
     process::{PidfdFlags, pidfd_open},
 };
-use scp_host::process;
+use scp_host::{lock, process};
 use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +29,7 @@ use super::{
     filesystem::SUPERBLOCK,
     nbd::{Head, Refused},
 };
-use crate::{fuse::TRANSFER_BYTES_MAX, lock};
+use crate::fuse::TRANSFER_BYTES_MAX;
 
 pub const COMMAND: &str = "share-export";
 pub const GUARD_COMMAND: &str = "share-guard";

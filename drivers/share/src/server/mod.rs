@@ -24,6 +24,7 @@ use rustix::{
     process::{Signal, kill_process_group},
 };
 use scp_host::{
+    lock,
     namespace::{NAMES, Namespace},
     process,
     supervisor::Supervised,
@@ -39,7 +40,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     LocalUse, Server, Shares, Usage,
     fuse::{Daemon, POLL_INTERVAL},
-    ignore_missing, lock, own_command,
+    ignore_missing, own_command,
     rpc::Connection,
     tool,
 };

@@ -9,13 +9,14 @@
 //! When the hypervisor is found, the receiver that [`open`](super::open) returned gets the server's new capabilities.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use scp_host::lock;
 use scp_model::{Fact, Op, VmId, node::Compute};
 use tokio::sync::{OnceCell, mpsc, watch};
 
@@ -130,7 +131,7 @@ impl Driver for Late {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.events).take()
     }
 }
 

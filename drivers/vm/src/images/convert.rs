@@ -18,7 +18,7 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicU8, AtomicU32, Ordering},
     },
     time::Duration,
@@ -26,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use scp_host::file::make_dir;
+use scp_host::{file::make_dir, lock};
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
 use tokio::{
@@ -82,7 +82,7 @@ impl Converter {
 
     /// The first half is `qemu-img`'s, and the second is for storing its result. None before the source is complete.
     pub(super) fn percent(&self, image: ImageId) -> Option<u8> {
-        let percents = self.percents.lock().unwrap_or_else(PoisonError::into_inner);
+        let percents = lock(&self.percents);
         Some(percents.get(&image)?.upgrade()?.load(Ordering::Relaxed))
     }
 
@@ -102,7 +102,7 @@ impl Converter {
         let source_bytes = job.receive(body).await?;
         let percent = Arc::new(AtomicU8::new(0));
         {
-            let mut percents = self.percents.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut percents = lock(&self.percents);
             percents.retain(|_, percent| percent.strong_count() > 0);
             percents.insert(image, Arc::downgrade(&percent));
         }

@@ -9,13 +9,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use futures::StreamExt;
+use scp_host::lock;
 use scp_model::{
     Digest, Fact, NodeId,
     image::{CHUNK_BYTES, IMAGE_BYTES_MAX, ImageContent},
@@ -75,7 +76,7 @@ impl Sources {
     /// The order to ask in for the chunk at `turn`: fewest failures first, and among equals each chunk
     /// begins with another source.
     fn order(&self, turn: usize) -> Vec<NodeId> {
-        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let failures = lock(&self.failures);
         let count = failures.len().max(1);
         let mut order: Vec<_> = failures
             .iter()
@@ -87,7 +88,7 @@ impl Sources {
     }
 
     fn failed(&self, node: NodeId) {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = lock(&self.failures);
         if let Some((_, failed)) = failures.iter_mut().find(|(known, _)| *known == node) {
             *failed += 1;
         }

@@ -33,11 +33,12 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use scp_host::lock;
 use scp_model::{Digest, Fact, ImageId, Op};
 use tokio::sync::mpsc;
 
@@ -151,7 +152,7 @@ impl Images {
     }
 
     fn fetches(&self) -> MutexGuard<'_, BTreeMap<ImageId, Arc<fetch::Counters>>> {
-        self.fetches.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.fetches)
     }
 
     /// Removes the data that is stored under an id, if there is any.

@@ -30,6 +30,7 @@ use std::{
     },
 };
 
+use scp_host::lock;
 use scp_model::{
     Digest, ImageId,
     image::{CHUNK_BYTES, ImageContent},
@@ -76,7 +77,7 @@ impl Pins {
 
     pub fn add(&self, digest: Digest) {
         *self.store.pins().entry(digest).or_default() += 1;
-        self.digests.lock().unwrap_or_else(PoisonError::into_inner).push(digest);
+        lock(&self.digests).push(digest);
     }
 }
 
@@ -220,7 +221,7 @@ impl Store {
     }
 
     fn pins(&self) -> MutexGuard<'_, BTreeMap<Digest, usize>> {
-        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.pins)
     }
 
     pub fn chunk_path(&self, digest: Digest) -> PathBuf {

@@ -8,10 +8,11 @@
 //! of a call that has returned, and a libvirtd that answers slowly crashes this process.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use scp_host::lock;
 use tokio::sync::{mpsc, oneshot};
 use virt::{connect::Connect, error::Error};
 
@@ -77,21 +78,21 @@ struct Shared {
 impl Shared {
     fn with_connection<T>(&self, work: impl FnOnce(&Connect) -> Result<T, Error>) -> Result<T, Error> {
         self.ensure_events()?;
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = lock(&self.idle).pop();
         let session = idle.filter(Session::is_alive).map_or_else(|| Session::open(&self.uri), Ok)?;
         let result = work(&session.connect);
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(session);
+        lock(&self.idle).push(session);
         result
     }
 
     fn ensure_events(&self) -> Result<(), Error> {
-        let mut slot = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = lock(&self.events);
         if slot.as_ref().is_some_and(Session::is_alive) {
             return Ok(());
         }
         *slot = None;
         // The others have ended too, although they may not have noticed yet.
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.idle).clear();
         let mut session = Session::open(&self.uri)?;
         session.registration = Some(events::register(&session.connect, &self.wakes)?);
         *slot = Some(session);
@@ -111,7 +112,7 @@ impl Link {
             let (queue, shared) = (queue.clone(), shared.clone());
             let work = move || {
                 loop {
-                    let job = queue.lock().unwrap_or_else(PoisonError::into_inner).blocking_recv();
+                    let job = lock(&queue).blocking_recv();
                     match job {
                         Some(job) => job(&shared),
                         None => return,

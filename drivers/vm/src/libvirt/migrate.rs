@@ -11,10 +11,11 @@ use std::{
     collections::BTreeMap,
     fs,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use scp_host::lock;
 use scp_model::{
     Epoch, Fact, NodeId, VmId,
     migration::{MigrationFact, MigrationOp, MigrationRun, SendVm},
@@ -47,7 +48,7 @@ struct Sending {
 
 impl Senders {
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<VmId, Sending>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn facts(&self) -> Vec<Fact> {

@@ -40,7 +40,7 @@ mod vm;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -128,7 +128,7 @@ impl Libvirt {
     /// Waits until no other op on this VM is in progress.
     async fn turn(&self, vm: VmId) -> tokio::sync::OwnedMutexGuard<()> {
         let lock = {
-            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = scp_host::lock(&self.turns);
             turns.retain(|_, lock| lock.strong_count() > 0);
             turns.get(&vm).and_then(Weak::upgrade).unwrap_or_else(|| {
                 let lock = Arc::default();
@@ -150,7 +150,7 @@ impl Libvirt {
     }
 
     fn is_in_hand(&self, vm: VmId) -> bool {
-        let turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let turns = scp_host::lock(&self.turns);
         turns.get(&vm).is_some_and(|lock| lock.strong_count() > 0)
     }
 
@@ -267,7 +267,7 @@ impl Driver for Libvirt {
     }
 
     fn events(&self) -> Option<mpsc::Receiver<Fact>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner).take()
+        scp_host::lock(&self.events).take()
     }
 }
 

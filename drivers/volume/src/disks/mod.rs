@@ -29,12 +29,15 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
 use rustix::io::Errno;
-use scp_host::file::{make_dir, replace};
+use scp_host::{
+    file::{make_dir, replace},
+    lock,
+};
 use scp_model::{
     DiskId,
     disk::{Device, DeviceUse, DiskSeen},
@@ -132,7 +135,7 @@ impl Disks {
 
     /// Those that could not be used when they were looked at last.
     pub fn away(&self) -> BTreeSet<DiskId> {
-        self.away.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.away).clone()
     }
 
     /// All that were added, each mounted if it can be.
@@ -145,7 +148,7 @@ impl Disks {
             all.push((disk, DiskSeen { name, size_mib, fault }));
         }
         let away = all.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(disk, _)| *disk).collect();
-        *self.away.lock().unwrap_or_else(PoisonError::into_inner) = away;
+        *lock(&self.away) = away;
         all
     }
 
@@ -244,7 +247,7 @@ impl Disks {
             tokio::task::spawn_blocking(move || told.send(Some(written(&file))));
             Check { begun: Instant::now(), outcome }
         };
-        let checks = || self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let checks = || lock(&self.checks);
         let mut check = checks().entry(disk).or_insert_with(begin).clone();
         let outcome = timeout(LOOK_WITHIN, check.outcome.wait_for(Option::is_some)).await;
         match outcome {

@@ -1,8 +1,8 @@
 //! The durable record of a volume's newest head on this node, by which no head is started twice.
 
-use std::{io, sync::PoisonError};
+use std::io;
 
-use scp_host::{file::make_durable_dir, process};
+use scp_host::{file::make_durable_dir, lock, process};
 use scp_model::{Epoch, ResourceId, op::EnsureHead};
 
 use super::Volumes;
@@ -45,18 +45,18 @@ pub(super) struct Starting<'a>(&'a Volumes, ResourceId);
 
 impl Drop for Starting<'_> {
     fn drop(&mut self) {
-        self.0.starting.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        lock(&self.0.starting).remove(&self.1);
     }
 }
 
 impl Volumes {
     pub(super) fn begin_start(&self, volume: ResourceId) -> Starting<'_> {
-        self.starting.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
+        lock(&self.starting).insert(volume);
         Starting(self, volume)
     }
 
     pub(super) fn is_starting(&self, volume: ResourceId) -> bool {
-        self.starting.lock().unwrap_or_else(PoisonError::into_inner).contains(&volume)
+        lock(&self.starting).contains(&volume)
     }
 
     pub(super) async fn note_head(&self, volume: ResourceId, head: LastHead) -> io::Result<()> {

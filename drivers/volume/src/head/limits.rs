@@ -1,11 +1,9 @@
 //! Limits the guest's requests and bytes. Each head is a process of its own, so the limits are those of one volume. Resyncs,
 //! scrubs and snapshots do not pass here.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
+use scp_host::lock;
 use scp_model::volume::IoLimits;
 use tokio::time::Instant;
 
@@ -39,7 +37,7 @@ impl Throttle {
 }
 
 pub(super) fn set(limits: IoLimits) {
-    let mut throttle = THROTTLE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut throttle = lock(&THROTTLE);
     if throttle.limits != limits {
         *throttle = Throttle::new(limits);
     }
@@ -48,7 +46,7 @@ pub(super) fn set(limits: IoLimits) {
 /// Waits until a request that transfers so many bytes may start.
 pub(super) async fn wait(bytes: u32) {
     let now = Instant::now();
-    let start = THROTTLE.lock().unwrap_or_else(PoisonError::into_inner).admit(now, bytes);
+    let start = lock(&THROTTLE).admit(now, bytes);
     if start > now {
         tokio::time::sleep_until(start).await;
     }

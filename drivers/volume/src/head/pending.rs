@@ -3,11 +3,11 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
-use scp_host::patience;
+use scp_host::{lock, patience};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::Notify,
@@ -80,7 +80,7 @@ pub(super) struct InFlight {
 
 impl InFlight {
     pub(super) fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.requests)
     }
 
     /// Fails when the replica is stuck, or its server is silent.

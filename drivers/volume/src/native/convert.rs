@@ -14,13 +14,13 @@ use std::{
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
-use scp_host::background;
+use scp_host::{background, lock};
 use scp_model::{Epoch, ResourceId, backoff::Backoff, op::EnsureReplica, volume::ReplicaFormat};
 use scp_store::{Buffer, Store, is_zero};
 use tokio::time::sleep;
@@ -65,7 +65,7 @@ pub(crate) struct Conversions {
 
 impl Conversions {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<ResourceId, Entry>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = lock(&self.entries);
         entries.retain(|_, entry| !entry.is_over.load(Ordering::SeqCst));
         entries
     }

@@ -4,11 +4,11 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use scp_drivers::disk::{close_to_others, make_dir, sync_dir};
-use scp_host::program::blocking;
+use scp_host::{lock, program::blocking};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 
 use crate::{
@@ -41,7 +41,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     if is_complete(&own) {
         return Ok(Some(own));
     }
-    let _turn = UNPACKING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = lock(&UNPACKING);
     // An image that was fetched again because it was damaged has another inode.
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
     found(fs::remove_file(&own))?;

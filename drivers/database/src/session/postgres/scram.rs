@@ -1,13 +1,11 @@
 //! SCRAM-SHA-256 (RFC 5802), client and server. A client's proof and the verifier yield the `ClientKey`, with which the proxy
 //! logs in at the engine. Libraries need a password, which the proxy has only for an application's binding.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use data_encoding::BASE64;
 use ring::{hmac, pbkdf2};
+use scp_host::lock;
 use sha2::{Digest as _, Sha256};
 
 use crate::session::xor;
@@ -84,7 +82,7 @@ pub(super) fn check_password(password: &str, verifiers: &[Verifier]) -> Option<P
     let Verifier { rounds, salt, .. } = verifiers.first()?;
     let id = Sha256::digest(format!("{rounds}:{salt}:{password}")).into();
     let (rounds, salt) = (rounds.parse().ok()?, decode(salt)?);
-    let mut keys = KEYS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut keys = lock(&KEYS);
     if keys.len() >= KEPT_MAX {
         keys.clear();
     }

@@ -8,6 +8,7 @@ use hyper::{
     header::{self, HeaderValue},
     http::request::Parts,
 };
+use scp_host::lock;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -16,12 +17,9 @@ use super::{
     response::{Record, Reusable},
     upstream::{self, Connection, RequestBody, Upload},
 };
-use crate::{
-    lock,
-    serve::{
-        backend::Lease,
-        pool::{Choice, Pool},
-    },
+use crate::serve::{
+    backend::Lease,
+    pool::{Choice, Pool},
 };
 
 const BACKENDS_TRIED_MAX: usize = 8;

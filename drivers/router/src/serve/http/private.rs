@@ -6,12 +6,10 @@
 use std::sync::{Arc, Mutex};
 
 use hyper::{HeaderMap, header};
+use scp_host::lock;
 
 use super::upstream::Connection;
-use crate::{
-    lock,
-    serve::{backend::Backend, pool::Pool},
-};
+use crate::serve::{backend::Backend, pool::Pool};
 
 /// Schemes that are known to authenticate each request. Any other may authenticate the connection.
 const PER_REQUEST_SCHEMES: [&str; 7] =

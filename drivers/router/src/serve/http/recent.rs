@@ -9,9 +9,8 @@ use std::{
     },
 };
 
+use scp_host::lock;
 use tokio::sync::Notify;
-
-use crate::lock;
 
 pub(in crate::serve) struct RecentConnections {
     count_max: usize,

@@ -14,17 +14,14 @@ use hyper::{
     client::conn::http1::{self, SendRequest},
 };
 use hyper_util::rt::TokioIo;
-use scp_host::gateway::Stream;
+use scp_host::{gateway::Stream, lock};
 use tokio::{
     io::AsyncReadExt,
     time::{Instant, timeout},
 };
 
 use super::{Busy, Client, connection::BUFFER_BYTES_MAX};
-use crate::{
-    lock,
-    serve::{Server, backend::Backend},
-};
+use crate::serve::{Server, backend::Backend};
 
 const IDLE_MAX: usize = 128;
 /// Short: an idle connection may hold one of the backend's few processes.

@@ -23,6 +23,7 @@ use std::{
 
 use nfs3_types::nfs3::{nfs_fh3, nfsstat3};
 use rustix::io::{Errno, Result};
+use scp_host::lock;
 use tokio::{
     sync::{Mutex, Notify, OwnedMutexGuard},
     time::{Instant, sleep, timeout},
@@ -34,7 +35,7 @@ use self::{
     table::Table,
 };
 use super::{caller::Caller, detached, nfs::Nfs, operations::Share};
-use crate::{LEASE_TIME, lock};
+use crate::LEASE_TIME;
 
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);

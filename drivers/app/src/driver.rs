@@ -13,7 +13,7 @@ use std::{
 
 use rustix::process::{Signal, kill_process, kill_process_group};
 use scp_host::{
-    file::{make_dir, replace, sync_dir},
+    file::{ignore_missing, make_dir, make_private_dir, names, replace, sync_dir},
     lock, process,
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
@@ -33,9 +33,8 @@ use tokio::{
 
 use crate::{
     filesystem,
-    layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, names, read_json},
+    layout::{City, Config, Inputs, Paths, Spec, TERMINAL_SOCKET, key_of, read_json},
     logs, network, supervisor,
-    tool::ignore_missing,
     tree::through,
 };
 
@@ -325,11 +324,6 @@ impl Instances {
         }
         Ok(())
     }
-}
-
-fn make_private_dir(dir: &std::path::Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o700))
 }
 
 /// None: the instance is absent.

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use scp_host::file::found;
 use scp_model::{
     Epoch, ResourceId,
     app::{
@@ -231,15 +232,6 @@ impl Paths {
     }
 }
 
-/// The names in a directory; none if it does not exist.
-pub(crate) fn names(dir: &Path) -> io::Result<Vec<String>> {
-    match fs::read_dir(dir) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
-}
-
 pub(crate) fn key_of(name: &str) -> Option<InstanceKey> {
     let (app, epoch) = name.split_once('.')?;
     Some(InstanceKey { app: app.parse().ok()?, epoch: Epoch(epoch.parse().ok()?) })
@@ -247,9 +239,6 @@ pub(crate) fn key_of(name: &str) -> Option<InstanceKey> {
 
 /// None if the file does not exist.
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
+    let Some(bytes) = found(fs::read(path))? else { return Ok(None) };
+    Ok(Some(serde_json::from_slice(&bytes)?))
 }

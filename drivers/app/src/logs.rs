@@ -11,11 +11,11 @@ use std::{
 };
 
 use rustix::fs::{FlockOperation, flock};
-use scp_host::lock;
+use scp_host::{file::names, lock};
 use scp_model::app::order::{EnsureInstance, LogLine, Work};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::layout::{Spec, names};
+use crate::layout::Spec;
 
 const FILE: &str = "instances.log";
 /// Of the file, and of its predecessor.

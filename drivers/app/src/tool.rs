@@ -12,11 +12,3 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
         self.map_err(Into::into).map_err(|error| io::Error::new(error.kind(), format!("{text}: {error}")))
     }
 }
-
-/// For removals: a file that does not exist is no error.
-pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
-}

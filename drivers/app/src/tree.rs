@@ -15,8 +15,9 @@ use rustix::{
     fs::{FileType, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2, symlinkat},
     io::Errno,
 };
+use scp_host::file::ignore_missing;
 
-use crate::tool::{Context, ignore_missing};
+use crate::tool::Context;
 
 /// Of a file that is read into memory.
 const READ_BYTES_MAX: u64 = 4 << 20;
@@ -106,7 +107,7 @@ impl Tree {
     /// The sorted names in a directory; none if it cannot be read.
     pub(crate) fn list(&self, path: impl AsRef<Path>) -> Vec<String> {
         let mut names =
-            self.dir(path).and_then(|dir| crate::layout::names(&through(&dir))).unwrap_or_default();
+            self.dir(path).and_then(|dir| scp_host::file::names(&through(&dir))).unwrap_or_default();
         names.sort();
         names
     }

@@ -14,7 +14,11 @@ use scp_drivers::{
     Driver, DriverError,
     disk::{disk_error, make_dir},
 };
-use scp_host::{lock, supervisor::Supervised};
+use scp_host::{
+    file::{ignore_missing, parsed_names},
+    lock,
+    supervisor::Supervised,
+};
 use scp_model::{
     Epoch, Fact, NodeId, Op, ResourceId, Unit,
     database::{Activity, Engine, MemberHealth},
@@ -353,10 +357,7 @@ fn remove_files(paths: &Paths, id: ResourceId, epochs: &[Epoch], up_to: Epoch) -
     // Also of `up_to`, whose directory a restored system disk may lack.
     epochs.iter().chain([&up_to]).try_for_each(|epoch| crate::added_disk::remove(paths, id, *epoch))?;
     for dir in [paths.running(id), paths.database(id)] {
-        match fs::remove_dir_all(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        ignore_missing(fs::remove_dir_all(&dir))?;
     }
     Ok(())
 }
@@ -372,13 +373,7 @@ fn without_order(database: ResourceId, epoch: Epoch) -> MemberFact {
 }
 
 fn epochs(dir: &Path) -> Vec<Epoch> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Epoch)).collect()
-}
-
-fn databases_in(dir: &Path) -> Vec<ResourceId> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    parsed_names(dir).unwrap_or_default().into_iter().map(Epoch).collect()
 }
 
 /// The engines that this server has, with their versions.
@@ -400,7 +395,7 @@ impl Driver for Databases {
 
     async fn observe(&self) -> Result<Vec<Fact>, DriverError> {
         let mut facts = Vec::new();
-        for database in databases_in(&self.config.paths.data) {
+        for database in parsed_names::<ResourceId>(&self.config.paths.data).unwrap_or_default() {
             for epoch in epochs(&self.config.paths.database(database)) {
                 let known =
                     self.members().get(&(database, epoch)).map(|running| running.said.borrow().clone());

@@ -8,7 +8,10 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use scp_host::{file::replace, lock};
+use scp_host::{
+    file::{ignore_missing, replace},
+    lock,
+};
 use scp_model::{Epoch, NodeId, ResourceId, Timestamp};
 use scp_sandbox::Sandboxes;
 use serde::{Deserialize, Serialize};
@@ -126,10 +129,7 @@ impl MemberHome {
         let mark = self.running().join(who);
         match is_admitted {
             true => scp_host::file::write_private(mark, ""),
-            false => match fs::remove_file(mark) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                Ok(()) | Err(_) => Ok(()),
-            },
+            false => ignore_missing(fs::remove_file(mark)),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Atomic, durable file writes: after a crash or a power cut, a file has its old content or its new content.
+//! Also helpers for files and directories that may not exist.
 
 use std::{
     fs::{self, File, Permissions},
     io::{self, Write},
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::Path,
+    str::FromStr,
 };
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -35,6 +37,31 @@ fn wait_for_disk<T>(work: impl FnOnce() -> T) -> T {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
         Ok(_) | Err(_) => work(),
     }
+}
+
+/// Turns the error for a missing file into None.
+pub fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// For removals: a file that does not exist is no error.
+pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    found(result).map(drop)
+}
+
+/// The names in a directory; none if it does not exist.
+pub fn names(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = found(fs::read_dir(dir))?.into_iter().flatten();
+    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+/// The ids or numbers that name a directory's entries. Entries with other names, and unreadable ones, are skipped.
+pub fn parsed_names<T: FromStr>(dir: &Path) -> io::Result<Vec<T>> {
+    let entries = found(fs::read_dir(dir))?.into_iter().flatten().flatten();
+    Ok(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
 }
 
 /// Creates a directory that other users can pass through.
@@ -93,10 +120,7 @@ pub fn replace_with(
     let temporary = path.with_extension("new");
     let replace = || {
         // A crash may have left one behind. It is never opened: in a tenant's directory it could be a symbolic link.
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
+        ignore_missing(fs::remove_file(&temporary))?;
         let mut file = File::options().write(true).create_new(true).mode(readers.mode()).open(&temporary)?;
         // The umask may have removed permissions.
         file.set_permissions(Permissions::from_mode(readers.mode()))?;

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_host::file::{replace, sync_dir};
+use scp_host::file::{found, replace, sync_dir};
 use scp_model::{Digest, keys::Dealing};
 use zeroize::Zeroizing;
 
@@ -60,10 +60,7 @@ impl Shares {
 
     /// Overwrites before it deletes. An SSD may keep the old block all the same.
     pub(crate) fn erase(&self, is_obsolete: impl Fn(&Path) -> bool) -> io::Result<()> {
-        let entries = match fs::read_dir(&self.dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            entries => entries?,
-        };
+        let Some(entries) = found(fs::read_dir(&self.dir))? else { return Ok(()) };
         for entry in entries {
             let path = entry?.path();
             if is_obsolete(&path) {

@@ -21,7 +21,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use scp_host::{supervisor, watchdog};
+use scp_host::{file::ignore_missing, supervisor, watchdog};
 use tokio::time::Instant;
 
 use crate::{NetworkError, dns::Files, names, tools};
@@ -184,12 +184,7 @@ impl Dnsmasq {
 
     pub(crate) fn remove(&mut self) -> Result<(), NetworkError> {
         self.stop()?;
-        match fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(NetworkError::file(&self.dir, &error))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_missing(fs::remove_dir_all(&self.dir)).map_err(|error| NetworkError::file(&self.dir, &error))
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 
 use rustix::process::Pid;
 use scp_host::{
-    file::make_dir,
+    file::{ignore_missing, make_dir},
     process,
     supervisor::Supervised,
     watchdog::{PROBE_INTERVAL, Watchdog},
@@ -220,7 +220,7 @@ impl Router {
 
     async fn stop(&self) -> io::Result<()> {
         end(&self.pid_file()).await?;
-        remove(&control::socket(&self.config.run))
+        ignore_missing(fs::remove_file(control::socket(&self.config.run)))
     }
 
     /// Forgets replaced processes that have ended, and ends those that are overdue, or all.
@@ -240,12 +240,5 @@ impl Router {
 
 async fn end(pid_file: &Path) -> io::Result<()> {
     process::kill(pid_file).await?;
-    remove(pid_file)
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(fs::remove_file(pid_file))
 }

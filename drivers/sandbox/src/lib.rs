@@ -36,7 +36,11 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use scp_host::{file::make_dir, priority, process, program::Limit};
+use scp_host::{
+    file::{ignore_missing, make_dir},
+    priority, process,
+    program::Limit,
+};
 use tokio::process::Command;
 
 pub use self::{
@@ -313,10 +317,7 @@ impl Sandboxes {
         if self.run.join("runc").join(name).exists() {
             checked(self.runc().args(["delete", "--force", name])).await?;
         }
-        match fs::remove_dir_all(self.dir(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_missing(fs::remove_dir_all(self.dir(name)))
     }
 }
 

@@ -18,7 +18,7 @@ use rustix::{
     io::Errno,
     mount::{MountFlags, UnmountFlags},
 };
-use scp_host::{supervisor::Supervised, watchdog::PROBE_INTERVAL};
+use scp_host::{file::ignore_missing, supervisor::Supervised, watchdog::PROBE_INTERVAL};
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
@@ -65,7 +65,7 @@ impl Daemon {
         let options = CString::new(format!("fd={},user_id=0,group_id=0,{options}", device.as_raw_fd()))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOATIME;
         rustix::mount::mount("scp-share", &self.mount_point, "fuse.scp-share", flags, options.as_c_str())?;
-        crate::ignore_missing(fs::remove_file(self.socket()))?;
+        ignore_missing(fs::remove_file(self.socket()))?;
         let probes = UnixListener::bind(self.socket())?;
         // Not through the mount: a caller of that cannot give up, and would wait for the share's server too.
         std::thread::spawn(move || {

@@ -171,10 +171,6 @@ fn bound_logs(dir: &Path) {
     }
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-}
-
 /// Differs between calls and processes. Not for secrets.
 fn random() -> u32 {
     use std::hash::{BuildHasher, RandomState};

@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use scp_host::file::found;
 use scp_model::VmId;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -170,11 +171,7 @@ pub fn log_tail(log: &Path, bytes_max: u64) -> io::Result<Bytes> {
         if left == 0 {
             break;
         }
-        let mut file = match File::open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => break,
-            Err(error) => return Err(error),
-        };
+        let Some(mut file) = found(File::open(&path))? else { break };
         let length = file.metadata()?.len();
         file.seek(SeekFrom::Start(length.saturating_sub(left)))?;
         let mut part = Vec::new();

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use scp_host::file::ignore_missing;
 pub use scp_host::file::{make_dir, replace, sync_dir};
 use scp_model::{Epoch, VmId};
 
@@ -28,10 +29,7 @@ pub enum DiskCache {
 
 /// Has root and QEMU's user alone open a guest's file; none is there: nothing is done.
 pub fn close_to_others(path: &Path) -> io::Result<()> {
-    match fs::set_permissions(path, fs::Permissions::from_mode(GUEST_FILE_MODE)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(fs::set_permissions(path, fs::Permissions::from_mode(GUEST_FILE_MODE)))
 }
 
 /// Has root and QEMU's group read what several guests start from, and nobody write it. Where there is no such group QEMU
@@ -72,10 +70,8 @@ pub fn link_base(base: &Path, link: &Path) -> io::Result<()> {
         return Ok(());
     }
     let half = link.with_extension("new");
-    match fs::remove_file(&half) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => fs::hard_link(base, &half)?,
-    }
+    ignore_missing(fs::remove_file(&half))?;
+    fs::hard_link(base, &half)?;
     fs::rename(&half, link)?;
     sync_dir(link.parent().expect("a base link is in a directory"))
 }

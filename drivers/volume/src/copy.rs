@@ -28,6 +28,7 @@ use scp_drivers::{
     disk::{close_to_others, disk_error, link_base, make_dir, sync_dir},
     process,
 };
+use scp_host::file::{ignore_missing, parsed_names};
 use scp_model::{
     DiskId, Epoch, NodeId, ResourceId,
     fact::{ReplicaFact, ReplicaFile},
@@ -120,10 +121,7 @@ pub async fn serve(paths: &Paths, volume: ResourceId, head: Option<Serves>) -> i
 
 /// Ends what heads write through. Whatever they sent is carried out or dropped when this returns.
 pub(crate) async fn cut_off(paths: &Paths, volume: ResourceId, monitor: &mut Monitor) -> io::Result<()> {
-    match fs::remove_file(paths.running(volume).join("serves")) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
+    ignore_missing(fs::remove_file(paths.running(volume).join("serves")))?;
     if scp_mutant::on("old-head-served") {
         return Ok(());
     }
@@ -351,7 +349,7 @@ impl Copies {
         let (monitor, socket) = (self.paths.copy_monitor(order.volume), self.paths.copy_socket(order.volume));
         let (control, status) = (self.paths.copy_control(order.volume), self.paths.copy_status(order.volume));
         for left in [monitor, socket, control, status, running.join("serves")] {
-            stamp::found(fs::remove_file(left))?;
+            ignore_missing(fs::remove_file(left))?;
         }
         let files = ReplicaFiles::new(&self.paths, order.volume, order.epoch);
         if !native::flatten::unlink_unused_image(&self.paths, dir)? && order.base.is_some() {
@@ -418,11 +416,7 @@ impl Copies {
 
 /// The epochs by which there are copies of a volume, old ones too.
 pub(crate) fn epochs(paths: &Paths, volume: ResourceId) -> io::Result<Vec<Epoch>> {
-    let entries = match fs::read_dir(paths.volume(volume)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Epoch)).collect())
+    Ok(parsed_names(&paths.volume(volume))?.into_iter().map(Epoch).collect())
 }
 
 /// Bytes of the volume, as the replica in a directory has it.

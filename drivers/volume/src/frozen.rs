@@ -13,7 +13,7 @@
 
 use std::{fs, io, path::PathBuf, process::Command};
 
-use scp_host::program::blocking;
+use scp_host::{file::ignore_missing, program::blocking};
 use scp_model::ResourceId;
 use serde_json::{Value, json};
 
@@ -135,10 +135,7 @@ pub(crate) fn is_frozen(paths: &Paths, volume: ResourceId) -> bool {
 
 /// Removes the file of saved blocks. No storage daemon may have it open.
 pub(crate) fn remove_saved(paths: &Paths, volume: ResourceId) -> io::Result<()> {
-    match saved_file(paths, volume).and_then(fs::remove_file) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(saved_file(paths, volume).and_then(fs::remove_file))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@
 
 use std::path::{Path, PathBuf};
 
+use scp_host::file::parsed_names;
 use scp_model::{Epoch, ResourceId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,11 +102,5 @@ impl Paths {
 
 /// The volumes that have a directory below this one.
 pub fn volumes_in(dir: &Path) -> std::io::Result<Vec<ResourceId>> {
-    match std::fs::read_dir(dir) {
-        Ok(entries) => {
-            Ok(entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect())
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    parsed_names(dir)
 }

@@ -14,6 +14,7 @@ use std::{
 
 use scp_drivers::disk::{link_base, sync_dir};
 use scp_host::{
+    file::{found, ignore_missing},
     process,
     program::{Limit, blocking},
     tripwire,
@@ -356,7 +357,7 @@ impl ReplicaFiles {
         let place = place::dir_of_file(&self.dir);
         let files =
             [place.join(DISK), place.join(FILE), self.stamp_path(), self.dir.join(DISK), self.dir.join(FILE)];
-        files.iter().try_for_each(|file| found(fs::remove_file(file)).map(drop))
+        files.iter().try_for_each(|file| ignore_missing(fs::remove_file(file)))
     }
 }
 
@@ -404,13 +405,6 @@ fn ends_early(disk: &Path) -> io::Result<bool> {
 fn changed_at(file: &fs::Metadata) -> SystemTime {
     let nanoseconds = u32::try_from(file.ctime_nsec()).unwrap_or(0);
     UNIX_EPOCH + Duration::new(u64::try_from(file.ctime()).unwrap_or(0), nanoseconds)
-}
-
-pub(crate) fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// None: the file is missing or unreadable as `T`, and proves nothing.

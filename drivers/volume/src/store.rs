@@ -8,6 +8,7 @@ use std::{collections::BTreeSet, io, path::PathBuf};
 
 use async_trait::async_trait;
 use scp_drivers::DriverError;
+use scp_host::file::ignore_missing;
 use scp_model::{
     DiskId, Epoch, ResourceId,
     fact::ReplicaFact,
@@ -96,7 +97,7 @@ impl ReplicaStore for Copies {
             ));
         }
         copy::serve(&self.paths, volume, Some(head)).await?;
-        crate::stamp::found(std::fs::remove_file(self.paths.switching(volume))).map(drop)
+        ignore_missing(std::fs::remove_file(self.paths.switching(volume)))
     }
 
     async fn freeze(&self, volume: ResourceId) -> io::Result<()> {

@@ -12,13 +12,13 @@ use rustix::{
     io::Errno,
     mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount},
 };
-use scp_host::program;
+use scp_host::{file::ignore_missing, program};
 use scp_model::app::order::Work;
 use tokio::process::Command;
 
 use crate::{
     layout::{Paths, Spec},
-    tool::{Context, ignore_missing},
+    tool::Context,
     tree::through,
 };
 

@@ -22,6 +22,7 @@ use rustix::{
     fs::{FlockOperation, flock},
     mount::mount_bind,
 };
+use scp_host::file::names;
 use scp_model::app::{
     order::{EnsureInstance, Work},
     persistence::DIRECTORY,
@@ -30,7 +31,7 @@ use scp_model::app::{
 use super::disk::{mount_overlay, overlay};
 use crate::{
     job::image::ImageConfig,
-    layout::{Spec, key_of, names},
+    layout::{Spec, key_of},
     tree::{Tree, through},
 };
 

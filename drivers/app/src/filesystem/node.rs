@@ -66,7 +66,7 @@ fn matches(dir: &Path, pattern: &str) -> Vec<PathBuf> {
     }
     let (first, rest) = pattern.split_once('/').unwrap_or((pattern, ""));
     let Some(prefix) = first.strip_suffix('*') else { return matches(&dir.join(first), rest) };
-    let names = crate::layout::names(dir).unwrap_or_default();
+    let names = scp_host::file::names(dir).unwrap_or_default();
     names
         .iter()
         .filter(|name| name.starts_with(prefix))

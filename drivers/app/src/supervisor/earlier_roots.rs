@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use scp_host::file::found;
 use scp_model::app::{
     Mount,
     order::Work,
@@ -75,10 +76,7 @@ struct Hidden {
 
 fn find(share: &Path, next: Option<String>, mut kept: Vec<PathBuf>) -> io::Result<Option<Hidden>> {
     let tree = Tree::without_links(share, None)?;
-    let id = match tree.read(format!("{DIRECTORY}/{ROOTS}/{CURRENT}")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        id => id?,
-    };
+    let Some(id) = found(tree.read(format!("{DIRECTORY}/{ROOTS}/{CURRENT}")))? else { return Ok(None) };
     let is_id = id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let Some(dir) = tree.dir(kept_root::upper(&id)).ok().filter(|_| is_id && next.as_ref() != Some(&id))
     else {

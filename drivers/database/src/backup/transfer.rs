@@ -4,7 +4,7 @@
 
 use std::{fs, io};
 
-use scp_host::keys::Keyring;
+use scp_host::{file::ignore_missing, keys::Keyring};
 use scp_model::{
     Digest, ResourceId, Timestamp,
     database::{Database, Encryption},
@@ -100,9 +100,6 @@ impl FetchedBackup {
     }
 
     pub fn discard(&self) -> io::Result<()> {
-        match fs::remove_dir_all(self.vaults.vault.join(self.files.to_string())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_missing(fs::remove_dir_all(self.vaults.vault.join(self.files.to_string())))
     }
 }

@@ -11,7 +11,10 @@ use std::{
 };
 
 use rand::seq::IteratorRandom;
-use scp_host::{file::make_dir, keys::VolumeKey};
+use scp_host::{
+    file::{ignore_missing, make_dir},
+    keys::VolumeKey,
+};
 use scp_model::{
     NodeId, Timestamp,
     database::{self, Restore},
@@ -135,7 +138,7 @@ impl Trial {
         let _turn = self.vaults.trials.lock().await;
         self.clean().await?;
         self.check_capacity()?;
-        remove_file(&self.site.run.join(LOG))?;
+        ignore_missing(fs::remove_file(self.site.run.join(LOG)))?;
         let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
         let tried = tokio::select! {
             tried = timeout(within, self.restore_and_check()) => {
@@ -216,14 +219,7 @@ async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path
     sandboxes.remove(NAME).await?;
     sandboxes.remove(&sandbox_name(me)).await?;
     storage::release(&run.join(NAME)).await?;
-    remove_file(&vault.join(IMAGE))
-}
-
-fn remove_file(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(fs::remove_file(vault.join(IMAGE)))
 }
 
 /// Removes the disk that an interrupted test restore has left, and the log of the last one. False: one is running.
@@ -238,8 +234,8 @@ pub(crate) async fn remove_remains(
         remove_disk(sandboxes, me, run, &vaults.vault).await?;
     }
     // Release 0.3 wrote it to the disk.
-    remove_file(&vaults.vault.join("trial.log"))?;
-    remove_file(&run.join(LOG)).map(|()| true)
+    ignore_missing(fs::remove_file(vaults.vault.join("trial.log")))?;
+    ignore_missing(fs::remove_file(run.join(LOG))).map(|()| true)
 }
 
 fn postponed(why: &str) -> io::Error {

@@ -26,7 +26,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures::future::BoxFuture;
 use rustix::process::Pid;
-use scp_host::{lock, process};
+use scp_host::{file::found, lock, process};
 use scp_model::database::Position;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -72,10 +72,7 @@ pub(super) fn disable(site: &Site) {
 
 /// Guards a client's connection to the member with that runtime directory, if it is a MariaDB primary.
 pub(crate) async fn guard(dir: &Path, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
-    let access = match fs::read_to_string(dir.join(ACCESS_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(engine),
-        access => access?,
-    };
+    let Some(access) = found(fs::read_to_string(dir.join(ACCESS_FILE)))? else { return Ok(engine) };
     let monitor = Monitor::of(dir, access).await?;
     let count = match monitor.count_now()? {
         Some(count) => count,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use scp_host::{
-    file::{make_dir, sync_dir},
+    file::{ignore_missing, make_dir, sync_dir},
     lock,
 };
 use scp_model::database::Position;
@@ -36,13 +36,6 @@ pub(super) struct Scanned {
 
 pub(super) fn staging(site: &Site) -> PathBuf {
     site.data.join("replay")
-}
-
-pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 fn relay_logs(dir: &Path) -> Vec<PathBuf> {
@@ -85,7 +78,7 @@ impl MariaDb {
             }
         }
         self.drop_replay_indexes().await;
-        remove_dir(&staged)
+        ignore_missing(fs::remove_dir_all(&staged))
     }
 
     /// Before a start. The engine syncs neither `master.info` nor `relay-log.info`, and cannot replicate if a power cut has
@@ -104,7 +97,7 @@ impl MariaDb {
 
     fn stage(&self, staged: &Path) -> io::Result<()> {
         let partial = staged.with_extension("partial");
-        remove_dir(&partial)?;
+        ignore_missing(fs::remove_dir_all(&partial))?;
         make_dir(&partial)?;
         for (name, _) in config::logs(&self.data(), "relay") {
             fs::hard_link(self.data().join(&name), partial.join(name))?;

@@ -21,7 +21,7 @@ use std::{
 };
 
 use regex::bytes::Regex;
-use scp_host::lock;
+use scp_host::{file::found, lock};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{engine::Site, paths::running, reach::Stream};
@@ -54,10 +54,7 @@ pub(super) fn enable(site: &Site) -> io::Result<()> {
 
 /// Guards a client's connection from that local port to the member with that runtime directory, if it is PostgreSQL.
 pub(crate) fn guard(dir: &Path, port: u16, engine: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
-    let path = match fs::read_link(dir.join(LOG_LINK)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(engine),
-        path => path?,
-    };
+    let Some(path) = found(fs::read_link(dir.join(LOG_LINK)))? else { return Ok(engine) };
     let mut logs = lock(&LOGS);
     logs.retain(|_, log| log.strong_count() > 0);
     let log = match logs.get(&path).and_then(Weak::upgrade) {

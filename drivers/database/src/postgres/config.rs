@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, io, path::PathBuf};
 
-use scp_host::file::make_dir;
+use scp_host::file::{ignore_missing, make_dir};
 use scp_model::followers::Asked;
 
 use super::{OWNERS, PORT, Postgres, ack_guard::LOG_LINE_PREFIX};
@@ -35,10 +35,7 @@ impl Postgres {
                 fs::write(&mark, "")?;
                 self.site.own(&mark)
             }
-            Mode::Primary => match fs::remove_file(mark) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                Ok(()) | Err(_) => Ok(()),
-            },
+            Mode::Primary => ignore_missing(fs::remove_file(mark)),
         }
     }
 

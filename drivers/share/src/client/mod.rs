@@ -11,11 +11,14 @@ mod writes;
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf, time::SystemTime};
 
-use scp_host::watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL};
+use scp_host::{
+    file::ignore_missing,
+    watchdog::{HEALTHY_PROBE_INTERVAL, PROBE_INTERVAL},
+};
 use scp_model::ResourceId;
 use serde::{Deserialize, Serialize};
 
-use crate::{Shares, fuse::Daemon, ignore_missing, own_command};
+use crate::{Shares, fuse::Daemon, own_command};
 
 pub const COMMAND: &str = "share-client";
 const MOUNTS: &str = "mounts";

@@ -25,6 +25,7 @@ use std::{
 };
 
 use scp_host::{
+    file::ignore_missing,
     namespace::Namespace,
     process,
     supervisor::Supervised,
@@ -40,7 +41,7 @@ use tokio::{
 };
 
 use super::{Files, Record, export, head_size, ip, portal, tgtd};
-use crate::{PerShare, Server, fuse::POLL_INTERVAL, ignore_missing, own_command, tool};
+use crate::{PerShare, Server, fuse::POLL_INTERVAL, own_command, tool};
 
 const PORTAL_START_TIMEOUT: Duration = Duration::from_secs(20);
 

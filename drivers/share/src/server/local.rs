@@ -10,14 +10,14 @@ use std::{
 };
 
 use rustix::process::{Signal, kill_process};
-use scp_host::process;
+use scp_host::{file::ignore_missing, process};
 use scp_model::{ResourceId, app::persistence::DIRECTORY};
 
 use super::{
     Files,
     filesystem::{EXPORTED, OWNER},
 };
-use crate::{LocalUse, Shares, ignore_missing, tool};
+use crate::{LocalUse, Shares, tool};
 
 /// How to reach the file system.
 #[derive(Debug, Clone)]

@@ -24,6 +24,7 @@ use rustix::{
     process::{Signal, kill_process_group},
 };
 use scp_host::{
+    file::ignore_missing,
     lock,
     namespace::{NAMES, Namespace},
     process,
@@ -40,7 +41,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     LocalUse, Server, Shares, Usage,
     fuse::{Daemon, POLL_INTERVAL},
-    ignore_missing, own_command,
+    own_command,
     rpc::Connection,
     tool,
 };

@@ -26,7 +26,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use scp_host::{file::make_dir, lock};
+use scp_host::{
+    file::{ignore_missing, make_dir},
+    lock,
+};
 use scp_model::{ImageId, image::IMAGE_BYTES_MAX};
 use scp_sandbox::{Group, IDS, Root, Sandbox, Sandboxes, USER};
 use tokio::{
@@ -137,10 +140,7 @@ fn interrupted(what: &str) -> TakeError {
 
 async fn remove(sandboxes: &Sandboxes, name: &str, dir: &Path) -> io::Result<()> {
     sandboxes.remove(name).await?;
-    match tokio::fs::remove_dir_all(dir).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_missing(tokio::fs::remove_dir_all(dir).await)
 }
 
 /// The file is closed at its end, which frees its space before the image's base file is assembled.

@@ -30,7 +30,10 @@ use std::{
     },
 };
 
-use scp_host::lock;
+use scp_host::{
+    file::{found, ignore_missing},
+    lock,
+};
 use scp_model::{
     Digest, ImageId,
     image::{CHUNK_BYTES, ImageContent},
@@ -204,10 +207,8 @@ impl Store {
         }
         // QEMU runs as its own user and has to reach the base files, not to list what is here.
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o711))?;
-        match fs::remove_dir_all(dir.join("tmp")) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?,
-        }
+        ignore_missing(fs::remove_dir_all(dir.join("tmp")))?;
+        fs::DirBuilder::new().mode(0o700).create(dir.join("tmp"))?;
         for base in fs::read_dir(dir.join("base"))? {
             share_with_qemu(&base?.path())?;
         }
@@ -273,11 +274,7 @@ impl Store {
 
     /// The content, at most `bytes_max` long; none when it is not here.
     pub fn read(&self, digest: Digest, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-        let file = match File::open(self.chunk_path(digest)) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let Some(file) = found(File::open(self.chunk_path(digest)))? else { return Ok(None) };
         let bytes = file.metadata()?.len();
         if bytes > bytes_max {
             let why = format!("{digest} has {bytes} bytes, {bytes_max} were asked for");
@@ -432,10 +429,7 @@ pub fn manifest_bytes(content: &ImageContent) -> u64 {
 }
 
 pub fn remove_if_there(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(fs::remove_file(path))
 }
 
 fn read_record(path: &Path) -> io::Result<Option<ImageContent>> {

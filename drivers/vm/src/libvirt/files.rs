@@ -21,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_host::program;
+use scp_host::{file::names, program};
 use scp_model::{
     Epoch, VmId,
     hardware::StoreKind,
@@ -255,14 +255,6 @@ async fn qemu_img(doing: &str, words: &[&str], file: &Path, size_bytes: u64) -> 
         .await
         .map(drop)
         .map_err(|error| DriverError::retryable(doing, error.to_string()))
-}
-
-fn names(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 #[cfg(test)]

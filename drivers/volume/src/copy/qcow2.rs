@@ -10,7 +10,7 @@ use std::{
 };
 
 use scp_drivers::disk::{DiskCache, cache_of, overlay_of, sync_dir};
-use scp_host::{program::blocking, supervisor::Supervised, tripwire};
+use scp_host::{file::ignore_missing, program::blocking, supervisor::Supervised, tripwire};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 use serde_json::{Value, json};
 
@@ -33,11 +33,10 @@ impl Copies {
     pub(super) fn half(&self, order: &EnsureReplica, dir: &Path, place: &Path) -> io::Result<PathBuf> {
         let taken = place.join(TAKEN);
         if let Some(file) = order.file {
-            match fs::rename(overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch), &taken) {
-                // It was taken before, or the VM never started.
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => sync_dir(place)?,
-            }
+            // The file is missing if it was taken before, or if the VM never started.
+            let overlay = overlay_of(&self.paths.files_of_vms(), file.vm, file.epoch);
+            ignore_missing(fs::rename(overlay, &taken))?;
+            sync_dir(place)?;
         }
         let is_taken = taken.exists();
         let half = if is_taken { taken } else { place.join("half.qcow2") };

@@ -27,6 +27,7 @@ use rustix::{
     fs::{FlockOperation, flock},
     io::Errno,
 };
+use scp_host::file::ignore_missing;
 use scp_model::Epoch;
 use scp_store::{
     Cipher, NO_WITNESSES, Replica, Store,
@@ -98,7 +99,7 @@ struct Daemon {
 fn listen(socket: &Path) -> io::Result<UnixListener> {
     // The socket of a previous daemon is replaced atomically: its existence shows the replica's format.
     let new = socket.with_extension("tmp");
-    crate::stamp::found(fs::remove_file(&new))?;
+    ignore_missing(fs::remove_file(&new))?;
     let listener = UnixListener::bind(&new)?;
     fs::set_permissions(&new, fs::Permissions::from_mode(0o600))?;
     fs::rename(new, socket).map(|()| listener)

@@ -35,7 +35,7 @@ use std::{
 
 use rustix::io::Errno;
 use scp_host::{
-    file::{make_dir, replace},
+    file::{ignore_missing, make_dir, parsed_names, replace},
     lock,
 };
 use scp_model::{
@@ -71,8 +71,7 @@ pub fn copies_dir(disks: &Path, disk: DiskId) -> PathBuf {
 
 /// The disks that were added.
 pub(crate) fn added(disks: &Path) -> Vec<DiskId> {
-    let entries = fs::read_dir(disks).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+    parsed_names(disks).unwrap_or_default()
 }
 
 /// What nobody uses on each disk that is there, in MiB.
@@ -215,10 +214,8 @@ impl Disks {
     fn clear(&self, disk: DiskId) -> io::Result<()> {
         let (copies, left) = (copies_dir(&self.dir, disk), self.dir.join(disk.to_string()).join("left"));
         for left in fs::read_dir(left).into_iter().flatten().flatten() {
-            match fs::remove_dir_all(copies.join(left.file_name())) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                Ok(()) | Err(_) => fs::remove_file(left.path())?,
-            }
+            ignore_missing(fs::remove_dir_all(copies.join(left.file_name())))?;
+            fs::remove_file(left.path())?;
         }
         Ok(())
     }
@@ -372,17 +369,13 @@ impl Disks {
     /// Removes what is on the system disk of it, and nothing else: the mount point has to be empty.
     fn forget(&self, disk: DiskId) -> io::Result<()> {
         let own = self.dir.join(disk.to_string());
-        let absent = |done: io::Result<()>| match done {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Ok(()) | Err(_) => Ok(()),
-        };
-        absent(fs::remove_dir(own.join("mount")))?;
+        ignore_missing(fs::remove_dir(own.join("mount")))?;
         for left in fs::read_dir(own.join("left")).into_iter().flatten().flatten() {
             fs::remove_file(left.path())?;
         }
-        absent(fs::remove_dir(own.join("left")))?;
-        absent(fs::remove_file(own.join("disk.json")))?;
-        absent(fs::remove_dir(own))
+        ignore_missing(fs::remove_dir(own.join("left")))?;
+        ignore_missing(fs::remove_file(own.join("disk.json")))?;
+        ignore_missing(fs::remove_dir(own))
     }
 }
 

@@ -16,6 +16,7 @@ use scp_drivers::{
     disk::{make_dir, sync_dir},
     process,
 };
+use scp_host::file::ignore_missing;
 use scp_model::{DiskId, Epoch, ResourceId};
 
 use super::{added, copies_dir, leave_behind};
@@ -57,10 +58,8 @@ pub(crate) fn link(place: &Path, dir: &Path) -> io::Result<()> {
     }
     sync_dir(place.parent().expect("a copy is in a directory of its disk"))?;
     let (half, file) = (dir.join("half.link"), file_in(place));
-    match fs::remove_file(&half) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => symlink(&file, &half)?,
-    }
+    ignore_missing(fs::remove_file(&half))?;
+    symlink(&file, &half)?;
     fs::rename(&half, dir.join(file.file_name().expect("a file has a name")))
 }
 

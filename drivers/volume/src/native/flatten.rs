@@ -6,16 +6,15 @@
 use std::{fs, io, path::Path};
 
 use scp_drivers::disk::sync_dir;
-use scp_host::program::{Limit, blocking};
+use scp_host::{
+    file::{found, ignore_missing},
+    program::{Limit, blocking},
+};
 use scp_model::op::EnsureReplica;
 use sha2::{Digest as _, Sha256};
 
 use super::{file_in, header_of, image, is_native};
-use crate::{
-    copy::BASE,
-    paths::Paths,
-    stamp::{BASE_LENGTH, found},
-};
+use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 
 /// Fails if the image under the replica is damaged: its data would get valid checksums. This blocks while it reads.
 pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
@@ -68,7 +67,7 @@ pub(crate) fn unlink_unused_image(paths: &Paths, dir: &Path) -> io::Result<bool>
     if found(fs::remove_file(dir.join(BASE_LENGTH)))?.is_some() {
         sync_dir(dir)?;
     }
-    found(fs::remove_file(dir.join(BASE)))?;
+    ignore_missing(fs::remove_file(dir.join(BASE)))?;
     if found(fs::remove_file(dir.join(image::UNPACKED)))?.is_some() {
         image::remove_unused(paths)?;
     }

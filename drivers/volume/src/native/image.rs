@@ -8,13 +8,16 @@ use std::{
 };
 
 use scp_drivers::disk::{close_to_others, make_dir, sync_dir};
-use scp_host::{lock, program::blocking};
+use scp_host::{
+    file::{found, ignore_missing},
+    lock,
+    program::blocking,
+};
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 
 use crate::{
     copy::{BASE, qcow2_size},
     paths::Paths,
-    stamp::found,
 };
 
 pub(crate) const UNPACKED: &str = "base.raw";
@@ -44,11 +47,11 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     let _turn = lock(&UNPACKING);
     // An image that was fetched again because it was damaged has another inode.
     let shared = shared_dir(paths).join(format!("{digest}-{}.raw", fs::metadata(&base)?.ino()));
-    found(fs::remove_file(&own))?;
+    ignore_missing(fs::remove_file(&own))?;
     if !is_complete(&shared) || fs::hard_link(&shared, &own).is_err() {
         unpack(&base, &own)?;
         make_dir(&shared_dir(paths))?;
-        found(fs::remove_file(&shared))?;
+        ignore_missing(fs::remove_file(&shared))?;
         fs::hard_link(&own, &shared)?;
     }
     sync_dir(&dir)?;
@@ -58,7 +61,7 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
 fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
     let unfinished = raw.with_extension("raw.new");
     // The qemu-img of an earlier scpd may still write to it.
-    found(fs::remove_file(&unfinished))?;
+    ignore_missing(fs::remove_file(&unfinished))?;
     fs::File::create(&unfinished)?;
     close_to_others(&unfinished)?;
     // Gigabytes of dirty pages would stall every other sync on the disk, including the Raft log's.
@@ -77,7 +80,7 @@ fn unpack(image: &Path, raw: &Path) -> io::Result<()> {
 pub(crate) fn remove_unused(paths: &Paths) -> io::Result<()> {
     for entry in found(fs::read_dir(shared_dir(paths)))?.into_iter().flatten().flatten() {
         if entry.metadata().is_ok_and(|file| file.nlink() == 1) {
-            found(fs::remove_file(entry.path()))?;
+            ignore_missing(fs::remove_file(entry.path()))?;
         }
     }
     Ok(())

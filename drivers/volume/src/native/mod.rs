@@ -18,7 +18,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use scp_host::{keys::Keyring, process, supervisor::Supervised};
+use scp_host::{file::ignore_missing, keys::Keyring, process, supervisor::Supervised};
 use scp_model::{ResourceId, fact::ReplicaFile, op::EnsureReplica, volume::ReplicaFormat};
 use scp_store::{
     Cipher, Header, Store,
@@ -38,7 +38,7 @@ use crate::{
     },
     driver::STORE,
     paths::Paths,
-    stamp::{self, ReplicaFiles},
+    stamp::ReplicaFiles,
 };
 
 /// The file of a replica in this format.
@@ -157,7 +157,7 @@ impl Copies {
             None => None,
         };
         let path = place.join(UNFINISHED);
-        stamp::found(fs::remove_file(&path))?;
+        ignore_missing(fs::remove_file(&path))?;
         let file = fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path)?;
         let disk = Rc::new(FileDisk::new(file, &engine)?);
         let mut header =

@@ -7,8 +7,9 @@
 use std::{fs, io, os::unix::fs::MetadataExt};
 
 use scp_drivers::disk::sync_dir;
+use scp_host::file::{found, ignore_missing};
 
-use super::{ReplicaFiles, found, read_stamp, write_stamp};
+use super::{ReplicaFiles, read_stamp, write_stamp};
 use crate::{
     copy::DISK,
     disks::place,
@@ -42,13 +43,13 @@ impl ReplicaFiles {
             sync_dir(&self.dir)?;
             write_stamp(&self.stamp_path(), &file, next.mark)?;
             for old in [self.dir.join(DISK), place.join(DISK)] {
-                found(fs::remove_file(old))?;
+                ignore_missing(fs::remove_file(old))?;
             }
         }
         // Durably: it would set the mark back, or fit a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
             sync_dir(&place)?;
         }
-        found(fs::remove_file(place.join(UNFINISHED))).map(drop)
+        ignore_missing(fs::remove_file(place.join(UNFINISHED)))
     }
 }

@@ -31,6 +31,7 @@ use rustix::{
     mount::{MountFlags, mount_bind, mount_remount},
     thread::{CapabilitySet, CapabilitySets, set_capabilities, set_keep_capabilities},
 };
+use scp_host::file::ignore_missing;
 use scp_model::app::persistence::{Conflicts, DIRECTORY, HOME_DIR};
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +41,7 @@ use self::{
 };
 use super::confine;
 use crate::{
-    tool::{Context, ignore_missing},
+    tool::Context,
     tree::{Tree, remove_any, through},
 };
 

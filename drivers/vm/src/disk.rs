@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
 };
 
@@ -87,6 +87,14 @@ pub fn cache_of(dir: &Path) -> io::Result<DiskCache> {
     );
     fs::remove_file(&path)?;
     Ok(if opened.is_ok() { DiskCache::Direct } else { DiskCache::Writeback })
+}
+
+/// The size of the disk that a guest sees in a qcow2 file, from the file's header.
+pub fn qcow2_size(file: &Path) -> io::Result<u64> {
+    const SIZE_AT: u64 = 24;
+    let mut size = [0; size_of::<u64>()];
+    fs::File::open(file)?.read_exact_at(&mut size, SIZE_AT)?;
+    Ok(u64::from_be_bytes(size))
 }
 
 /// What a failure of the disk means for who gave the order.

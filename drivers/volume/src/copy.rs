@@ -25,7 +25,7 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 use scp_drivers::{
     DriverError,
-    disk::{close_to_others, disk_error, link_base, make_dir, sync_dir},
+    disk::{close_to_others, disk_error, link_base, make_dir, qcow2_size, sync_dir},
     process,
 };
 use scp_host::file::{ignore_missing, parsed_names};
@@ -423,14 +423,6 @@ pub(crate) fn epochs(paths: &Paths, volume: ResourceId) -> io::Result<Vec<Epoch>
 fn size_of(dir: &Path) -> io::Result<u64> {
     let file = native::file_in(dir);
     if native::is_native(&file) { Ok(native::header_of(&file)?.size_bytes) } else { qcow2_size(&file) }
-}
-
-/// Bytes of the disk in a qcow2 file.
-pub(crate) fn qcow2_size(disk: &Path) -> io::Result<u64> {
-    use std::os::unix::fs::FileExt;
-    let mut size = [0; 8];
-    fs::File::open(disk)?.read_exact_at(&mut size, 24)?;
-    Ok(u64::from_be_bytes(size))
 }
 
 /// QEMU's user and group on this server, if it has one.

@@ -17,7 +17,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{FileExt, PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -33,7 +33,8 @@ use tokio::process::Command;
 use crate::{
     DriverError, HypervisorConfig,
     disk::{
-        DiskCache, cache_of, close_to_others, disk_error, link_base, make_dir, overlay_of, replace, sync_dir,
+        DiskCache, cache_of, close_to_others, disk_error, link_base, make_dir, overlay_of, qcow2_size,
+        replace, sync_dir,
     },
     firmware::StoreFiles,
     images::SEARCH_PATH,
@@ -238,14 +239,6 @@ async fn grow_overlay(doing: &str, disk: &RootDisk, overlay: &Path) -> Result<()
         return Ok(());
     }
     qemu_img(doing, &["resize", "-q", "-f", "qcow2"], overlay, disk.size_bytes).await
-}
-
-/// What the guest sees of it, from the file's own header.
-fn qcow2_size(file: &Path) -> io::Result<u64> {
-    const SIZE_AT: u64 = 24;
-    let mut size = [0; size_of::<u64>()];
-    File::open(file)?.read_exact_at(&mut size, SIZE_AT)?;
-    Ok(u64::from_be_bytes(size))
 }
 
 async fn qemu_img(doing: &str, words: &[&str], file: &Path, size_bytes: u64) -> Result<(), DriverError> {

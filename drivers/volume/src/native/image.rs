@@ -7,7 +7,7 @@ use std::{
     sync::Mutex,
 };
 
-use scp_drivers::disk::{close_to_others, make_dir, sync_dir};
+use scp_drivers::disk::{close_to_others, make_dir, qcow2_size, sync_dir};
 use scp_host::{
     file::{found, ignore_missing},
     lock,
@@ -15,10 +15,7 @@ use scp_host::{
 };
 use scp_model::{image::ImageFormat, op::EnsureReplica};
 
-use crate::{
-    copy::{BASE, qcow2_size},
-    paths::Paths,
-};
+use crate::{copy::BASE, paths::Paths};
 
 pub(crate) const UNPACKED: &str = "base.raw";
 

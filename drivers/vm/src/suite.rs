@@ -7,9 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use scp_model::{
-    Epoch, Fact, Op, VmId,
+    Digest, Epoch, Fact, ImageId, Name, Op, Resources, VmId,
     fact::{RunState, VmFact},
-    op::EnsureVm,
+    image::ImageFormat,
+    op::{EnsureVm, Root, RootDisk, Seed},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -24,6 +25,40 @@ use crate::{DriverError, Hypervisor, console::ConsoleError};
 pub enum Guest {
     Obedient,
     Stubborn,
+}
+
+/// A small VM without volumes or cards, for tests.
+pub fn minimal_vm(vm: VmId, epoch: Epoch, image: ImageId) -> EnsureVm {
+    let name = Name::new("guest").expect("a name");
+    EnsureVm {
+        vm,
+        epoch,
+        generation: 1,
+        name: name.clone(),
+        resources: Resources { vcpus: 1, memory_mib: 64, disk_mib: 1 },
+        root: Root::Local(RootDisk {
+            image,
+            format: ImageFormat::Raw,
+            digest: Digest::default(),
+            size_bytes: 1 << 20,
+        }),
+        volumes: vec![],
+        seed: Seed {
+            instance_id: "i".into(),
+            hostname: name,
+            ssh_keys: vec![],
+            user_data: vec![],
+            setup: Default::default(),
+        },
+        mac: [2, 0, 0, 0, 0, 1],
+        cards: vec![],
+        nested_virtualisation: false,
+        is_paused: false,
+        has_only_cards: false,
+        devices: Default::default(),
+        firmware: scp_model::image::Firmware::Bios,
+        reboots: 0,
+    }
 }
 
 /// The world that a driver works in.

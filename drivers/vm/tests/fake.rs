@@ -8,12 +8,7 @@ use scp_drivers::{
     fake::{Engine, Fake, STUBBORN},
     suite::{self, Guest, World},
 };
-use scp_model::{
-    Digest, Epoch, Fact, ImageId, Name, Op, Resources, Timestamp, VmId,
-    fact::RunState,
-    image::ImageFormat,
-    op::{EnsureVm, Root, RootDisk, Seed},
-};
+use scp_model::{Epoch, Fact, ImageId, Op, Timestamp, VmId, fact::RunState, op::EnsureVm};
 
 #[derive(Default)]
 struct FakeWorld {
@@ -29,36 +24,7 @@ fn order(vm: VmId, epoch: Epoch, guest: Guest) -> EnsureVm {
         Guest::Obedient => ImageId::from_u128(1),
         Guest::Stubborn => STUBBORN,
     };
-    let name = Name::new("guest").expect("a name");
-    EnsureVm {
-        vm,
-        epoch,
-        generation: 1,
-        name: name.clone(),
-        resources: Resources { vcpus: 1, memory_mib: 64, disk_mib: 1 },
-        root: Root::Local(RootDisk {
-            image,
-            format: ImageFormat::Raw,
-            digest: Digest::default(),
-            size_bytes: 1 << 20,
-        }),
-        volumes: vec![],
-        seed: Seed {
-            instance_id: "i".into(),
-            hostname: name,
-            ssh_keys: vec![],
-            user_data: vec![],
-            setup: Default::default(),
-        },
-        mac: [2, 0, 0, 0, 0, 1],
-        cards: vec![],
-        nested_virtualisation: false,
-        is_paused: false,
-        has_only_cards: false,
-        devices: Default::default(),
-        firmware: scp_model::image::Firmware::Bios,
-        reboots: 0,
-    }
+    suite::minimal_vm(vm, epoch, image)
 }
 
 #[async_trait]

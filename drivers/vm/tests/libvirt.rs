@@ -25,11 +25,11 @@ use scp_drivers::{
     suite::{self, Guest, World},
 };
 use scp_model::{
-    Digest, Epoch, Fact, ImageId, Name, NodeId, Op, Resources, Timestamp, VmId,
+    Digest, Epoch, Fact, ImageId, NodeId, Op, Resources, Timestamp, VmId,
     fact::RunState,
     image::{Firmware, ImageContent},
     node::Compute,
-    op::{EnsureVm, Root, RootDisk, Seed},
+    op::{EnsureVm, Root, RootDisk},
 };
 use support::{in_server, run, until};
 
@@ -112,35 +112,13 @@ impl World for RealWorld {
             Guest::Obedient => (1, &self.obedient),
             Guest::Stubborn => (2, &self.stubborn),
         };
-        let name = Name::new("guest").expect("a name");
+        let image = ImageId::from_u128(image);
+        let root = RootDisk { image, format: content.format, digest: content.digest, size_bytes: 2 << 20 };
         EnsureVm {
-            vm,
-            epoch,
-            generation: 1,
-            name: name.clone(),
             resources: Resources { vcpus: 1, memory_mib: 32, disk_mib: 1 },
-            root: Root::Local(RootDisk {
-                image: ImageId::from_u128(image),
-                format: content.format,
-                digest: content.digest,
-                size_bytes: 2 << 20,
-            }),
-            volumes: vec![],
-            seed: Seed {
-                instance_id: "i-1".into(),
-                hostname: name,
-                ssh_keys: vec![],
-                user_data: vec![],
-                setup: Default::default(),
-            },
+            root: Root::Local(root),
             mac: [0x52, 0x54, 0, 0, 0, 1],
-            cards: vec![],
-            nested_virtualisation: false,
-            is_paused: false,
-            has_only_cards: false,
-            devices: Default::default(),
-            firmware: Firmware::Bios,
-            reboots: 0,
+            ..suite::minimal_vm(vm, epoch, image)
         }
     }
 

@@ -166,11 +166,7 @@ impl Hypervisor for Late {
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-    use scp_model::{
-        Digest, Epoch, ImageId, Name, Resources, Timestamp,
-        image::ImageFormat,
-        op::{EnsureVm, Root, RootDisk, Seed},
-    };
+    use scp_model::{Epoch, ImageId, Timestamp};
 
     use super::*;
     use crate::fake::{Engine, Fake};
@@ -202,39 +198,6 @@ mod tests {
 
         fn attempts(&self) -> u64 {
             self.attempts.load(Ordering::SeqCst)
-        }
-    }
-
-    fn order(vm: VmId) -> EnsureVm {
-        let (image, name) = (ImageId::from_u128(1), Name::new("guest").expect("a name"));
-        EnsureVm {
-            vm,
-            epoch: Epoch(1),
-            generation: 1,
-            name: name.clone(),
-            resources: Resources { vcpus: 1, memory_mib: 64, disk_mib: 1 },
-            root: Root::Local(RootDisk {
-                image,
-                format: ImageFormat::Raw,
-                digest: Digest::default(),
-                size_bytes: 1 << 20,
-            }),
-            volumes: vec![],
-            seed: Seed {
-                instance_id: "i".into(),
-                hostname: name,
-                ssh_keys: vec![],
-                user_data: vec![],
-                setup: Default::default(),
-            },
-            mac: [2, 0, 0, 0, 0, 1],
-            cards: vec![],
-            nested_virtualisation: false,
-            is_paused: false,
-            has_only_cards: false,
-            devices: Default::default(),
-            firmware: scp_model::image::Firmware::Bios,
-            reboots: 0,
         }
     }
 
@@ -292,7 +255,8 @@ mod tests {
         scene.installed.store(true, Ordering::SeqCst);
         compute.changed().await.expect("it is looked for");
         let vm = VmId::from_u128(1);
-        late.carry_out(&Op::EnsureVm(Box::new(order(vm)))).await.expect("it starts");
+        let order = crate::suite::minimal_vm(vm, Epoch(1), ImageId::from_u128(1));
+        late.carry_out(&Op::EnsureVm(Box::new(order))).await.expect("it starts");
         scene.engine.crash(vm);
         assert!(events.recv().await.is_some());
     }

@@ -10,21 +10,27 @@ mod iscsi;
 mod locks;
 mod power;
 mod rig;
+#[path = "../../../host/tests/runner/mod.rs"]
+mod runner;
 mod servers;
 
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use rig::Rig;
+use runner::Test;
 
 macro_rules! tests {
-    ($($module:ident::$test:ident),* $(,)?) => {
-        &[$((stringify!($test), $module::$test as fn(&mut Rig))),*]
+    (is_nightly: $is_nightly:literal; $($module:ident::$test:ident),* $(,)?) => {
+        &[$(Test {
+            name: stringify!($test),
+            is_nightly: $is_nightly,
+            run: || $module::$test(&mut Rig::new()),
+        }),*]
     };
 }
 
-type Test = (&'static str, fn(&mut Rig));
-
 const TESTS: &[Test] = tests![
+    is_nightly: false;
     servers::a_takeover_is_a_pause_and_loses_nothing,
     servers::a_frozen_head_is_left_by_force,
     servers::a_full_share_says_so_and_grows,
@@ -52,15 +58,15 @@ const TESTS: &[Test] = tests![
     iscsi::an_initiator_writes_through_a_new_head_and_a_new_target,
 ];
 const NIGHTLY: &[Test] = tests![
+    is_nightly: true;
     servers::a_growth_survives_a_crash_at_any_write,
     servers::hung_processes_are_replaced,
     clients::large_files_and_directories
 ];
 
-const INSIDE: &str = "--inside";
 /// The shell stays the first process: when it ends, the kernel kills all others, even if the test waits for a mount.
 /// Test servers of other pid namespaces would look abandoned, so `/var/tmp` hides them.
-const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs tmpfs /var/tmp && timeout -s KILL 300 "$@"; exit $?"#;
+const ISOLATE: &str = r#"mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs tmpfs /var/tmp && timeout -s KILL 300 "$0"; exit $?"#;
 
 fn main() -> ExitCode {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
@@ -72,35 +78,6 @@ fn main() -> ExitCode {
     if power::play(&arguments) {
         return ExitCode::SUCCESS;
     }
-    let has = |flag: &str| arguments.iter().any(|argument| argument == flag);
-    let filter = arguments.iter().find(|argument| !argument.starts_with('-') && *argument != "terse");
-    let ordinary = if has("--ignored") { &[] } else { TESTS };
-    let with_nightly = ["--ignored", "--include-ignored", "--list", INSIDE].into_iter().any(has);
-    let all = ordinary.iter().chain(if with_nightly { NIGHTLY } else { &[] });
-    let mut result = ExitCode::SUCCESS;
-    for (name, test) in all.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter.as_str()))) {
-        if has("--list") {
-            println!("{name}: test");
-        } else if has(INSIDE) {
-            test(&mut Rig::new());
-        } else {
-            let mut isolated = Command::new("unshare");
-            isolated.args([
-                "--mount",
-                "--net",
-                "--pid",
-                "--kill-child",
-                "--mount-proc",
-                "sh",
-                "-c",
-                ISOLATE,
-                "sh",
-            ]);
-            let status =
-                isolated.arg(std::env::current_exe().unwrap()).args([INSIDE, name]).status().unwrap();
-            println!("test {name} ... {}", if status.success() { "ok" } else { "FAILED" });
-            result = if status.success() { result } else { ExitCode::FAILURE };
-        }
-    }
-    result
+    let namespaces = "--mount --net --pid --kill-child --mount-proc";
+    runner::run(&[TESTS, NIGHTLY].concat(), &arguments, namespaces, ISOLATE)
 }

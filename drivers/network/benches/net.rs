@@ -20,7 +20,7 @@ use std::{
 
 use city::{
     City, Guest,
-    tenants::{Network, Port, Tenants, range},
+    tenants::{Port, Tenants, range},
 };
 use scp_model::{
     Name, ResourceId, VmId,
@@ -54,11 +54,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// A guest on each of the city's two servers.
 fn guests(city: &City) -> BTreeMap<&'static str, Guest> {
-    let tenants = Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports: vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)],
-        ..Tenants::default()
-    };
+    let tenants = Tenants::in_one_network(vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)]);
     city.apply(&tenants);
     city.guests(&tenants)
 }

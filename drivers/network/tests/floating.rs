@@ -6,7 +6,7 @@ use std::io::Read;
 
 use city::{
     City, Guest, Pings,
-    tenants::{Network, Port, Tenants, ipv4, range, uplink},
+    tenants::{Port, Tenants, ipv4, range, uplink},
     until,
 };
 use scp_model::network::node::{Floating, Forward, ForwardProtocol, LeadsTo, Protocol, Rule, Source, Uplink};
@@ -28,10 +28,8 @@ fn town() -> (City, Tenants, Guest) {
     }
     let uplink = Uplink { gateway: Some(ipv4("10.77.0.1")), ..uplink("10.77.0.0/24") };
     let tenants = Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports: vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)],
         uplinks: vec![uplink],
-        ..Tenants::default()
+        ..Tenants::in_one_network(vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)])
     };
     (city, tenants, world)
 }

@@ -9,7 +9,7 @@ use std::{
 
 use city::{
     City,
-    tenants::{Network, Port, Tenants, group},
+    tenants::{Port, Tenants, group},
     until,
 };
 use scp_model::network::node::{Protocol, Rule, Source};
@@ -19,18 +19,14 @@ fn instance(name: &'static str, node: usize, number: u8) -> Port {
     Port { is_instance: true, ..Port::new(name, node, 101, number) }
 }
 
-fn tenants(ports: Vec<Port>) -> Tenants {
-    Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports,
-        ..Tenants::default()
-    }
-}
-
 #[test]
 fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
     let city = City::new(2);
-    let mut tenants = tenants(vec![instance("a", 0, 11), instance("b", 1, 12), Port::new("vm", 0, 101, 13)]);
+    let mut tenants = Tenants::in_one_network(vec![
+        instance("a", 0, 11),
+        instance("b", 1, 12),
+        Port::new("vm", 0, 101, 13),
+    ]);
     tenants.port_mut("a").groups = vec![1];
     tenants.port_mut("b").rules = vec![Rule { protocol: Protocol::Any, from: Source::Group(group(1)) }];
     let world = city.outsider("world", "10.77.0.1/24");
@@ -74,7 +70,8 @@ fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
 
 #[test]
 fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
-    let (city, mut tenants) = (City::new(1), tenants(vec![instance("a", 0, 11), instance("b", 0, 12)]));
+    let (city, mut tenants) =
+        (City::new(1), Tenants::in_one_network(vec![instance("a", 0, 11), instance("b", 0, 12)]));
     city.apply(&tenants);
     let b = city.guest(tenants.port("b"));
     b.configure(&tenants);
@@ -118,7 +115,7 @@ fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
     const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let city = City::new(1);
     let ports: Vec<_> = NAMES.into_iter().zip(11..).map(|(name, number)| instance(name, 0, number)).collect();
-    let (all, one) = (tenants(ports.clone()), tenants(ports[..1].to_vec()));
+    let (all, one) = (Tenants::in_one_network(ports.clone()), Tenants::in_one_network(ports[..1].to_vec()));
     city.apply(&all);
     let sandboxes: Vec<_> = ports.iter().map(|port| city.guest(port)).collect();
     std::thread::scope(|scope| {

@@ -2,14 +2,10 @@
 
 mod city;
 
-use std::{
-    io::{Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
-    process::{Child, Stdio},
-};
+use std::process::{Child, Stdio};
 
 use city::{
-    City, Guest, Pings, SOON,
+    City, Guest, Pings, SOON, exchange, is_served,
     tenants::{Network, Port, Tenants, group, ipv4, range, uplink},
     until,
 };
@@ -47,29 +43,10 @@ fn floating(address: &str, to: &str) -> Floating {
     Floating { address: ipv4(address), uplink: 0, leads_to: LeadsTo::Port(ipv4(to)) }
 }
 
-fn is_served(client: &Guest, address: &str, name: &str) {
-    until(&format!("{name} answers {} at {address}", client.name), || {
-        client.asks(address, 80).as_deref() == Some(name)
-    });
-}
-
 /// Sends 4 MiB each way, and checks them.
 fn transfer(client: &Guest, server: &Guest, address: &str) {
     let data: Vec<u8> = (0..4u32 << 20).map(|at| at.to_le_bytes()[1]).collect();
-    let listener = server.inside(|| TcpListener::bind("[::]:0")).expect("a port is free");
-    let port = listener.local_addr().expect("it is bound").port();
-    let to = SocketAddr::new(address.parse().expect("an address"), port);
-    let near = client.inside(|| TcpStream::connect_timeout(&to, SOON)).expect("it is admitted");
-    let far = listener.accept().expect("it has connected").0;
-    for (mut from, mut to) in [(&near, &far), (&far, &near)] {
-        from.set_write_timeout(Some(SOON)).and(to.set_read_timeout(Some(SOON))).expect("above zero");
-        let mut received = vec![0; data.len()];
-        std::thread::scope(|scope| {
-            scope.spawn(|| from.write_all(&data));
-            to.read_exact(&mut received).expect("everything arrives");
-        });
-        assert!(received == data, "the data to or from {address} differs");
-    }
+    exchange(client, server, address, &data);
 }
 
 /// A process that ends with the test.

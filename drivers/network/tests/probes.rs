@@ -4,7 +4,7 @@ mod city;
 
 use city::{
     City,
-    tenants::{Network, Port, Tenants, ipv4, uplink},
+    tenants::{Port, Tenants, ipv4, uplink},
     until,
 };
 use scp_model::network::{
@@ -29,11 +29,9 @@ fn two_guests() -> (City, Tenants) {
     let floating =
         Floating { address: ipv4("10.77.0.200"), uplink: 0, leads_to: LeadsTo::Port(ipv4("10.0.0.11")) };
     let tenants = Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports: vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12)],
         uplinks: vec![uplink("10.77.0.0/24")],
         floating: vec![("a", floating)],
-        ..Tenants::default()
+        ..Tenants::in_one_network(vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12)])
     };
     let city = City::new(2);
     city.apply(&tenants);

@@ -4,7 +4,7 @@ mod city;
 
 use city::{
     City, Pings,
-    tenants::{Network, Port, Tenants, ipv4, uplink},
+    tenants::{Port, Tenants, ipv4, uplink},
     until,
 };
 use scp_model::network::node::{Floating, LeadsTo};
@@ -12,11 +12,9 @@ use scp_model::network::node::{Floating, LeadsTo};
 fn tenants() -> Tenants {
     let leads_to = LeadsTo::Port(ipv4("10.0.0.11"));
     Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports: vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12)],
         uplinks: vec![uplink("10.77.0.0/24")],
         floating: vec![("a", Floating { address: ipv4("10.77.0.200"), uplink: 0, leads_to })],
-        ..Tenants::default()
+        ..Tenants::in_one_network(vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12)])
     }
 }
 

@@ -9,19 +9,15 @@ use std::{
 
 use city::{
     City, Guest,
-    tenants::{Network, Port, Tenants},
+    tenants::{Port, Tenants},
     until,
 };
 use scp_servers::run;
 
 /// One network, with a guest on each of two nodes.
 fn tenants() -> Tenants {
-    Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        // The second is called as nobody should be: dnsmasq has a meaning for the word.
-        ports: vec![Port::new("web", 0, 101, 11), Port::new("1h", 1, 101, 12)],
-        ..Tenants::default()
-    }
+    // The second is called as nobody should be: dnsmasq has a meaning for the word.
+    Tenants::in_one_network(vec![Port::new("web", 0, 101, 11), Port::new("1h", 1, 101, 12)])
 }
 
 /// The address that DHCPv6 offers it.

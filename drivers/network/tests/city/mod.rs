@@ -12,7 +12,7 @@ pub mod tenants;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufRead, BufReader, Write},
+    io::{self, BufRead, BufReader, Read, Write},
     net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::{fd::AsFd, unix::fs::PermissionsExt},
     path::{Path, PathBuf},
@@ -467,4 +467,29 @@ fn ip(words: &str) {
 /// Waits until something is so.
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     assert!(wait_until(SOON, || is_so().then_some(())).is_some(), "{what}, after {SOON:?}");
+}
+
+/// Waits until the guest `name` answers the client at port 80 of an address.
+pub fn is_served(client: &Guest, address: &str, name: &str) {
+    until(&format!("{name} answers {} at {address}", client.name), || {
+        client.asks(address, 80).as_deref() == Some(name)
+    });
+}
+
+/// Sends the data each way over TCP, and checks what arrives.
+pub fn exchange(client: &Guest, server: &Guest, address: &str, data: &[u8]) {
+    let listener = server.inside(|| TcpListener::bind("[::]:0")).expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    let to = SocketAddr::new(address.parse().expect("an address"), port);
+    let near = client.inside(|| TcpStream::connect_timeout(&to, SOON)).expect("it is admitted");
+    let far = listener.accept().expect("it has connected").0;
+    for (mut from, mut to) in [(&near, &far), (&far, &near)] {
+        from.set_write_timeout(Some(SOON)).and(to.set_read_timeout(Some(SOON))).expect("above zero");
+        let mut received = vec![0; data.len()];
+        std::thread::scope(|scope| {
+            scope.spawn(|| from.write_all(data));
+            to.read_exact(&mut received).expect("everything arrives");
+        });
+        assert!(received == data, "the data to or from {address} differs");
+    }
 }

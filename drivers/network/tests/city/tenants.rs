@@ -140,6 +140,12 @@ impl Network {
 }
 
 impl Tenants {
+    /// These ports in network 101, behind router 1.
+    pub fn in_one_network(ports: Vec<Port>) -> Self {
+        let networks = vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")];
+        Self { networks, ports, ..Self::default() }
+    }
+
     pub fn network(&self, port: &Port) -> &Network {
         self.networks.iter().find(|network| network.number == port.network).expect("ports are in networks")
     }

@@ -1,8 +1,7 @@
 //! Guests on several servers, and a capture of what passes between them.
 
 use std::{
-    io::{Read, Write},
-    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    net::{IpAddr, UdpSocket},
     time::Duration,
 };
 
@@ -13,8 +12,8 @@ use scp_model::network::{
 };
 
 use crate::city::{
-    City, Guest, SOON,
-    tenants::{Network, Port, Tenants},
+    City, Guest, exchange,
+    tenants::{Port, Tenants},
 };
 
 /// What guests send, and a capture is searched for.
@@ -24,11 +23,7 @@ const QUIET: Duration = Duration::from_millis(500);
 /// The guests `a`, `b`, … with the addresses 10.0.0.11, 10.0.0.12, …, on these servers.
 pub fn tenants(nodes: &[usize]) -> Tenants {
     let ports = ["a", "b", "c"].into_iter().zip(nodes).zip(11..);
-    Tenants {
-        networks: vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")],
-        ports: ports.map(|((name, node), number)| Port::new(name, *node, 101, number)).collect(),
-        ..Tenants::default()
-    }
+    Tenants::in_one_network(ports.map(|((name, node), number)| Port::new(name, *node, 101, number)).collect())
 }
 
 /// What a node would report; none before its first desired state.
@@ -67,21 +62,7 @@ pub fn delivers(from: &Guest, to: &Guest, address: &str) -> bool {
 
 /// Sends a megabyte each way over TCP.
 pub fn transfer(client: &Guest, server: &Guest, address: &str) {
-    let data = SECRET.repeat(50_000);
-    let listener = server.inside(|| TcpListener::bind("0.0.0.0:0")).expect("a port is free");
-    let to =
-        SocketAddr::new(address.parse().expect("an address"), listener.local_addr().expect("bound").port());
-    let near = client.inside(|| TcpStream::connect_timeout(&to, SOON)).expect("it is admitted");
-    let far = listener.accept().expect("it has connected").0;
-    for (mut from, mut to) in [(&near, &far), (&far, &near)] {
-        from.set_write_timeout(Some(SOON)).and(to.set_read_timeout(Some(SOON))).expect("above zero");
-        let mut received = vec![0; data.len()];
-        std::thread::scope(|scope| {
-            scope.spawn(|| from.write_all(&data));
-            to.read_exact(&mut received).expect("everything arrives");
-        });
-        assert!(received == data, "the data differs");
-    }
+    exchange(client, server, address, &SECRET.repeat(50_000));
 }
 
 pub fn has_secret(bytes: &[u8]) -> bool {

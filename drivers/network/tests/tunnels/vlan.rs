@@ -4,16 +4,11 @@ use scp_model::network::node::{Floating, LeadsTo, Uplink};
 
 use crate::{
     city::{
-        City, Guest,
+        City, is_served,
         tenants::{Network, Port, Tenants, ipv4, uplink},
-        until,
     },
     traffic::transfer,
 };
-
-fn is_served(client: &Guest, address: &str, name: &str) {
-    until(&format!("{name} answers {}", client.name), || client.asks(address, 80).as_deref() == Some(name));
-}
 
 #[test]
 fn bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other() {

@@ -224,7 +224,7 @@ async fn an_image_is_checked_and_stopped_as_it_says() {
 
     sh(&tmp, "touch hang");
     until("bad health", async || matches!(node.state(&app)?, InstanceRun::Unhealthy(_)).then_some(())).await;
-    assert!(node.log(&app).contains("it did not end within 1.0 s"));
+    node.logged(&app, "it did not end within 1.0 s").await;
     node.driver.remove(app.order.key).await.unwrap();
     assert!(node.log(&app).ends_with("quitting\nsaved\n[scp] stopped\n"), "{}", node.log(&app));
 }

@@ -209,8 +209,9 @@ async fn a_thousand_unused_pools_cause_few_checks() {
     world.apply(&routing).await;
     get("/").await.backend();
     until("the used pool has been checked twice", async || used.seen("GET /health") >= 2).await;
+    until("an unused pool has been checked", async || unused.state.connections.load(SeqCst) > 0).await;
     let checks = unused.state.connections.load(SeqCst) as f64;
-    assert!(checks > 0.0 && checks <= 8.0 * started.elapsed().as_secs_f64(), "{checks}");
+    assert!(checks <= 8.0 * started.elapsed().as_secs_f64(), "{checks}");
 }
 
 #[tokio::test]

@@ -60,10 +60,10 @@ async fn a_taken_port_is_reported_and_bound_when_it_is_free() {
     let _origin = Origin::start("a");
     let mut routing = routing([world.near.backend("a")]);
     let other = TcpListener::bind(HTTPS).unwrap();
-    let error = world.near.router.apply(&routing).await.unwrap_err().to_string();
+    let error = world.near.try_apply(&routing).await.unwrap_err().to_string();
     assert!(error.contains("port 8443 of 127.0.0.1"), "{error}");
     assert!(sh(error.split('`').nth(1).unwrap()).contains(HTTPS));
-    assert!(world.near.router.apply(&routing).await.is_err(), "it is reported until it is solved");
+    assert!(world.near.try_apply(&routing).await.is_err(), "it is reported until it is solved");
     let mut client = Client::plain().await;
     client.get("/").await.backend();
     drop(other);
@@ -152,7 +152,7 @@ async fn the_old_process_continues_if_the_new_program_does_not_start() {
     world.apply(&routing([world.near.backend("a")])).await;
     let old = world.near.pid();
     world.install("/bin/false");
-    let error = world.near.router.apply(&routing([world.near.backend("b")])).await.unwrap_err().to_string();
+    let error = world.near.try_apply(&routing([world.near.backend("b")])).await.unwrap_err().to_string();
     assert!(error.contains("still runs the previous program"), "{error}");
     assert_eq!((world.near.pid(), get("/").await.backend().as_str()), (old, "b"));
 }

@@ -136,13 +136,21 @@ impl World {
 }
 
 impl Node {
-    /// A loaded machine may miss a probe.
     pub async fn apply(&self, routing: &Routing) {
-        let applied = async || match self.router.apply(routing).await {
-            Err(error) if error.kind() == std::io::ErrorKind::TimedOut => false,
-            result => result.map(|()| true).unwrap(),
+        self.try_apply(routing).await.unwrap();
+    }
+
+    /// Repeats the call after a time-out: a loaded machine may miss a probe.
+    pub async fn try_apply(&self, routing: &Routing) -> std::io::Result<()> {
+        let answered = async {
+            loop {
+                match self.router.apply(routing).await {
+                    Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {}
+                    result => return result,
+                }
+            }
         };
-        until("the router answers", applied).await;
+        timeout(DEADLINE, answered).await.expect("the router answers")
     }
 
     pub fn pid(&self) -> Option<Pid> {

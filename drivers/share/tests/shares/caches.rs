@@ -70,7 +70,7 @@ pub fn old_files_are_cached_and_open_finds_every_change(rig: &mut Rig) {
         assert!(output.status.success(), "{script}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    std::thread::park_timeout(Duration::from_millis(5500));
+    scp_servers::pause(Duration::from_millis(5500));
     user("cat *");
     let calls = calls_of(|| drop(user("for it in $(seq 100); do [ -f same ]; done; cat large large")));
     assert!(calls < 30, "{calls} calls");

@@ -38,7 +38,7 @@ enum Late {
     Command(Command),
 }
 
-struct World {
+struct Model {
     rng: StdRng,
     dir: tempfile::TempDir,
     /// The committed state.
@@ -66,7 +66,7 @@ enum Fate {
     Crash,
 }
 
-impl World {
+impl Model {
     fn disk(&self, node: NodeId) -> PathBuf {
         self.dir.path().join(node.to_string())
     }
@@ -172,26 +172,26 @@ impl World {
 
 /// The city as one server reaches it.
 struct Port<'a> {
-    world: &'a Mutex<World>,
+    model: &'a Mutex<Model>,
     me: NodeId,
     /// After a power cut, with only these servers back. None: the running ones, with faults.
     disks: Option<&'a [NodeId]>,
 }
 
 impl Port<'_> {
-    fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
+    fn model(&self) -> MutexGuard<'_, Model> {
+        self.model.lock().unwrap()
     }
 
     async fn send(&self, request: Late) -> Result<(), String> {
-        let fate = self.world().fate();
+        let fate = self.model().fate();
         match fate {
-            Fate::Arrives => return self.world().deliver(request),
+            Fate::Arrives => return self.model().deliver(request),
             Fate::Lost => {}
-            Fate::ReplyLost => drop(self.world().deliver(request)),
-            Fate::Late => self.world().late.push(request),
+            Fate::ReplyLost => drop(self.model().deliver(request)),
+            Fate::Late => self.model().late.push(request),
             Fate::Crash => {
-                self.world().late.push(request);
+                self.model().late.push(request);
                 std::future::pending::<()>().await;
             }
         }
@@ -206,19 +206,19 @@ impl City for Port<'_> {
     }
 
     fn view(&self) -> View {
-        let world = self.world();
-        if self.disks.is_some() { world.now.clone() } else { world.applied[&self.me].clone() }
+        let model = self.model();
+        if self.disks.is_some() { model.now.clone() } else { model.applied[&self.me].clone() }
     }
 
     async fn request_part(&self, node: NodeId, check: Digest) -> Option<Part> {
-        let mut world = self.world();
+        let mut model = self.model();
         let custody = match self.disks {
-            Some(disks) => disks.contains(&node).then(|| Arc::new(Custody::new(world.disk(node)))),
+            Some(disks) => disks.contains(&node).then(|| Arc::new(Custody::new(model.disk(node)))),
             None => {
-                matches!(world.fate(), Fate::Arrives).then(|| world.running.get(&node).cloned()).flatten()
+                matches!(model.fate(), Fate::Arrives).then(|| model.running.get(&node).cloned()).flatten()
             }
         };
-        custody?.part(node, world.dealing().filter(|dealing| dealing.check == check)?)
+        custody?.part(node, model.dealing().filter(|dealing| dealing.check == check)?)
     }
 
     async fn send_share(&self, node: NodeId, share: Share) -> Result<(), String> {
@@ -231,13 +231,13 @@ impl City for Port<'_> {
 }
 
 struct Simulation {
-    world: Mutex<World>,
+    model: Mutex<Model>,
     dealers: BTreeMap<NodeId, Dealer>,
 }
 
 impl Simulation {
     fn new(seed: u64) -> Self {
-        let mut world = World {
+        let mut model = Model {
             rng: StdRng::seed_from_u64(seed),
             // In memory, where thousands of syncs take no time.
             dir: tempfile::tempdir_in("/dev/shm").unwrap(),
@@ -252,83 +252,83 @@ impl Simulation {
             written: BTreeMap::new(),
             crashes_while_dealing: 0,
         };
-        world.join();
-        world.replace_code();
-        Self { world: Mutex::new(world), dealers: BTreeMap::new() }
+        model.join();
+        model.replace_code();
+        Self { model: Mutex::new(model), dealers: BTreeMap::new() }
     }
 
-    fn world(&mut self) -> &mut World {
-        self.world.get_mut().unwrap()
+    fn model(&mut self) -> &mut Model {
+        self.model.get_mut().unwrap()
     }
 
     /// One round of a server's services. Any server may believe that it leads.
     fn round(&mut self, me: NodeId) {
-        let world = self.world();
-        let Some(custody) = world.running.get(&me).cloned() else { return };
-        if !world.has_faults || !world.applied.contains_key(&me) || world.rng.random_bool(0.7) {
-            world.applied.insert(me, View { is_leader: true, ..world.now.clone() });
+        let model = self.model();
+        let Some(custody) = model.running.get(&me).cloned() else { return };
+        if !model.has_faults || !model.applied.contains_key(&me) || model.rng.random_bool(0.7) {
+            model.applied.insert(me, View { is_leader: true, ..model.now.clone() });
         }
-        let project = ProjectId::from_u128(world.rng.random_range(0..40));
-        let port = Port { world: &self.world, me, disks: None };
+        let project = ProjectId::from_u128(model.rng.random_range(0..40));
+        let port = Port { model: &self.model, me, disks: None };
         drop(custody.unlock(&port).now_or_never());
         for project in port.view().keys.projects.keys() {
             if let Some(key) = key_of(&custody, *project) {
-                assert_eq!(*port.world().written.entry(*project).or_insert(key.clone()), key);
+                assert_eq!(*port.model().written.entry(*project).or_insert(key.clone()), key);
             }
         }
         drop(custody.add_project_key(&port, project).now_or_never());
         if self.dealers.entry(me).or_default().deal_if_due(&custody, &port).now_or_never().is_none() {
             self.dealers.remove(&me);
-            self.world().crashes_while_dealing += 1;
-            self.world().boot(me);
+            self.model().crashes_while_dealing += 1;
+            self.model().boot(me);
         }
     }
 
     /// A new server that can read these disks, and nothing else.
     fn after_power_cut(&self, disks: &[NodeId]) -> Option<Custody> {
-        let custody = Custody::new(self.world.lock().unwrap().disk(NodeId(0)));
-        let port = Port { world: &self.world, me: NodeId(0), disks: Some(disks) };
+        let custody = Custody::new(self.model.lock().unwrap().disk(NodeId(0)));
+        let port = Port { model: &self.model, me: NodeId(0), disks: Some(disks) };
         custody.unlock(&port).now_or_never().unwrap().is_ok().then_some(custody)
     }
 
     fn assert_has_all_keys(&mut self, custody: &Custody) {
-        let world = self.world();
-        assert!(world.now.keys.projects.keys().all(|project| key_of(custody, *project).is_some()));
-        assert!(world.written.iter().all(|(project, key)| key_of(custody, *project).as_ref() == Some(key)));
+        let model = self.model();
+        assert!(model.now.keys.projects.keys().all(|project| key_of(custody, *project).is_some()));
+        assert!(model.written.iter().all(|(project, key)| key_of(custody, *project).as_ref() == Some(key)));
     }
 
     fn check_disks(&mut self) {
-        let world = self.world();
-        let Some(needed) = world.dealing().map(|dealing| usize::from(dealing.threshold)) else { return };
-        let disks = world.holders().into_iter().choose_multiple(&mut world.rng, needed);
+        let model = self.model();
+        let Some(needed) = model.dealing().map(|dealing| usize::from(dealing.threshold)) else { return };
+        let disks = model.holders().into_iter().choose_multiple(&mut model.rng, needed);
         let custody = self.after_power_cut(&disks).expect("enough shares are left");
         self.assert_has_all_keys(&custody);
         assert!(self.after_power_cut(&disks[1..]).is_none());
     }
 
     fn heal(&mut self) {
-        let members: BTreeSet<NodeId> = self.world().now.members.clone();
-        self.world().has_faults = false;
-        members.iter().for_each(|node| self.world().boot(*node));
+        let members: BTreeSet<NodeId> = self.model().now.members.clone();
+        self.model().has_faults = false;
+        members.iter().for_each(|node| self.model().boot(*node));
         (0..3).for_each(|_| members.iter().for_each(|node| self.round(*node)));
-        let world = self.world();
-        let dealing = world.dealing().unwrap().clone();
-        assert_eq!(world.holders(), Vec::from_iter(members.iter().copied()));
+        let model = self.model();
+        let dealing = model.dealing().unwrap().clone();
+        assert_eq!(model.holders(), Vec::from_iter(members.iter().copied()));
         assert_eq!((dealing.holders.len(), dealing.threshold), (members.len(), threshold(members.len())));
 
         // One more dealing also rules out the shares of attempts that never committed.
-        world.replace_code();
+        model.replace_code();
         (0..2).for_each(|_| members.iter().for_each(|node| self.round(*node)));
-        let world = self.world();
-        let dealing = world.dealing().unwrap().clone();
-        assert!(members.iter().all(|node| fs::read_dir(world.disk(*node)).unwrap().count() == 1));
+        let model = self.model();
+        let dealing = model.dealing().unwrap().clone();
+        assert!(members.iter().all(|node| fs::read_dir(model.disk(*node)).unwrap().count() == 1));
 
-        let (custody, keys) = (Custody::new(world.disk(NodeId(0))), world.now.keys.clone());
-        assert!(custody.unlock_with_code(&keys, &[world.codes - 1; 32]).is_err());
-        custody.unlock_with_code(&keys, &[world.codes; 32]).unwrap();
+        let (custody, keys) = (Custody::new(model.disk(NodeId(0))), model.now.keys.clone());
+        assert!(custody.unlock_with_code(&keys, &[model.codes - 1; 32]).is_err());
+        custody.unlock_with_code(&keys, &[model.codes; 32]).unwrap();
         self.assert_has_all_keys(&custody);
         members.iter().for_each(|node| self.round(*node));
-        assert_eq!(self.world().dealing(), Some(&dealing), "a settled city does not deal again");
+        assert_eq!(self.model().dealing(), Some(&dealing), "a settled city does not deal again");
     }
 }
 
@@ -339,19 +339,19 @@ fn no_crash_or_change_of_servers_loses_a_key() {
         println!("seed {seed}");
         let mut simulation = Simulation::new(seed);
         for _ in 0..STEPS {
-            let world = simulation.world();
-            let node = world.now.members.iter().copied().choose(&mut world.rng).unwrap();
-            if world.rng.random_bool(0.3) {
-                world.disturb(node);
+            let model = simulation.model();
+            let node = model.now.members.iter().copied().choose(&mut model.rng).unwrap();
+            if model.rng.random_bool(0.3) {
+                model.disturb(node);
             } else {
                 simulation.round(node);
             }
             simulation.check_disks();
-            thresholds.extend(simulation.world().dealing().map(|dealing| dealing.threshold));
+            thresholds.extend(simulation.model().dealing().map(|dealing| dealing.threshold));
         }
         simulation.heal();
-        crashes += simulation.world().crashes_while_dealing;
-        dealings += simulation.world().dealing().unwrap().generation;
+        crashes += simulation.model().crashes_while_dealing;
+        dealings += simulation.model().dealing().unwrap().generation;
     }
     println!("{dealings} dealings, {crashes} crashes of a dealer");
     assert!(crashes > 0 && thresholds == BTreeSet::from([1, 2, 3]));
@@ -360,18 +360,18 @@ fn no_crash_or_change_of_servers_loses_a_key() {
 #[test]
 fn the_last_of_three_servers_continues_with_the_recovery_code() {
     let mut simulation = Simulation::new(0);
-    (0..2).for_each(|_| simulation.world().join());
+    (0..2).for_each(|_| simulation.model().join());
     simulation.heal();
-    let (world, last) = (simulation.world(), NodeId(1));
-    (world.now.members, world.now.up) = ([last].into(), [last].into());
-    world.running.clear();
-    world.boot(last);
+    let (model, last) = (simulation.model(), NodeId(1));
+    (model.now.members, model.now.up) = ([last].into(), [last].into());
+    model.running.clear();
+    model.boot(last);
     simulation.round(last);
     assert!(simulation.after_power_cut(&[last]).is_none());
 
-    let world = simulation.world();
-    assert!(!world.written.is_empty());
-    world.running[&last].unlock_with_code(&world.now.keys, &[world.codes; 32]).unwrap();
+    let model = simulation.model();
+    assert!(!model.written.is_empty());
+    model.running[&last].unlock_with_code(&model.now.keys, &[model.codes; 32]).unwrap();
     simulation.round(last);
     simulation.heal();
 }
@@ -380,10 +380,10 @@ fn the_last_of_three_servers_continues_with_the_recovery_code() {
 fn a_server_knows_what_is_wrong_with_its_share() {
     let mut simulation = Simulation::new(0);
     simulation.heal();
-    let (world, me) = (simulation.world(), NodeId(1));
+    let (model, me) = (simulation.model(), NodeId(1));
     let fault =
-        |node| world.running[&me].share_fault(node, world.dealing().unwrap()).map(|it| it.to_string());
-    let file = fs::read_dir(world.disk(me)).unwrap().next().unwrap().unwrap().path();
+        |node| model.running[&me].share_fault(node, model.dealing().unwrap()).map(|it| it.to_string());
+    let file = fs::read_dir(model.disk(me)).unwrap().next().unwrap().unwrap().path();
     assert_eq!(fault(me), None);
     let mut bytes = fs::read(&file).unwrap();
     bytes[7] ^= 1;

@@ -8,8 +8,8 @@
 //!   external deletion. The time runs from the request to its completion, and includes all other checks of that pass; results
 //!   are medians.
 
-#[path = "../tests/city/mod.rs"]
-mod city;
+#[path = "../tests/lab/mod.rs"]
+mod lab;
 
 use std::{
     collections::BTreeMap,
@@ -18,8 +18,8 @@ use std::{
     time::Duration,
 };
 
-use city::{
-    City, Guest,
+use lab::{
+    Guest, Lab,
     tenants::{Port, Tenants, range},
 };
 use scp_model::{
@@ -52,27 +52,27 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// A guest on each of the city's two servers.
-fn guests(city: &City) -> BTreeMap<&'static str, Guest> {
+/// A guest on each of the lab's two servers.
+fn guests(lab: &Lab) -> BTreeMap<&'static str, Guest> {
     let tenants = Tenants::in_one_network(vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)]);
-    city.apply(&tenants);
-    city.guests(&tenants)
+    lab.apply(&tenants);
+    lab.guests(&tenants)
 }
 
 fn throughput() {
-    let (city, mut ovs_city) = (City::new(2), City::new(2));
+    let (lab, mut ovs_city) = (Lab::new(2), Lab::new(2));
     for (node, other) in [(0, 1), (1, 0)] {
-        let [own, other] = [node, other].map(|node| city.nodes[node].address);
-        city.ip(node, &format!("link add plain type vxlan id 9999 local {own} remote {other} dstport 4789"));
-        city.ip(node, &format!("address add 192.168.250.{}/24 dev plain", node + 1));
-        city.ip(node, "link set plain mtu 1450 up");
+        let [own, other] = [node, other].map(|node| lab.nodes[node].address);
+        lab.ip(node, &format!("link add plain type vxlan id 9999 local {own} remote {other} dstport 4789"));
+        lab.ip(node, &format!("address add 192.168.250.{}/24 dev plain", node + 1));
+        lab.ip(node, "link set plain mtu 1450 up");
         ovs_city.start_ovs(node);
         ovs_city.select_ovs(node, Some(OvsOptions::default()));
     }
-    let (of_kernel, of_ovs) = (guests(&city), guests(&ovs_city));
+    let (of_kernel, of_ovs) = (guests(&lab), guests(&ovs_city));
     let turn = |_| {
         [
-            send(&city.server(0), &city.server(1), "192.168.250.2"),
+            send(&lab.server(0), &lab.server(1), "192.168.250.2"),
             send(&of_kernel["a1"], &of_kernel["a2"], "10.0.0.12"),
             send(&of_ovs["a1"], &of_ovs["a2"], "10.0.0.12"),
         ]
@@ -84,7 +84,7 @@ fn throughput() {
     print("guest_beside_plain", middle(|it| it[1].gbit_per_s / it[0].gbit_per_s), "times plain VXLAN");
     let per_cpu = middle(|it| it[1].gbit_per_cpu_s / it[0].gbit_per_cpu_s);
     print("guest_per_cpu_second_beside_plain", per_cpu, "times plain VXLAN");
-    let ovs = if city::ovs::is_userspace() { "ovs_userspace" } else { "ovs" };
+    let ovs = if lab::ovs::is_userspace() { "ovs_userspace" } else { "ovs" };
     print(&format!("{ovs}_guest_to_guest"), middle(|it| it[2].gbit_per_s), "Gbit/s");
     let beside = middle(|it| it[2].gbit_per_s / it[0].gbit_per_s);
     print(&format!("{ovs}_guest_beside_plain"), beside, "times plain VXLAN");
@@ -127,10 +127,10 @@ fn send(from: &Guest, to: &Guest, address: &str) -> Sent {
 }
 
 fn rules() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let seconds = |first| {
         let (order, begun) = (order(first), now());
-        let done = city.nodes[0].run(move |networks| async move { networks.apply(&order).await });
+        let done = lab.nodes[0].run(move |networks| async move { networks.apply(&order).await });
         let repairs = done.expect("the order can be carried out");
         (begun.elapsed().as_secs_f64(), repairs.len())
     };
@@ -138,7 +138,7 @@ fn rules() {
     let changed = (0..TURNS).map(|turn| seconds(2 + turn as u16 % 2).0).collect();
     print("rules_of_10000_ports_changed", median(changed) * 1e3, "ms");
     let loaded = (0..TURNS).map(|_| {
-        city.in_router(0, 1, "nft flush ruleset");
+        lab.in_router(0, 1, "nft flush ruleset");
         let (seconds, repairs) = seconds(1);
         assert!(repairs > 0, "somebody deleted all rules");
         seconds

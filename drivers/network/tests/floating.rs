@@ -1,11 +1,11 @@
 //! Tests of floating IPs on the servers' own network, as in a town hall with a single LAN.
 
-mod city;
+mod lab;
 
 use std::io::Read;
 
-use city::{
-    City, Guest, Pings,
+use lab::{
+    Guest, Lab, Pings,
     tenants::{Port, Tenants, ipv4, range, uplink},
     until,
 };
@@ -18,20 +18,20 @@ const MOVES: usize = 15;
 const OUTSIDE: &str = "203.0.113.5";
 
 /// A guest on each of two nodes, one without, and a network beyond the servers' own.
-fn town() -> (City, Tenants, Guest) {
-    let city = City::new(3);
-    let world = city.outsider("world", "10.77.0.1/24");
+fn town() -> (Lab, Tenants, Guest) {
+    let lab = Lab::new(3);
+    let world = lab.outsider("world", "10.77.0.1/24");
     world.ip(&format!("address add {OUTSIDE}/32 dev lo"));
     world.serve(80);
     for node in 0..3 {
-        city.ip(node, "route add default via 10.77.0.1");
+        lab.ip(node, "route add default via 10.77.0.1");
     }
     let uplink = Uplink { gateway: Some(ipv4("10.77.0.1")), ..uplink("10.77.0.0/24") };
     let tenants = Tenants {
         uplinks: vec![uplink],
         ..Tenants::in_one_network(vec![Port::new("a1", 0, 101, 11), Port::new("a2", 1, 101, 12)])
     };
-    (city, tenants, world)
+    (lab, tenants, world)
 }
 
 fn floating(leads_to: LeadsTo) -> Floating {
@@ -45,15 +45,15 @@ fn to_port(tenants: &Tenants, port: &'static str) -> (&'static str, Floating) {
 
 #[test]
 fn a_floating_address_leads_to_its_port_and_follows_it_to_another_node() {
-    let (city, mut tenants, world) = town();
-    let office = city.outsider("office", "10.77.0.99/24");
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    let (lab, mut tenants, world) = town();
+    let office = lab.outsider("office", "10.77.0.99/24");
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     assert_eq!(guests["a1"].is_seen_as(OUTSIDE, 80).as_deref(), Some("10.77.0.11"), "as its server");
     assert_eq!(office.asks(ADDRESS, 80), None);
 
     tenants.floating = vec![to_port(&tenants, "a1")];
-    city.apply(&tenants);
+    lab.apply(&tenants);
     for outsider in [&office, &world] {
         assert_eq!(outsider.asks(ADDRESS, 80).as_deref(), Some("a1"), "{} asks", outsider.name);
     }
@@ -65,28 +65,28 @@ fn a_floating_address_leads_to_its_port_and_follows_it_to_another_node() {
 
     tenants.floating = vec![to_port(&tenants, "a2")];
     for node in [1, 0] {
-        city.apply_to(node, &tenants);
+        lab.apply_to(node, &tenants);
         assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a2"), "the office has heard of it");
     }
     tenants.floating = vec![];
-    city.apply_to(1, &tenants);
+    lab.apply_to(1, &tenants);
     assert_eq!(office.asks(ADDRESS, 80), None);
 }
 
 #[test]
 fn who_speaks_with_a_floating_address_goes_on_after_every_move() {
-    let (city, mut tenants, _world) = town();
+    let (lab, mut tenants, _world) = town();
     tenants.ports.push(Port::new("a3", 1, 101, 13));
-    let office = city.outsider("office", "10.77.0.99/24");
+    let office = lab.outsider("office", "10.77.0.99/24");
     tenants.floating = vec![to_port(&tenants, "a1")];
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let pings = Pings::begin(&office, ADDRESS);
     // To the other node, to another guest there, and back.
     for (port, nodes) in [("a2", [1, 0]), ("a3", [0, 1]), ("a1", [0, 1])].into_iter().cycle().take(MOVES) {
         tenants.floating = vec![to_port(&tenants, port)];
         for node in nodes {
-            city.apply_to(node, &tenants);
+            lab.apply_to(node, &tenants);
         }
         assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some(port));
         for guest in guests.values() {
@@ -111,16 +111,16 @@ fn forwards(tenants: &Tenants) -> Vec<Floating> {
 
 #[test]
 fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
-    let (city, mut tenants, world) = town();
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (lab, mut tenants, world) = town();
+    let office = lab.outsider("office", "10.77.0.99/24");
     let of_office = Source::Range(range("10.77.0.99/32"));
     tenants.port_mut("a2").rules = vec![Rule { protocol: Protocol::Any, from: of_office }];
     // Through each of them; the last one has no guest.
     let mut guests = None;
     for entrance in [0, 1, 2, 0] {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
-        [entrance, 0, 1, 2].iter().for_each(|node| drop(city.apply_to(*node, &tenants)));
-        let guests = guests.get_or_insert_with(|| city.guests(&tenants));
+        [entrance, 0, 1, 2].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
+        let guests = guests.get_or_insert_with(|| lab.guests(&tenants));
         for (port, name) in [(8001, "a1"), (8002, "a2")] {
             assert_eq!(office.asks(ADDRESS, port).as_deref(), Some(name), "by node {entrance}");
             assert_eq!(office.is_seen_as(ADDRESS, port).as_deref(), Some("10.77.0.99"));
@@ -132,7 +132,7 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
         }
         for guest in guests.values() {
             assert_eq!(guest.asks(ADDRESS, 8001).as_deref(), Some("a1"), "{} by {entrance}", guest.name);
-            assert_eq!(guest.is_seen_as(OUTSIDE, 80), Some(city.nodes[place(guest)].address.to_string()));
+            assert_eq!(guest.is_seen_as(OUTSIDE, 80), Some(lab.nodes[place(guest)].address.to_string()));
         }
         let (server, client) = (guests["a2"].datagrams(5300), office.datagrams(0));
         client.send_to(b"ask", (ADDRESS, 53)).expect("leaves the office");
@@ -144,7 +144,7 @@ fn forwarded_ports_lead_to_guests_of_all_nodes_who_see_their_clients() {
             ("10.77.0.99".into(), format!("{ADDRESS}:53"))
         );
     }
-    assert_eq!(city.apply_to(1, &tenants), Vec::<String>::new(), "nothing is repaired that nobody changed");
+    assert_eq!(lab.apply_to(1, &tenants), Vec::<String>::new(), "nothing is repaired that nobody changed");
 }
 
 /// Of a guest's node.
@@ -154,11 +154,11 @@ fn place(guest: &Guest) -> usize {
 
 #[test]
 fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
-    let (city, mut tenants, _world) = town();
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (lab, mut tenants, _world) = town();
+    let office = lab.outsider("office", "10.77.0.99/24");
     tenants.forwarded = Some((2, forwards(&tenants)));
-    city.apply(&tenants);
-    let guests: Vec<_> = ["a1", "a2"].map(|name| city.guest(tenants.port(name))).into();
+    lab.apply(&tenants);
+    let guests: Vec<_> = ["a1", "a2"].map(|name| lab.guest(tenants.port(name))).into();
     for guest in &guests {
         guest.configure(&tenants);
         guest.stream(80);
@@ -169,7 +169,7 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
         tenants.forwarded = Some((entrance, forwards(&tenants)));
         // The old one is as slow as a server that is cut off.
         let other = 3 - entrance - before;
-        [entrance, other, before].iter().for_each(|node| drop(city.apply_to(*node, &tenants)));
+        [entrance, other, before].iter().for_each(|node| drop(lab.apply_to(*node, &tenants)));
         for stream in &mut streams {
             // What was in progress, and then what came by the new one.
             stream.read_exact(&mut [0; 100]).unwrap_or_else(|error| panic!("by node {entrance}: {error}"));
@@ -184,58 +184,58 @@ fn who_listens_at_a_forwarded_port_hears_on_whichever_node_forwards_it() {
 
 #[test]
 fn a_node_with_an_old_order_gives_way_to_the_one_that_has_the_address_now() {
-    let (city, mut tenants, _world) = town();
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (lab, mut tenants, _world) = town();
+    let office = lab.outsider("office", "10.77.0.99/24");
     let old = Tenants { floating: vec![to_port(&tenants, "a1")], ..tenants.clone() };
-    city.apply(&old);
-    let _guests = city.guests(&tenants);
-    let answers = |node| city.ip(node, "neigh show proxy").contains(ADDRESS);
+    lab.apply(&old);
+    let _guests = lab.guests(&tenants);
+    let answers = |node| lab.ip(node, "neigh show proxy").contains(ADDRESS);
     assert!(answers(0));
 
     tenants.floating = vec![to_port(&tenants, "a2")];
-    city.apply_to(1, &tenants);
+    lab.apply_to(1, &tenants);
     until("the old node gives way", || !answers(0));
-    city.apply_to(0, &old);
+    lab.apply_to(0, &old);
     assert!(!answers(0), "the order is as old as before");
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a2"));
 
     tenants.floating = vec![];
-    city.apply_to(1, &tenants);
-    city.apply_to(0, &old);
+    lab.apply_to(1, &tenants);
+    lab.apply_to(0, &old);
     assert!(answers(0), "nobody else has it any more");
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a1"));
 }
 
 #[test]
 fn a_server_that_comes_back_takes_its_addresses_unless_another_has_them() {
-    let (mut city, mut tenants, _world) = town();
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (mut lab, mut tenants, _world) = town();
+    let office = lab.outsider("office", "10.77.0.99/24");
     let old = Tenants { floating: vec![to_port(&tenants, "a1")], ..tenants.clone() };
-    city.apply(&old);
-    let guests = city.guests(&old);
+    lab.apply(&old);
+    let guests = lab.guests(&old);
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a1"));
 
     // Nobody else: what it was told before the power went is all that it knows, and enough.
-    city.lose_power(0);
+    lab.lose_power(0);
     assert_eq!(office.asks(ADDRESS, 80), None);
-    city.apply_to(0, &old);
-    city.boot(&guests["a1"], old.port("a1"));
+    lab.apply_to(0, &old);
+    lab.boot(&guests["a1"], old.port("a1"));
     guests["a1"].configure(&old);
     until("the guest answers again", || office.asks(ADDRESS, 80).as_deref() == Some("a1"));
 
-    city.lose_power(0);
+    lab.lose_power(0);
     tenants.floating = vec![to_port(&tenants, "a2")];
-    city.apply_to(1, &tenants);
-    city.apply_to(0, &old);
+    lab.apply_to(1, &tenants);
+    lab.apply_to(0, &old);
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("a2"), "it was given away meanwhile");
 }
 
 #[test]
 fn answers_leave_by_the_gateway_of_their_uplink() {
-    let (city, mut tenants, world) = town();
+    let (lab, mut tenants, world) = town();
     // As some distributions have it: what comes in where its answer would not leave is dropped.
-    city.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
-    let provider = city.cable(0, "eth1", "provider", "198.51.100.1/24");
+    lab.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
+    let provider = lab.cable(0, "eth1", "provider", "198.51.100.1/24");
     provider.ip("address add 203.0.113.9/32 dev lo");
     provider.serve(80);
     tenants.uplinks.push(Uplink {
@@ -247,20 +247,20 @@ fn answers_leave_by_the_gateway_of_their_uplink() {
     let floating =
         Floating { address: ipv4("198.51.100.50"), uplink: 1, leads_to: LeadsTo::Port(ipv4(&address)) };
     tenants.floating = vec![("a1", floating)];
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     assert_eq!(provider.asks("198.51.100.50", 80).as_deref(), Some("a1"));
     assert_eq!(guests["a1"].is_seen_as("203.0.113.9", 80).as_deref(), Some("198.51.100.50"));
     assert_eq!(guests["a1"].asks(OUTSIDE, 80), None, "that is behind the servers' own gateway");
     assert_eq!(guests["a2"].asks(OUTSIDE, 80).as_deref(), Some("world"));
 
     // What the server did not do before, it does for guests only.
-    city.ip(0, "address add 198.51.100.2/24 dev eth1");
+    lab.ip(0, "address add 198.51.100.2/24 dev eth1");
     world.ip("route add 198.51.100.0/24 via 10.77.0.11");
     provider.ip("route add 10.77.0.0/24 via 198.51.100.2");
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(!world.pings("198.51.100.1"), "the server passes on what is not for guests");
-    city.on_server(0, "sysctl -qw net.ipv4.ip_forward=1");
-    city.apply(&tenants);
+    lab.on_server(0, "sysctl -qw net.ipv4.ip_forward=1");
+    lab.apply(&tenants);
     assert!(world.pings("198.51.100.1"), "somebody wants it to");
 }

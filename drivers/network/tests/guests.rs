@@ -1,11 +1,11 @@
 //! Tests of guests on two nodes, with real networking.
 
-mod city;
+mod lab;
 
 use std::net::SocketAddr;
 
-use city::{
-    City,
+use lab::{
+    Lab,
     tenants::{Network, Port, Tenants},
     until,
 };
@@ -24,12 +24,12 @@ fn two_tenants() -> Tenants {
 
 #[test]
 fn a_guest_that_asks_for_metadata_is_known_by_its_port() {
-    let (city, tenants) = (City::new(1), two_tenants());
-    let mut visits = city.nodes[0].run(|networks| async move { networks.metadata().expect("is taken once") });
-    assert!(city.nodes[0].run(|networks| async move { networks.metadata() }).is_none());
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
-    city.nodes[0].run(|_| async move {
+    let (lab, tenants) = (Lab::new(1), two_tenants());
+    let mut visits = lab.nodes[0].run(|networks| async move { networks.metadata().expect("is taken once") });
+    assert!(lab.nodes[0].run(|networks| async move { networks.metadata() }).is_none());
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
+    lab.nodes[0].run(|_| async move {
         tokio::spawn(async move {
             while let Some((mut stream, port, _)) = visits.recv().await {
                 stream.write_all(port.to_string().as_bytes()).await.expect("the guest waits");
@@ -44,12 +44,12 @@ fn a_guest_that_asks_for_metadata_is_known_by_its_port() {
 
 #[test]
 fn a_guest_is_reached_from_its_gateway_and_what_goes_through_its_port_is_counted() {
-    let (city, mut tenants) = (City::new(1), two_tenants());
+    let (lab, mut tenants) = (Lab::new(1), two_tenants());
     tenants.port_mut("b").rules = vec![];
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     for (router, name) in [(1, "a"), (2, "b")] {
-        let answer = city.nodes[0].run(move |networks| async move {
+        let answer = lab.nodes[0].run(move |networks| async move {
             let guest = SocketAddr::from(([10, 0, 0, 11], 80));
             let mut stream = networks.connect(NetNumber(router), guest).await.expect("the guest listens");
             let mut answer = String::new();
@@ -59,7 +59,7 @@ fn a_guest_is_reached_from_its_gateway_and_what_goes_through_its_port_is_counted
         assert_eq!(answer, format!("{name} to 10.0.0.1"));
     }
     let counted =
-        || city.nodes[0].run(|networks| async move { networks.counters().await.expect("can be counted") });
+        || lab.nodes[0].run(|networks| async move { networks.counters().await.expect("can be counted") });
     let (port, before) = (tenants.port("a").id(), counted());
     assert!(guests["a"].says("busybox ping -c 1 -s 1000 10.0.0.1").contains("1 packets received"));
     let after = counted();
@@ -69,49 +69,49 @@ fn a_guest_is_reached_from_its_gateway_and_what_goes_through_its_port_is_counted
 
 #[test]
 fn a_guest_that_is_started_again_finds_its_tap_and_one_that_is_gone_leaves_none() {
-    let (city, mut tenants) = (City::new(1), two_tenants());
-    city.apply(&tenants);
+    let (lab, mut tenants) = (Lab::new(1), two_tenants());
+    lab.apply(&tenants);
     let port = tenants.port("a").clone();
     let (id, tap) = (port.id(), scp_network::tap(port.id()));
-    let is_home = || city.ip(0, "-o link").contains(&tap);
-    let is_behind = || city.in_router(0, 1, "ip -o link").contains(&tap);
+    let is_home = || lab.ip(0, "-o link").contains(&tap);
+    let is_behind = || lab.in_router(0, 1, "ip -o link").contains(&tap);
     for _ in 0..2 {
-        city.nodes[0].run(move |networks| async move { networks.prepare(id).await }).expect("is ordered");
+        lab.nodes[0].run(move |networks| async move { networks.prepare(id).await }).expect("is ordered");
         assert!(is_home() && !is_behind());
-        city.nodes[0].run(move |networks| async move { networks.plug(id).await }).expect("is ordered");
+        lab.nodes[0].run(move |networks| async move { networks.plug(id).await }).expect("is ordered");
         assert!(is_behind() && !is_home());
     }
     // Nobody has it open, and nobody ordered it; another was prepared for a guest that never started.
     let other = tenants.port("b").id();
-    city.nodes[0].run(move |networks| async move { networks.prepare(other).await }).expect("is ordered");
+    lab.nodes[0].run(move |networks| async move { networks.prepare(other).await }).expect("is ordered");
     let other = scp_network::tap(other);
-    assert!(city.ip(0, "-o link").contains(&other));
+    assert!(lab.ip(0, "-o link").contains(&other));
     tenants.ports.remove(1);
     tenants.ports.remove(0);
-    city.apply(&tenants);
+    lab.apply(&tenants);
     until("the router goes when its last tap is gone", || {
-        city.apply(&tenants);
-        !city.on_server(0, "ip netns").contains("scp-router-1")
+        lab.apply(&tenants);
+        !lab.on_server(0, "ip netns").contains("scp-router-1")
     });
-    assert!(!city.ip(0, "-o link").contains(&other));
+    assert!(!lab.ip(0, "-o link").contains(&other));
     for _ in 0..2 {
-        city.nodes[0]
+        lab.nodes[0]
             .run(move |networks| async move { networks.remove_tap(id).await })
             .expect("it may be gone");
     }
-    assert!(city.nodes[0].run(move |networks| async move { networks.prepare(id).await }).is_err());
+    assert!(lab.nodes[0].run(move |networks| async move { networks.prepare(id).await }).is_err());
 }
 
 #[test]
 fn guests_run_on_when_their_network_gets_a_router_and_when_it_loses_it() {
-    let (mut city, mut tenants) = (City::new(2), two_tenants());
+    let (mut lab, mut tenants) = (Lab::new(2), two_tenants());
     // Each is alone behind its gateway, and named after itself.
     tenants.networks = [(101, "10.0.1.0/24", "fd53:1::/64"), (102, "10.0.2.0/24", "fd53:2::/64")]
         .map(|(number, range4, range6)| Network::new(number, number, range4, range6))
         .into();
     tenants.ports = vec![Port::new("a", 0, 101, 11), Port::new("b", 0, 102, 12), Port::new("c", 1, 102, 13)];
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let reaches = |from: &str, to: &str| {
         guests[from].asks(&tenants.addresses(to)[0], 80).is_some()
             && guests[from].asks(&tenants.addresses(to)[1], 80).is_some()
@@ -119,24 +119,24 @@ fn guests_run_on_when_their_network_gets_a_router_and_when_it_loses_it() {
     assert!(reaches("b", "c") && !reaches("a", "b"));
     let (mut joined, alone) = (tenants.clone(), tenants.clone());
     joined.networks.iter_mut().for_each(|network| network.router = 17);
-    city.apply(&joined);
+    lab.apply(&joined);
     assert!(reaches("b", "c") && reaches("a", "b") && reaches("c", "a"));
     // Also when nothing is known of what was there.
-    city.nodes[0].restart();
-    city.apply(&alone);
+    lab.nodes[0].restart();
+    lab.apply(&alone);
     assert!(reaches("b", "c") && !reaches("a", "b") && !reaches("c", "a"));
-    assert_eq!(city.on_server(0, "ip netns").matches("scp-router-").count(), 2);
+    assert_eq!(lab.on_server(0, "ip netns").matches("scp-router-").count(), 2);
 }
 
 #[test]
 fn a_server_that_runs_these_tests_lacks_nothing() {
-    let city = City::new(1);
-    assert_eq!(city.nodes[0].run(|networks| async move { networks.missing().await }), []);
+    let lab = Lab::new(1);
+    assert_eq!(lab.nodes[0].run(|networks| async move { networks.missing().await }), []);
 }
 
 #[test]
 fn guests_of_a_network_reach_each_other_across_nodes_and_no_other_tenant() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let tenants = Tenants {
         networks: vec![
             Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64"),
@@ -152,8 +152,8 @@ fn guests_of_a_network_reach_each_other_across_nodes_and_no_other_tenant() {
         ],
         ..Tenants::default()
     };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     for (from, to, who) in
         [("a1", "a2", "a2"), ("a2", "a1", "a1"), ("a1", "a3", "a3"), ("a3", "a1", "a1"), ("b1", "a2", "b2")]
     {
@@ -162,28 +162,28 @@ fn guests_of_a_network_reach_each_other_across_nodes_and_no_other_tenant() {
         }
     }
     // What is as ordered is left alone.
-    city.apply(&tenants);
+    lab.apply(&tenants);
 }
 
 #[test]
 fn a_server_without_networks_is_left_alone_also_when_it_had_some() {
-    let (city, tenants) = (City::new(1), two_tenants());
+    let (lab, tenants) = (Lab::new(1), two_tenants());
     let none = Tenants::default();
     let seen = || {
-        let rules = city.server(0).says("nft list ruleset");
-        let links = city
+        let rules = lab.server(0).says("nft list ruleset");
+        let links = lab
             .ip(0, "-br link")
             .lines()
             .map(|line| line.split(['@', ' ']).next().map(str::to_string))
             .collect();
         let links: Vec<_> = links;
-        (rules, links, city.ip(0, "rule"), city.servers.servers[0].pids().expect("/proc is readable").len())
+        (rules, links, lab.ip(0, "rule"), lab.servers.servers[0].pids().expect("/proc is readable").len())
     };
     let before = seen();
-    city.apply(&none);
+    lab.apply(&none);
     assert_eq!(seen(), before);
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert_ne!(seen(), before);
-    city.apply(&none);
+    lab.apply(&none);
     assert_eq!(seen(), before);
 }

@@ -1,14 +1,14 @@
 //! Ports of application instances: veth pairs that are plugged without being prepared, and vanish with their sandboxes.
 
-mod city;
+mod lab;
 
 use std::{
     io::{self, Write},
     net::TcpListener,
 };
 
-use city::{
-    City,
+use lab::{
+    Lab,
     tenants::{Port, Tenants, group},
     until,
 };
@@ -21,7 +21,7 @@ fn instance(name: &'static str, node: usize, number: u8) -> Port {
 
 #[test]
 fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let mut tenants = Tenants::in_one_network(vec![
         instance("a", 0, 11),
         instance("b", 1, 12),
@@ -29,12 +29,12 @@ fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
     ]);
     tenants.port_mut("a").groups = vec![1];
     tenants.port_mut("b").rules = vec![Rule { protocol: Protocol::Any, from: Source::Group(group(1)) }];
-    let world = city.outsider("world", "10.77.0.1/24");
+    let world = lab.outsider("world", "10.77.0.1/24");
     world.ip("address add 203.0.113.5/32 dev lo");
     world.serve(80);
-    city.ip(0, "route add default via 10.77.0.1");
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.ip(0, "route add default via 10.77.0.1");
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let a = &guests["a"];
     assert_eq!(a.asks("10.0.0.12", 80).as_deref(), Some("b"));
     assert_eq!(guests["vm"].asks("10.0.0.12", 80), None, "it is not in the group");
@@ -56,7 +56,7 @@ fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
         assert!(io::read_to_string(stream).expect("all arrives") == text);
     });
 
-    city.nodes[0].run(|networks| async move {
+    lab.nodes[0].run(|networks| async move {
         let mut visits = networks.metadata().expect("is taken once");
         tokio::spawn(async move {
             while let Some((mut stream, ..)) = visits.recv().await {
@@ -70,54 +70,54 @@ fn an_instance_has_the_network_of_a_vm_but_no_metadata() {
 
 #[test]
 fn a_link_waits_to_be_plugged_and_the_next_sandbox_of_its_port_replaces_it() {
-    let (city, mut tenants) =
-        (City::new(1), Tenants::in_one_network(vec![instance("a", 0, 11), instance("b", 0, 12)]));
-    city.apply(&tenants);
-    let b = city.guest(tenants.port("b"));
+    let (lab, mut tenants) =
+        (Lab::new(1), Tenants::in_one_network(vec![instance("a", 0, 11), instance("b", 0, 12)]));
+    lab.apply(&tenants);
+    let b = lab.guest(tenants.port("b"));
     b.configure(&tenants);
     let start = |suffix: &str, tenants: &Tenants, is_repaired_between: bool| {
-        let (port, sandbox) = (tenants.port("a"), city.sandbox(tenants.port("a"), suffix));
-        city.wire(&sandbox, port);
+        let (port, sandbox) = (tenants.port("a"), lab.sandbox(tenants.port("a"), suffix));
+        lab.wire(&sandbox, port);
         if is_repaired_between {
-            city.apply(tenants);
+            lab.apply(tenants);
         }
-        city.plug(&sandbox, port);
+        lab.plug(&sandbox, port);
         sandbox.configure(tenants);
         sandbox.serve(80);
         assert_eq!(b.asks("10.0.0.11", 80).as_deref(), Some("a"), "sandbox {suffix}");
-        city.apply(tenants);
+        lab.apply(tenants);
         sandbox
     };
     start("1", &tenants, true).ip("link del eth0");
     start("2", &tenants, false);
     // The link of the second one is still there.
     start("3", &tenants, false).ip("link del eth0");
-    city.apply(&tenants);
+    lab.apply(&tenants);
     let last = start("4", &tenants, false);
 
     // The network gets a router: one link goes along, and the other vanished unnoticed.
     last.ip("link del eth0");
     tenants.networks[0].router = 2;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     let last = start("5", &tenants, false);
     let id = tenants.port("a").id();
     for _ in 0..2 {
-        city.nodes[0]
+        lab.nodes[0]
             .run(move |networks| async move { networks.remove_tap(id).await })
             .expect("it may be gone");
     }
     assert!(!last.says("ip link").contains("eth0"));
-    city.apply(&tenants);
+    lab.apply(&tenants);
 }
 
 #[test]
 fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
     const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let ports: Vec<_> = NAMES.into_iter().zip(11..).map(|(name, number)| instance(name, 0, number)).collect();
     let (all, one) = (Tenants::in_one_network(ports.clone()), Tenants::in_one_network(ports[..1].to_vec()));
-    city.apply(&all);
-    let sandboxes: Vec<_> = ports.iter().map(|port| city.guest(port)).collect();
+    lab.apply(&all);
+    let sandboxes: Vec<_> = ports.iter().map(|port| lab.guest(port)).collect();
     std::thread::scope(|scope| {
         let ending = scope.spawn(|| {
             for sandbox in &sandboxes {
@@ -127,10 +127,10 @@ fn links_that_vanish_during_an_order_are_no_failure_and_no_repair() {
             }
         });
         while !ending.is_finished() {
-            city.apply(&one);
-            city.apply(&all);
+            lab.apply(&one);
+            lab.apply(&all);
         }
     });
-    city.apply(&Tenants::default());
-    assert!(!city.on_server(0, "ip netns").contains("scp-router-1"));
+    lab.apply(&Tenants::default());
+    assert!(!lab.on_server(0, "ip netns").contains("scp-router-1"));
 }

@@ -1,11 +1,11 @@
 //! Tests of what servers that move in from an office need: ports on its LAN, shared addresses, and a wrong MTU.
 
-mod city;
+mod lab;
 
 use std::process::{Child, Stdio};
 
-use city::{
-    City, Guest, Pings, SOON, exchange, is_served,
+use lab::{
+    Guest, Lab, Pings, SOON, exchange, is_served,
     tenants::{Network, Port, Tenants, group, ipv4, range, uplink},
     until,
 };
@@ -28,14 +28,14 @@ fn office(ports: Vec<Port>) -> Tenants {
 }
 
 /// A guest with the static configuration that it had in the office.
-fn moved_in(city: &City, port: &Port, suffix: &str) -> Guest {
-    let guest = city.sandbox(port, suffix);
-    city.wire(&guest, port);
+fn moved_in(lab: &Lab, port: &Port, suffix: &str) -> Guest {
+    let guest = lab.sandbox(port, suffix);
+    lab.wire(&guest, port);
     guest.ip("link set eth0 mtu 1500 addrgenmode none up");
     guest.ip(&format!("address add 10.77.0.{}/24 dev eth0", port.number));
     guest.ip(&format!("route add default via {GATEWAY}"));
     guest.serve(80);
-    city.plug(&guest, port);
+    lab.plug(&guest, port);
     guest
 }
 
@@ -86,13 +86,13 @@ impl Drop for Daemon {
 
 #[test]
 fn a_bridged_guest_is_a_host_of_the_lan_and_the_server_stays_as_it_was() {
-    let city = City::new(2);
-    let desk = city.outsider("desk", "10.77.0.99/24");
+    let lab = Lab::new(2);
+    let desk = lab.outsider("desk", "10.77.0.99/24");
     desk.serve(80);
     let state =
-        || ["-o address show dev eth0", "-o link show dev eth0", "route"].map(|words| city.ip(0, words));
+        || ["-o address show dev eth0", "-o link show dev eth0", "route"].map(|words| lab.ip(0, words));
     until("duplicate address detection has ended", || {
-        let addresses = city.ip(0, "-o address show dev eth0");
+        let addresses = lab.ip(0, "-o address show dev eth0");
         addresses.contains("fe80::") && !addresses.contains("tentative")
     });
     let (before, pings) = (state(), Pings::begin(&desk, SERVER));
@@ -103,12 +103,12 @@ fn a_bridged_guest_is_a_host_of_the_lan_and_the_server_stays_as_it_was() {
         Port::new("shop", 0, 103, 5),
     ];
     let tenants = Tenants { floating: vec![("shop", floating("10.77.0.200", "10.0.0.5"))], ..office(ports) };
-    city.apply(&tenants);
-    let [files, mail, other] = ["files", "mail", "other"].map(|name| moved_in(&city, tenants.port(name), ""));
-    let shop = city.guest(tenants.port("shop"));
+    lab.apply(&tenants);
+    let [files, mail, other] = ["files", "mail", "other"].map(|name| moved_in(&lab, tenants.port(name), ""));
+    let shop = lab.guest(tenants.port("shop"));
     shop.configure(&tenants);
     shop.serve(80);
-    for client in [&desk, &mail, &other, &city.server(0), &city.server(1)] {
+    for client in [&desk, &mail, &other, &lab.server(0), &lab.server(1)] {
         is_served(client, "10.77.0.20", "files");
     }
     assert!(desk.says("ip neigh show 10.77.0.20").contains(&tenants.port("files").mac_text()));
@@ -118,39 +118,39 @@ fn a_bridged_guest_is_a_host_of_the_lan_and_the_server_stays_as_it_was() {
     transfer(&desk, &files, "10.77.0.20");
 
     // `scpctl vm ssh` needs no route in the guest, as long as its gateway exists.
-    let _gateway = city.outsider("gateway", "10.77.0.1/24");
+    let _gateway = lab.outsider("gateway", "10.77.0.1/24");
     let to = "10.77.0.20:80".parse().expect("an address");
     let number = scp_model::network::node::NetNumber(101);
     let connect = move |networks: scp_network::Networks| async move {
         tokio::time::timeout(SOON, networks.connect(number, to)).await.map(|stream| stream.map(drop))
     };
-    assert_eq!(city.nodes[0].run(connect), Ok(Ok(())));
+    assert_eq!(lab.nodes[0].run(connect), Ok(Ok(())));
 
-    city.apply(&tenants);
-    city.on_server(0, "nft delete table netdev scp");
-    city.on_server(0, "tc qdisc del dev scpl101 ingress");
-    let repairs = city.apply_to(0, &tenants);
+    lab.apply(&tenants);
+    lab.on_server(0, "nft delete table netdev scp");
+    lab.on_server(0, "tc qdisc del dev scpl101 ingress");
+    let repairs = lab.apply_to(0, &tenants);
     assert!(repairs.contains(&"link scpl101 was changed".into()), "{repairs:?}");
     assert!(repairs.contains(&"rules of the bridged networks were changed".into()), "{repairs:?}");
     is_served(&desk, "10.77.0.20", "files");
 
     for port in tenants.ports.iter().filter(|port| port.node == 0).map(Port::id) {
-        city.nodes[0].run(move |networks| async move { networks.remove_tap(port).await.expect("it goes") });
+        lab.nodes[0].run(move |networks| async move { networks.remove_tap(port).await.expect("it goes") });
     }
-    city.apply_to(0, &Tenants::default());
-    assert_eq!((state(), city.on_server(0, "nft list ruleset").trim()), (before, ""));
+    lab.apply_to(0, &Tenants::default());
+    assert_eq!((state(), lab.on_server(0, "nft list ruleset").trim()), (before, ""));
     assert!(pings.answers() > 0 && pings.lost() == 0, "the server lost {} pings", pings.lost());
 }
 
 #[test]
 fn a_bridged_guest_has_its_security_groups_and_only_its_own_addresses() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let [desk, visitor] =
-        [("desk", "10.77.0.99/24"), ("visitor", "10.77.0.98/24")].map(|it| city.outsider(it.0, it.1));
+        [("desk", "10.77.0.99/24"), ("visitor", "10.77.0.98/24")].map(|it| lab.outsider(it.0, it.1));
     let from_desk = Rule { protocol: Protocol::Any, from: Source::Range(range("10.77.0.99")) };
     let tenants = office(vec![Port { rules: vec![from_desk], ..Port::new("files", 0, 101, 20) }]);
-    city.apply(&tenants);
-    let files = moved_in(&city, tenants.port("files"), "");
+    lab.apply(&tenants);
+    let files = moved_in(&lab, tenants.port("files"), "");
     is_served(&desk, "10.77.0.20", "files");
     assert_eq!(visitor.asks("10.77.0.20", 80), None);
     assert!(files.pings("10.77.0.98"), "replies pass");
@@ -165,8 +165,8 @@ fn a_bridged_guest_has_its_security_groups_and_only_its_own_addresses() {
     assert_eq!(&first, b"d", "ingress rules apply to broadcasts");
 
     for node in 0..2 {
-        city.server(node).serve(8443);
-        assert_eq!(files.asks(&city.nodes[node].address.to_string(), 8443), None);
+        lab.server(node).serve(8443);
+        assert_eq!(files.asks(&lab.nodes[node].address.to_string(), 8443), None);
     }
     assert_eq!(desk.asks(SERVER, 8443).as_deref(), Some("server"));
     files.ip("address add 10.77.0.21/24 dev eth0");
@@ -177,47 +177,47 @@ fn a_bridged_guest_has_its_security_groups_and_only_its_own_addresses() {
 
 #[test]
 fn a_bridged_port_with_the_mac_of_a_gateway_passes_nothing() {
-    let city = City::new(1);
-    let gateway = city.outsider("gateway", "10.77.0.1/24");
+    let lab = Lab::new(1);
+    let gateway = lab.outsider("gateway", "10.77.0.1/24");
     let tenants = office(vec![Port::new("files", 0, 101, 20)]);
     gateway.ip(&format!("link set eth0 address {}", tenants.port("files").mac_text()));
-    assert!(city.server(0).pings(GATEWAY));
-    let order = tenants.order(0, &[city.nodes[0].address]);
-    let refused = city.nodes[0].run(move |networks| async move { networks.apply(&order).await });
+    assert!(lab.server(0).pings(GATEWAY));
+    let order = tenants.order(0, &[lab.nodes[0].address]);
+    let refused = lab.nodes[0].run(move |networks| async move { networks.apply(&order).await });
     assert!(refused.expect_err("it is refused").to_string().contains("belongs to a server or a gateway"));
-    let (files, desk) = (moved_in(&city, tenants.port("files"), ""), city.outsider("desk", "10.77.0.99/24"));
+    let (files, desk) = (moved_in(&lab, tenants.port("files"), ""), lab.outsider("desk", "10.77.0.99/24"));
     assert!(!files.is_heard_as("10.77.0.20", &desk, "10.77.0.99"));
-    assert!(city.server(0).pings(GATEWAY));
+    assert!(lab.server(0).pings(GATEWAY));
 }
 
 #[test]
 fn a_vlan_that_the_kernel_refuses_is_reported_and_other_floating_ips_work() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let mut tenants = office(vec![Port::new("shop", 0, 103, 5)]);
     tenants.floating.push(("shop", floating("10.77.0.200", "10.0.0.5")));
     tenants.uplinks.push(Uplink { interface: Some("lo".into()), vlan: Some(20), ..uplink("192.168.8.0/24") });
-    let order = tenants.order(0, &[city.nodes[0].address]);
-    let refused = city.nodes[0].run(move |networks| async move { networks.apply(&order).await });
+    let order = tenants.order(0, &[lab.nodes[0].address]);
+    let refused = lab.nodes[0].run(move |networks| async move { networks.apply(&order).await });
     let refused = refused.expect_err("no kernel has VLANs on lo").to_string();
     assert!(refused.contains("VLAN 20, which cannot be created on lo"), "{refused}");
-    let _guests = city.guests(&tenants);
-    is_served(&city.outsider("desk", "10.77.0.99/24"), "10.77.0.200", "shop");
+    let _guests = lab.guests(&tenants);
+    is_served(&lab.outsider("desk", "10.77.0.99/24"), "10.77.0.200", "shop");
 }
 
 #[test]
 fn the_platforms_dhcp_answers_its_guests_and_never_the_lan() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let mut tenants = office(vec![Port::new("files", 0, 101, 20), Port::new("spare", 0, 101, 21)]);
-    city.apply(&tenants);
-    let files = moved_in(&city, tenants.port("files"), "");
+    lab.apply(&tenants);
+    let files = moved_in(&lab, tenants.port("files"), "");
     // Not even with a MAC that the DHCP server knows.
-    let desk = city.outsider("desk", "10.77.0.99/24");
+    let desk = lab.outsider("desk", "10.77.0.99/24");
     desk.ip(&format!("link set eth0 address {}", tenants.port("spare").mac_text()));
     assert!(!desk.dhcp().iter().any(|line| line.starts_with("ip=")));
     desk.ip("route add 169.254.169.254 dev eth0");
     assert!(!desk.pings("169.254.169.254") && !desk.says("ip neigh show 169.254.169.254").contains("lladdr"));
 
-    let own = city.outsider("gateway", "10.77.0.1/24");
+    let own = lab.outsider("gateway", "10.77.0.1/24");
     let configuration = format!(
         "port=0\nno-ping\nleasefile-ro\ndhcp-authoritative\ndhcp-range=10.77.0.0,static\ndomain=office.example\n\
          dhcp-host={},10.77.0.20\n",
@@ -237,24 +237,24 @@ fn the_platforms_dhcp_answers_its_guests_and_never_the_lan() {
     );
 
     tenants.networks[0].options.has_no_dhcp = true;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     until("the office's server answers", || files.dhcp().contains(&"domain=office.example".into()));
 }
 
 #[test]
 fn the_lan_learns_where_a_bridged_guest_restarted_though_it_sends_nothing() {
-    let city = City::new(2);
-    let desk = city.outsider("desk", "10.77.0.99/24");
+    let lab = Lab::new(2);
+    let desk = lab.outsider("desk", "10.77.0.99/24");
     let mut tenants = office(vec![Port::new("files", 0, 101, 20)]);
-    city.apply(&tenants);
-    let old = moved_in(&city, tenants.port("files"), "");
+    lab.apply(&tenants);
+    let old = moved_in(&lab, tenants.port("files"), "");
     is_served(&desk, "10.77.0.20", "files");
     // Without ARP, only the switch's table finds the guest.
     desk.ip(&format!("neigh replace 10.77.0.20 lladdr {} dev eth0", tenants.port("files").mac_text()));
     old.ip("link set eth0 down");
     tenants.port_mut("files").node = 1;
-    city.apply_to(1, &tenants);
-    let _new = moved_in(&city, tenants.port("files"), "2");
+    lab.apply_to(1, &tenants);
+    let _new = moved_in(&lab, tenants.port("files"), "2");
     is_served(&desk, "10.77.0.20", "files");
 }
 
@@ -288,7 +288,7 @@ fn fail_over(one: &Guest, two: &Guest, address: &str, check: impl Fn(&str)) {
 
 #[test]
 fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
-    let city = City::new(3);
+    let lab = Lab::new(3);
     let mut ports = Vec::from(pair(101, "10.0.0.50"));
     ports.extend([Port::new("near", 2, 101, 23), Port::new("far", 2, 102, 24)]);
     let tenants = Tenants {
@@ -302,8 +302,8 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
         floating: ["one", "two"].map(|name| (name, floating("10.77.0.200", "10.0.0.50"))).into(),
         ..Tenants::default()
     };
-    city.apply(&tenants);
-    let (guests, desk) = (city.guests(&tenants), city.outsider("desk", "10.77.0.99/24"));
+    lab.apply(&tenants);
+    let (guests, desk) = (lab.guests(&tenants), lab.outsider("desk", "10.77.0.99/24"));
     is_served(&guests["near"], "fd53:1::15", "one");
     assert!(guests["near"].dhcp().contains(&"ip=10.0.0.23".into()));
     fail_over(&guests["one"], &guests["two"], "10.0.0.50", |holder| {
@@ -313,9 +313,9 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
         is_served(&guests["near"], "10.0.0.50", holder);
         is_served(&guests["far"], "10.0.0.50", holder);
         assert!(since.elapsed() < SOON / 3, "{:?}", since.elapsed());
-        assert!(city.in_router(2, 1, "ip neigh show 10.0.0.50").contains(&mac));
+        assert!(lab.in_router(2, 1, "ip neigh show 10.0.0.50").contains(&mac));
         until("the floating IP follows", || {
-            city.apply(&tenants);
+            lab.apply(&tenants);
             desk.asks("10.77.0.200", 80).as_deref() == Some(holder)
         });
     });
@@ -323,17 +323,17 @@ fn keepalived_moves_an_address_and_its_floating_ip_between_servers() {
 
 #[test]
 fn keepalived_moves_an_address_of_the_lan_between_servers() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let tenants = office(pair(101, "10.77.0.50").into());
-    city.apply(&tenants);
-    let [one, two] = ["one", "two"].map(|name| moved_in(&city, tenants.port(name), ""));
-    let desk = city.outsider("desk", "10.77.0.99/24");
+    lab.apply(&tenants);
+    let [one, two] = ["one", "two"].map(|name| moved_in(&lab, tenants.port(name), ""));
+    let desk = lab.outsider("desk", "10.77.0.99/24");
     fail_over(&one, &two, "10.77.0.50", |holder| is_served(&desk, "10.77.0.50", holder));
 }
 
 #[test]
 fn guests_that_ignore_the_mtu_and_icmp_transfer_large_files() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let tenants = Tenants {
         networks: vec![
             Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64"),
@@ -344,8 +344,8 @@ fn guests_that_ignore_the_mtu_and_icmp_transfer_large_files() {
         floating: vec![("one", floating("10.77.0.200", "10.0.0.11"))],
         ..Tenants::default()
     };
-    city.apply(&tenants);
-    let (guests, desk) = (city.guests(&tenants), city.outsider("desk", "10.77.0.99/24"));
+    lab.apply(&tenants);
+    let (guests, desk) = (lab.guests(&tenants), lab.outsider("desk", "10.77.0.99/24"));
     let (one, two) = (&guests["one"], &guests["two"]);
     for guest in guests.values().chain([&desk]) {
         // Without segmentation offload, as a card without a paravirtual driver may be.

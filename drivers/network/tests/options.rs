@@ -1,9 +1,9 @@
 //! Tests of egress rules, address pairs, static routes and the options of subnets, with real packets.
 
-mod city;
+mod lab;
 
-use city::{
-    City,
+use lab::{
+    Lab,
     tenants::{Network, Port, Tenants, group, range},
     until,
 };
@@ -30,7 +30,7 @@ fn route(to: &str, via: &str) -> StaticRoute {
 
 #[test]
 fn a_guest_starts_only_what_its_egress_rules_allow_and_always_answers() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let mut app = Port::new("app", 0, 101, 11);
     let ping = Rule {
         protocol: Protocol::IcmpType { kind: 8, code: None },
@@ -42,8 +42,8 @@ fn a_guest_starts_only_what_its_egress_rules_allow_and_always_answers() {
     let ports =
         vec![app, Port::new("near", 0, 101, 12), Port { groups: vec![1], ..Port::new("far", 1, 102, 13) }];
     let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let app = &guests["app"];
     assert_eq!(app.asks("10.0.1.13", 80).as_deref(), Some("far"));
     assert!(app.pings("10.0.0.12") && app.dhcp().contains(&"ip=10.0.0.11".into()));
@@ -53,21 +53,21 @@ fn a_guest_starts_only_what_its_egress_rules_allow_and_always_answers() {
     }
 
     tenants.port_mut("app").filter.egress = None;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert_eq!(app.asks("10.0.0.12", 80).as_deref(), Some("near"));
 }
 
 #[test]
 fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let mut vpn = Port { rules: vec![tcp(80, Source::Group(group(1)))], ..Port::new("vpn", 1, 101, 12) };
     vpn.filter.pairs =
         ["10.0.0.50", "10.9.0.0/16", "fd53:9::/64"].map(|text| (range(text), vpn.mac())).into();
     let ports = vec![Port { groups: vec![1], ..Port::new("app", 0, 101, 11) }, vpn];
     let routes = vec![route("10.9.0.0/16", "10.0.0.12"), route("fd53:9::/64", "fd53:1::c")];
     let mut tenants = Tenants { networks: networks(), ports, routes, ..Tenants::default() };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let (app, vpn) = (&guests["app"], &guests["vpn"]);
     for address in ["10.0.0.50/32", "10.9.0.7/32", "fd53:9::7/128 nodad", "10.0.0.51/32"] {
         vpn.ip(&format!("address add dev eth0 {address}"));
@@ -83,17 +83,17 @@ fn address_pairs_and_routes_reach_a_guest_under_its_ingress_rules() {
     );
     assert!(!vpn.is_heard_as("10.0.0.51", app, "10.0.0.11"), "no pair has this address");
     // The routes that the driver reads back are those that it wrote.
-    city.in_router(0, 1, "ip route del 10.9.0.0/16");
-    assert_eq!(city.apply_to(0, &tenants), ["route 10.9.0.0/16 metric 530 was gone"]);
+    lab.in_router(0, 1, "ip route del 10.9.0.0/16");
+    assert_eq!(lab.apply_to(0, &tenants), ["route 10.9.0.0/16 metric 530 was gone"]);
 
     tenants.routes.clear();
-    city.apply(&tenants);
-    assert!(!city.in_router(0, 1, "ip -6 route").contains("fd53:9::"));
+    lab.apply(&tenants);
+    assert!(!lab.in_router(0, 1, "ip -6 route").contains("fd53:9::"));
 }
 
 #[test]
 fn a_pair_never_includes_the_gateway_or_the_outside() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let mut wide = Port::new("wide", 0, 101, 12);
     wide.filter.pairs = ["10.0.0.0/24", "fd53:1::/64"].map(|text| (range(text), wide.mac())).into();
     let tenants = Tenants {
@@ -101,8 +101,8 @@ fn a_pair_never_includes_the_gateway_or_the_outside() {
         ports: vec![Port::new("app", 0, 101, 11), wide],
         ..Tenants::default()
     };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let (app, wide) = (&guests["app"], &guests["wide"]);
     wide.ip("address add fd53:1::60/128 dev eth0 nodad");
     // The kernel starts to answer for a new IPv6 address in the background.
@@ -117,13 +117,13 @@ fn a_pair_never_includes_the_gateway_or_the_outside() {
 
 #[test]
 fn only_a_port_with_any_mac_is_reached_at_another_one() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let mut open = Port::new("open", 0, 101, 12);
     open.filter.pairs = ["10.0.0.0/24", "fd53:1::/64"].map(|text| (range(text), open.mac())).into();
     let ports = vec![Port::new("app", 0, 101, 11), open];
     let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let (app, open) = (&guests["app"], &guests["open"]);
     let neighbour = format!("neigh replace 10.0.0.11 lladdr {} dev eth0", tenants.port("app").mac_text());
     open.ip("link set dev eth0 address 02:00:00:00:00:99");
@@ -131,7 +131,7 @@ fn only_a_port_with_any_mac_is_reached_at_another_one() {
     assert!(!open.is_heard_as("10.0.0.12", app, "10.0.0.11"));
 
     tenants.port_mut("open").filter.has_any_mac = true;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert_eq!(app.asks("10.0.0.12", 80).as_deref(), Some("open"));
     open.ip("link set dev eth0 address 02:53:43:00:00:01");
     open.ip(&neighbour);
@@ -140,56 +140,56 @@ fn only_a_port_with_any_mac_is_reached_at_another_one() {
 
 #[test]
 fn a_router_without_a_routed_subnet_forwards_nothing_from_a_pair() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let [mut vpn, mut far] = [Port::new("vpn", 0, 101, 11), Port::new("far", 0, 102, 12)];
     vpn.filter.pairs = [(range("10.8.0.0/16"), vpn.mac())].into();
     far.filter.pairs = [(range("10.9.0.0/16"), far.mac())].into();
     let routes = vec![route("10.8.0.0/16", "10.0.0.11"), route("10.9.0.0/16", "10.0.1.12")];
     let mut tenants = Tenants { networks: networks(), ports: vec![vpn, far], routes, ..Tenants::default() };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let (vpn, far) = (&guests["vpn"], &guests["far"]);
     vpn.ip("address add 10.8.0.7/32 dev eth0");
     far.ip("address add 10.9.0.7/32 dev eth0");
     assert!(vpn.is_heard_as("10.8.0.7", far, "10.9.0.7"));
 
     tenants.networks.iter_mut().for_each(|network| network.is_routed = false);
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(!vpn.is_heard_as("10.8.0.7", far, "10.9.0.7"));
 }
 
 #[test]
 fn an_unrouted_subnet_keeps_its_own_traffic_and_a_disabled_port_has_none() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let ports =
         vec![Port::new("one", 0, 101, 11), Port::new("two", 0, 101, 12), Port::new("far", 0, 102, 13)];
     let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let one = &guests["one"];
     assert!(one.pings("10.0.1.13"));
 
     tenants.networks[0].is_routed = false;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(one.pings("10.0.0.12") && one.pings("10.0.0.1"));
     assert!(!one.is_heard_as("10.0.0.11", &guests["far"], "10.0.1.13"));
     assert!(!guests["far"].is_heard_as("10.0.1.13", one, "10.0.0.11"));
 
     tenants.port_mut("two").filter.is_disabled = true;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(!one.is_heard_as("10.0.0.11", &guests["two"], "10.0.0.12"));
 }
 
 #[test]
 fn dhcp_gives_the_dns_servers_and_routes_of_the_subnet() {
-    let city = City::new(1);
+    let lab = Lab::new(1);
     let ports = vec![Port::new("one", 0, 101, 11), Port::new("two", 0, 102, 12)];
     let mut tenants = Tenants { networks: networks(), ports, ..Tenants::default() };
     tenants.networks[0].options.dns_servers = vec![[10, 0, 0, 53].into(), [10, 0, 0, 54].into()];
     tenants.networks[0].options.routes = vec![route("10.9.0.0/16", "10.0.0.12")];
     tenants.networks[1].options.has_no_gateway = true;
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let lease = guests["one"].dhcp();
     let routes = "staticroutes=10.9.0.0/16 10.0.0.12 169.254.169.254/32 10.0.0.1 0.0.0.0/0 10.0.0.1";
     assert!(lease.contains(&"dns=10.0.0.53 10.0.0.54".into()) && lease.contains(&routes.into()), "{lease:?}");
@@ -198,6 +198,6 @@ fn dhcp_gives_the_dns_servers_and_routes_of_the_subnet() {
     assert!(!lease.iter().any(|line| line.starts_with("router=") || line.contains("0.0.0.0/0")), "{lease:?}");
 
     tenants.networks[1].options.has_no_dhcp = true;
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(!guests["two"].dhcp().iter().any(|line| line.starts_with("ip=")));
 }

@@ -1,6 +1,6 @@
 //! The floating address that leads to a server itself, where the application router listens.
 
-mod city;
+mod lab;
 
 use std::{
     io::{ErrorKind, Read, Write},
@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use city::{
-    City, Guest, Pings,
+use lab::{
+    Guest, Lab, Pings,
     tenants::{Network, PLATFORM_PORTS, Port, Tenants, ipv4, uplink},
     until,
 };
@@ -20,15 +20,15 @@ const OFFICE: &str = "10.77.0.99";
 const SSH: u16 = 22;
 
 /// Each server listens at the router's port and at others, on all its addresses. No tenant has a network.
-fn town(servers: usize) -> (City, Tenants, Guest) {
-    let city = City::new(servers);
-    let office = city.outsider("office", &format!("{OFFICE}/24"));
+fn town(servers: usize) -> (Lab, Tenants, Guest) {
+    let lab = Lab::new(servers);
+    let office = lab.outsider("office", &format!("{OFFICE}/24"));
     for node in 0..servers {
-        let server = Guest { name: format!("n{node}"), ..city.server(node) };
+        let server = Guest { name: format!("n{node}"), ..lab.server(node) };
         [443, SSH].into_iter().chain(PLATFORM_PORTS).for_each(|port| server.serve(port));
     }
     let uplink = Uplink { gateway: Some(ipv4(OFFICE)), ..uplink("10.77.0.0/24") };
-    (city, Tenants { uplinks: vec![uplink], ..Tenants::default() }, office)
+    (lab, Tenants { uplinks: vec![uplink], ..Tenants::default() }, office)
 }
 
 fn held_by(node: usize, tenants: &Tenants) -> Tenants {
@@ -36,8 +36,8 @@ fn held_by(node: usize, tenants: &Tenants) -> Tenants {
     Tenants { own: Some((node, own)), ..tenants.clone() }
 }
 
-fn holds(city: &City, node: usize) -> bool {
-    city.nodes[node].run(|networks| async move { networks.holds(ipv4(ADDRESS)) })
+fn holds(lab: &Lab, node: usize) -> bool {
+    lab.nodes[node].run(|networks| async move { networks.holds(ipv4(ADDRESS)) })
 }
 
 /// Connects to the holder of the address. Returns the client's end and the server's.
@@ -60,49 +60,49 @@ fn exchange(ends: &[TcpStream; 2]) {
     }
 }
 
-fn listeners(city: &City) -> Vec<TcpListener> {
+fn listeners(lab: &Lab) -> Vec<TcpListener> {
     let bind =
-        |node| city.server(node).inside(|| TcpListener::bind(("0.0.0.0", 80)).expect("the port is free"));
-    (0..city.nodes.len()).map(bind).collect()
+        |node| lab.server(node).inside(|| TcpListener::bind(("0.0.0.0", 80)).expect("the port is free"));
+    (0..lab.nodes.len()).map(bind).collect()
 }
 
 #[test]
 fn open_connections_survive_moves_between_working_nodes() {
-    let (city, tenants, office) = town(3);
-    let listeners = listeners(&city);
-    city.apply(&held_by(0, &tenants));
+    let (lab, tenants, office) = town(3);
+    let listeners = listeners(&lab);
+    lab.apply(&held_by(0, &tenants));
     let mut connections = vec![connect(&office, &listeners[0])];
     // The former holder learns of the move first, or last. The address also returns to nodes that had it.
     for (holder, nodes) in [(1, [0, 1, 2]), (0, [0, 2, 1]), (2, [2, 0, 1]), (1, [2, 1, 0])] {
         for node in nodes {
-            assert!(city.apply_to(node, &held_by(holder, &tenants)).is_empty());
+            assert!(lab.apply_to(node, &held_by(holder, &tenants)).is_empty());
             connections.iter().for_each(exchange);
         }
         office.ip("neigh flush all");
         assert_eq!(office.asks(ADDRESS, 443), Some(format!("n{holder}")));
-        assert_eq!((0..3).filter(|node| holds(&city, *node)).collect::<Vec<_>>(), [holder]);
+        assert_eq!((0..3).filter(|node| holds(&lab, *node)).collect::<Vec<_>>(), [holder]);
         connections.push(connect(&office, &listeners[holder]));
     }
     // The successors have checked the former holders by now.
     scp_servers::pause(Duration::from_secs(6));
-    city.apply(&held_by(1, &tenants));
+    lab.apply(&held_by(1, &tenants));
     connections.iter().for_each(exchange);
 
-    city.apply(&tenants);
+    lab.apply(&tenants);
     for node in 0..3 {
-        assert_eq!(city.on_server(node, "nft list ruleset"), "");
-        assert!(!city.ip(node, "route show table all").contains(ADDRESS));
+        assert_eq!(lab.on_server(node, "nft list ruleset"), "");
+        assert!(!lab.ip(node, "route show table all").contains(ADDRESS));
     }
 }
 
 #[test]
 fn connections_leave_a_node_that_does_not_learn_of_the_move() {
-    let (city, tenants, office) = town(2);
-    let listeners = listeners(&city);
-    city.apply(&held_by(0, &tenants));
+    let (lab, tenants, office) = town(2);
+    let listeners = listeners(&lab);
+    lab.apply(&held_by(0, &tenants));
     let ends = connect(&office, &listeners[0]);
     until("the connection is reset", || {
-        (0..2).for_each(|node| drop(city.apply_to(node, &held_by(node, &tenants))));
+        (0..2).for_each(|node| drop(lab.apply_to(node, &held_by(node, &tenants))));
         (&ends[0]).write(b".").is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
     });
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"));
@@ -110,32 +110,32 @@ fn connections_leave_a_node_that_does_not_learn_of_the_move() {
 
 #[test]
 fn only_its_ports_are_reached_on_a_server_without_routers_and_it_leaves_no_trace() {
-    let (mut city, none, office) = town(1);
-    let seen = |city: &City| {
+    let (mut lab, none, office) = town(1);
+    let seen = |lab: &Lab| {
         let shown = ["-4 address", "-4 rule", "-4 route show table all", "neigh show proxy"];
-        let forwarding = city.on_server(0, "sysctl net.ipv4.conf.eth0.forwarding");
-        (shown.map(|words| city.ip(0, words)), city.on_server(0, "nft list ruleset"), forwarding)
+        let forwarding = lab.on_server(0, "sysctl net.ipv4.conf.eth0.forwarding");
+        (shown.map(|words| lab.ip(0, words)), lab.on_server(0, "nft list ruleset"), forwarding)
     };
-    let interfaces = |city: &City| city.nodes[0].run(|networks| async move { networks.interfaces().await });
-    let (before, own_interfaces) = (seen(&city), interfaces(&city));
+    let interfaces = |lab: &Lab| lab.nodes[0].run(|networks| async move { networks.interfaces().await });
+    let (before, own_interfaces) = (seen(&lab), interfaces(&lab));
     let mut tenants = held_by(0, &none);
     tenants.own.iter_mut().for_each(|(_, own)| own.ports.extend(PLATFORM_PORTS));
-    city.apply(&tenants);
+    lab.apply(&tenants);
     office.ip("neigh flush all");
     assert_eq!(office.is_seen_as(ADDRESS, 443).as_deref(), Some(OFFICE));
-    assert_eq!(city.server(0).asks(ADDRESS, 443).as_deref(), Some("n0"));
+    assert_eq!(lab.server(0).asks(ADDRESS, 443).as_deref(), Some("n0"));
     assert!(office.pings(ADDRESS));
-    assert_eq!(interfaces(&city), own_interfaces);
+    assert_eq!(interfaces(&lab), own_interfaces);
 
     // As Docker publishes a container's port.
     let chain = "type nat hook prerouting priority dstnat ; tcp dport 2222 redirect to 22 ;";
-    city.on_server(0, &format!("nft add table ip other {{ chain c {{ {chain} }} ; }}"));
+    lab.on_server(0, &format!("nft add table ip other {{ chain c {{ {chain} }} ; }}"));
     for port in [SSH, 2222, PLATFORM_PORTS[1]] {
         assert_eq!(office.asks("10.77.0.11", port).as_deref(), Some("n0"));
         assert_eq!(office.asks(ADDRESS, port), None, "port {port}");
     }
-    city.on_server(0, "nft delete table ip other");
-    let (socket, client) = (city.server(0).datagrams(443), office.datagrams(0));
+    lab.on_server(0, "nft delete table ip other");
+    let (socket, client) = (lab.server(0).datagrams(443), office.datagrams(0));
     for to in [ADDRESS, "10.77.0.11"] {
         client.send_to(to.as_bytes(), (to, 443)).expect("leaves the office");
     }
@@ -143,19 +143,19 @@ fn only_its_ports_are_reached_on_a_server_without_routers_and_it_leaves_no_trace
     let length = socket.recv(&mut first).expect("one arrives");
     assert_eq!(&first[..length], b"10.77.0.11", "UDP is closed");
 
-    city.apply(&none);
-    assert_eq!(seen(&city), before);
+    lab.apply(&none);
+    assert_eq!(seen(&lab), before);
     assert_eq!(office.asks(ADDRESS, 443), None);
     // Also for a driver that never saw it ordered.
-    city.apply(&tenants);
-    city.nodes[0].restart();
-    city.apply(&none);
-    assert_eq!(seen(&city), before);
+    lab.apply(&tenants);
+    lab.nodes[0].restart();
+    lab.apply(&none);
+    assert_eq!(seen(&lab), before);
 }
 
 #[test]
 fn guests_of_every_node_reach_its_ports_and_nothing_else() {
-    let (city, mut tenants, office) = town(2);
+    let (lab, mut tenants, office) = town(2);
     tenants.networks = vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")];
     tenants.ports = vec![Port::new("a", 0, 101, 11), Port::new("b", 1, 101, 12), Port::new("c", 0, 101, 13)];
     let to_c =
@@ -163,14 +163,14 @@ fn guests_of_every_node_reach_its_ports_and_nothing_else() {
     tenants.floating = vec![("c", to_c("10.77.0.200"))];
     // Even where guests may reach the servers themselves.
     tenants.uplinks[0].reaches_servers = true;
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     for (holder, other) in [(0, 1), (1, 0)] {
         for node in [holder, other] {
-            assert!(city.apply_to(node, &held_by(holder, &tenants)).is_empty());
+            assert!(lab.apply_to(node, &held_by(holder, &tenants)).is_empty());
         }
         // The former holder, n0 in the second round, still serves its own guests.
-        for (guest, node) in [(&guests["a"], 0), (&guests["b"], holder), (&city.server(1), holder)] {
+        for (guest, node) in [(&guests["a"], 0), (&guests["b"], holder), (&lab.server(1), holder)] {
             assert_eq!(guest.asks(ADDRESS, 443), Some(format!("n{node}")), "{} asks", guest.name);
             assert!(guest.pings(ADDRESS));
         }
@@ -180,62 +180,62 @@ fn guests_of_every_node_reach_its_ports_and_nothing_else() {
         }
     }
     // The address goes to a tenant and back.
-    city.apply(&held_by(0, &tenants));
-    city.apply(&Tenants { floating: vec![("c", to_c(ADDRESS))], ..tenants.clone() });
+    lab.apply(&held_by(0, &tenants));
+    lab.apply(&Tenants { floating: vec![("c", to_c(ADDRESS))], ..tenants.clone() });
     assert_eq!(office.asks(ADDRESS, 80).as_deref(), Some("c"));
-    city.apply(&held_by(0, &tenants));
+    lab.apply(&held_by(0, &tenants));
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n0"));
 }
 
 #[test]
 fn another_node_takes_it_over_at_once_and_the_old_holder_does_not_take_it_back() {
-    let (mut city, tenants, office) = town(2);
+    let (mut lab, tenants, office) = town(2);
     let [on_first, on_second] = [0, 1].map(|node| held_by(node, &tenants));
-    city.apply(&on_first);
+    lab.apply(&on_first);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n0"));
 
-    city.lose_power(0);
+    lab.lose_power(0);
     assert_eq!(office.asks(ADDRESS, 443), None);
     let started = scp_servers::now();
-    city.apply_to(1, &on_second);
+    lab.apply_to(1, &on_second);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "the first attempt after the order");
     println!("takeover: {:?}", started.elapsed());
     assert!(started.elapsed() < Duration::from_secs(8), "{:?}", started.elapsed());
-    city.apply_to(0, &on_first);
-    assert!(!holds(&city, 0), "after a power cut it asks first");
+    lab.apply_to(0, &on_first);
+    assert!(!holds(&lab, 0), "after a power cut it asks first");
 
     // Its order changes, so it takes the address; the other node's order is old now.
-    city.apply_to(0, &on_second);
-    city.apply_to(0, &on_first);
-    until("the old holder gives way", || !holds(&city, 1));
-    city.apply_to(1, &on_second);
-    assert!(holds(&city, 0) && !holds(&city, 1));
+    lab.apply_to(0, &on_second);
+    lab.apply_to(0, &on_first);
+    until("the old holder gives way", || !holds(&lab, 1));
+    lab.apply_to(1, &on_second);
+    assert!(holds(&lab, 0) && !holds(&lab, 1));
 
     // An order without it also ends a claim from before the power cut: the next one is new.
-    city.lose_power(0);
-    city.apply_to(1, &on_second);
+    lab.lose_power(0);
+    lab.apply_to(1, &on_second);
     assert_eq!(office.asks(ADDRESS, 443).as_deref(), Some("n1"), "nobody else answers for it");
-    city.apply_to(0, &on_second);
-    city.apply_to(0, &on_first);
-    assert!(holds(&city, 0));
+    lab.apply_to(0, &on_second);
+    lab.apply_to(0, &on_first);
+    assert!(holds(&lab, 0));
 }
 
 #[test]
 fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
-    let (city, tenants, office) = town(2);
-    city.apply(&held_by(0, &tenants));
+    let (lab, tenants, office) = town(2);
+    lab.apply(&held_by(0, &tenants));
     // Without a loss of carrier, as when a switch further away fails.
-    let network = format!("scp-{}-net", city.servers.run.id);
+    let network = format!("scp-{}-net", lab.servers.run.id);
     let switch = Guest { name: "switch".into(), namespace: network };
     let cable = |state: &str| switch.ip(&format!("link set n1 {state}"));
     cable("nomaster");
-    city.apply_to(1, &held_by(1, &tenants));
+    lab.apply_to(1, &held_by(1, &tenants));
     cable("master br0");
-    assert!(holds(&city, 0), "it missed the announcement");
-    let mac = city.ip(1, "-br link show eth0").split_whitespace().nth(2).expect("has one").to_owned();
+    assert!(holds(&lab, 0), "it missed the announcement");
+    let mac = lab.ip(1, "-br link show eth0").split_whitespace().nth(2).expect("has one").to_owned();
     office.ip(&format!("neigh replace {ADDRESS} dev eth0 lladdr {mac} nud stale"));
     // As a retransmission to one of its former clients does.
-    let (client, old) = (office.datagrams(5000), city.server(0));
+    let (client, old) = (office.datagrams(5000), lab.server(0));
     let socket = old.inside(|| std::net::UdpSocket::bind((ADDRESS, 0))).expect("it has the address");
     socket.send_to(b"a", (OFFICE, 5000)).expect("leaves the server");
     client.recv(&mut [0]).expect("arrives");
@@ -244,36 +244,36 @@ fn a_holder_that_was_cut_off_does_not_draw_clients_back_by_its_arp_requests() {
 
 #[test]
 fn replies_leave_by_the_gateway_of_an_uplink_where_the_server_has_no_address() {
-    let (city, mut tenants, _office) = town(1);
-    city.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
-    city.ip(0, &format!("route add default via {OFFICE}"));
-    let provider = city.cable(0, "eth1", "provider", "198.51.100.1/24");
+    let (lab, mut tenants, _office) = town(1);
+    lab.on_server(0, "sysctl -qw net.ipv4.conf.all.rp_filter=1");
+    lab.ip(0, &format!("route add default via {OFFICE}"));
+    let provider = lab.cable(0, "eth1", "provider", "198.51.100.1/24");
     provider.ip("address add 203.0.113.9/32 dev lo");
     provider.ip("route add 198.51.100.50 dev eth0 src 203.0.113.9");
     let (gateway, interface) = (Some(ipv4("198.51.100.1")), Some("eth1".into()));
     tenants.uplinks.push(Uplink { gateway, interface, ..uplink("198.51.100.0/24") });
     tenants.own = Some((0, OwnFloating { address: ipv4("198.51.100.50"), uplink: 1, ports: [443].into() }));
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert_eq!(provider.is_seen_as("198.51.100.50", 443).as_deref(), Some("203.0.113.9"));
 
     let failure = |tenants: &Tenants| {
-        let order = tenants.order(0, &[city.nodes[0].address]);
-        let done = city.nodes[0].run(|networks| async move { networks.apply(&order).await });
+        let order = tenants.order(0, &[lab.nodes[0].address]);
+        let done = lab.nodes[0].run(|networks| async move { networks.apply(&order).await });
         done.expect_err("nobody would answer").to_string()
     };
-    city.on_server(0, "sysctl -qw net.ipv4.conf.eth1.arp_ignore=1");
+    lab.on_server(0, "sysctl -qw net.ipv4.conf.eth1.arp_ignore=1");
     let message = failure(&tenants);
-    city.on_server(0, message.split_once("as root: ").expect("names a command").1);
-    city.apply(&tenants);
+    lab.on_server(0, message.split_once("as root: ").expect("names a command").1);
+    lab.apply(&tenants);
     tenants.uplinks[1].interface = Some("eth7".into());
     assert!(failure(&tenants).contains("eth7"));
 }
 
 #[test]
 fn it_is_repaired_and_a_new_driver_takes_it_over_without_a_lost_packet() {
-    let (mut city, tenants, office) = town(1);
+    let (mut lab, tenants, office) = town(1);
     let tenants = held_by(0, &tenants);
-    city.apply(&tenants);
+    lab.apply(&tenants);
     for (command, reported) in [
         ("nft flush ruleset", "rules of the node were changed"),
         (
@@ -282,21 +282,21 @@ fn it_is_repaired_and_a_new_driver_takes_it_over_without_a_lost_packet() {
         ),
         ("ip rule del pref 531", "rule pref 531 from 10.77.0.210 lookup 53001 was gone"),
     ] {
-        city.on_server(0, command);
-        assert_eq!(city.apply_to(0, &tenants), [reported]);
+        lab.on_server(0, command);
+        assert_eq!(lab.apply_to(0, &tenants), [reported]);
         assert!(office.asks(ADDRESS, 443).is_some(), "{command}");
     }
     assert_eq!(office.asks(ADDRESS, SSH), None);
 
-    city.server(0).stream(80);
+    lab.server(0).stream(80);
     let (pings, mut stream) = (Pings::begin(&office, ADDRESS), office.listen(ADDRESS, 80));
     let mut with_router = tenants.clone();
     with_router.networks = vec![Network::new(1, 101, "10.0.0.0/24", "fd53:1::/64")];
     with_router.ports = vec![Port::new("a", 0, 101, 11)];
     for tenants in [&tenants, &with_router, &with_router, &tenants, &tenants] {
-        city.apply(tenants);
-        city.nodes[0].restart();
-        city.apply(tenants);
+        lab.apply(tenants);
+        lab.nodes[0].restart();
+        lab.apply(tenants);
     }
     let before = pings.answers();
     until("pings are answered", || pings.answers() > before);

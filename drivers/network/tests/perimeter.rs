@@ -1,6 +1,6 @@
 //! Between guests and servers: allowances, the platform's ports, tunnels and the connection table.
 
-mod city;
+mod lab;
 
 use std::{
     io::{Read, Write},
@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use city::{
-    City, Guest, SOON,
+use lab::{
+    Guest, Lab, SOON,
     tenants::{Network, Port, Tenants, ipv4, range, uplink},
 };
 use scp_model::network::{
@@ -32,10 +32,10 @@ fn two_projects() -> Tenants {
 const LDAP: Protocol = Protocol::Tcp { first: 389, last: 389 };
 
 /// Those of the targets that a guest of the first server reaches. Asserts that the model predicts each of them.
-fn reached(city: &City, tenants: &Tenants, guest: &Guest) -> Vec<String> {
-    let servers: Vec<_> = city.nodes.iter().map(|node| node.address).collect();
+fn reached(lab: &Lab, tenants: &Tenants, guest: &Guest) -> Vec<String> {
+    let servers: Vec<_> = lab.nodes.iter().map(|node| node.address).collect();
     let interfaces =
-        city.nodes[0].run(|networks| async move { networks.interfaces().await.expect("ip works") });
+        lab.nodes[0].run(|networks| async move { networks.interfaces().await.expect("ip works") });
     let perimeter = Perimeter::new(&tenants.order(0, &servers), servers[0], &interfaces);
     let router = tenants.network(tenants.port(&guest.name)).router;
     let allowed = tenants.allowed.get(&router).cloned().unwrap_or_default();
@@ -64,35 +64,35 @@ const PORTS: [u16; 3] = [389, 7600, 8443];
 
 #[test]
 fn guests_reach_what_the_model_allows_their_project_and_never_the_platforms_ports() {
-    let (city, mut tenants) = (City::new(2), two_projects());
-    let office = city.outsider("office", "10.77.0.99/24");
-    for peer in [&office, &city.server(0), &city.server(1)] {
+    let (lab, mut tenants) = (Lab::new(2), two_projects());
+    let office = lab.outsider("office", "10.77.0.99/24");
+    for peer in [&office, &lab.server(0), &lab.server(1)] {
         PORTS.into_iter().for_each(|port| peer.serve(port));
     }
     tenants.allowed.insert(1, [Allowance { to: range("10.77.0.99"), protocol: LDAP }].into());
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
-    assert_eq!(reached(&city, &tenants, &guests["a"]), ["99:389"]);
-    assert_eq!(reached(&city, &tenants, &guests["b"]), [""; 0]);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
+    assert_eq!(reached(&lab, &tenants, &guests["a"]), ["99:389"]);
+    assert_eq!(reached(&lab, &tenants, &guests["b"]), [""; 0]);
 
     let all_but_the_platform = ["11:389", "12:389", "99:389", "99:7600", "99:8443"];
     tenants.allowed.insert(1, [Allowance { to: range("0.0.0.0/0"), protocol: Protocol::Any }].into());
-    city.apply(&tenants);
-    assert_eq!(reached(&city, &tenants, &guests["a"]), all_but_the_platform);
+    lab.apply(&tenants);
+    assert_eq!(reached(&lab, &tenants, &guests["a"]), all_but_the_platform);
 
     tenants.uplinks[0].reaches_servers = true;
-    city.apply(&tenants);
-    assert_eq!(reached(&city, &tenants, &guests["b"]), all_but_the_platform);
+    lab.apply(&tenants);
+    assert_eq!(reached(&lab, &tenants, &guests["b"]), all_but_the_platform);
 }
 
 #[test]
 fn revoking_an_allowance_cuts_its_connections() {
-    let (city, mut tenants) = (City::new(1), two_projects());
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (lab, mut tenants) = (Lab::new(1), two_projects());
+    let office = lab.outsider("office", "10.77.0.99/24");
     let listener = office.inside(|| TcpListener::bind("10.77.0.99:389")).expect("the port is free");
     tenants.allowed.insert(1, [Allowance { to: range("10.77.0.99"), protocol: LDAP }].into());
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let mut client = guests["a"].listen("10.77.0.99", 389);
     let (mut server, _) = listener.accept().expect("the guest connected");
     let mut arrives_within = |limit| {
@@ -101,17 +101,17 @@ fn revoking_an_allowance_cuts_its_connections() {
     };
     assert!(arrives_within(SOON));
     tenants.allowed.clear();
-    city.apply(&tenants);
+    lab.apply(&tenants);
     assert!(!arrives_within(Duration::from_millis(500)));
 }
 
 #[test]
 fn tunnels_are_accepted_at_the_mesh_address_only_and_are_not_tracked() {
-    let (city, tenants) = (City::new(2), two_projects());
-    city.ip(0, "address add 10.77.0.111/24 dev eth0");
-    city.apply(&tenants);
-    let (guests, mac) = (city.guests(&tenants), tenants.port("a").mac_text());
-    let member = city.server(1);
+    let (lab, tenants) = (Lab::new(2), two_projects());
+    lab.ip(0, "address add 10.77.0.111/24 dev eth0");
+    lab.apply(&tenants);
+    let (guests, mac) = (lab.guests(&tenants), tenants.port("a").mac_text());
+    let member = lab.server(1);
     for (remote, is_heard) in [("10.77.0.111", false), ("10.77.0.11", true)] {
         member.ip(&format!("link add tunnel type vxlan id 101 remote {remote} dstport 4789"));
         member.ip("address add 10.0.0.66/24 dev tunnel");
@@ -120,7 +120,7 @@ fn tunnels_are_accepted_at_the_mesh_address_only_and_are_not_tracked() {
         assert_eq!(member.is_heard_as("10.0.0.66", &guests["a"], "10.0.0.11"), is_heard, "at {remote}");
         member.ip("link del tunnel");
     }
-    let tracked = city.server(0).says("conntrack -L -p udp --dport 4789");
+    let tracked = lab.server(0).says("conntrack -L -p udp --dport 4789");
     assert!(tracked.contains(" 0 flow entries"), "{tracked}");
 }
 
@@ -133,14 +133,14 @@ fn connections(from: &Guest, to: &str) -> Vec<TcpStream> {
 
 #[test]
 fn a_project_has_a_bounded_share_of_the_connection_table_in_each_direction() {
-    let (city, mut tenants) = (City::new(1), two_projects());
-    let office = city.outsider("office", "10.77.0.99/24");
+    let (lab, mut tenants) = (Lab::new(1), two_projects());
+    let office = lab.outsider("office", "10.77.0.99/24");
     let leads_to = LeadsTo::Port(ipv4("10.0.0.11"));
     tenants.floating = vec![("a", Floating { address: ipv4("10.77.0.200"), uplink: 0, leads_to })];
     tenants.uplinks[0].reaches_servers = true;
     tenants.connections_max = Some(20);
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let listen = |peer: &Guest| peer.inside(|| TcpListener::bind("0.0.0.0:389")).expect("the port is free");
     let (outside, _inside) = (listen(&office), listen(&guests["a"]));
 
@@ -149,7 +149,7 @@ fn a_project_has_a_bounded_share_of_the_connection_table_in_each_direction() {
     assert_eq!(connections(&guests["b"], "10.77.0.99:389").len(), 20, "another project has its own share");
     assert_eq!(connections(&office, "10.77.0.200:389").len(), 20);
     // Counting is no change of the rules, and connections within the bound go on.
-    city.apply(&tenants);
+    lab.apply(&tenants);
     let (mut first, _) = outside.accept().expect("the guest connected");
     first.set_read_timeout(Some(SOON)).expect("a limit above zero");
     outbound[0].write_all(b".").and_then(|()| first.read_exact(&mut [0])).expect("it is still open");

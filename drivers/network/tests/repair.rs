@@ -1,9 +1,9 @@
 //! What others break is fixed, and what works is left alone.
 
-mod city;
+mod lab;
 
-use city::{
-    City, Pings,
+use lab::{
+    Lab, Pings,
     tenants::{Port, Tenants, ipv4, uplink},
     until,
 };
@@ -20,19 +20,19 @@ fn tenants() -> Tenants {
 
 #[test]
 fn what_somebody_else_changed_is_repaired_and_told() {
-    let (city, tenants) = (City::new(2), tenants());
-    let office = city.outsider("office", "10.77.0.99/24");
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    let (lab, tenants) = (Lab::new(2), tenants());
+    let office = lab.outsider("office", "10.77.0.99/24");
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let works = || {
         guests["b"].asks("10.0.0.11", 80).is_some()
             && guests["a"].asks("10.77.0.11", 443).is_none()
             && office.asks("10.77.0.200", 80).is_some()
     };
-    city.server(0).serve(443);
+    lab.server(0).serve(443);
     assert!(works());
     let pid = |of: &str| {
-        let path = city.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
+        let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
     let kill = |of| format!("kill -9 {}", pid(of));
@@ -52,16 +52,16 @@ fn what_somebody_else_changed_is_repaired_and_told() {
         (&kill("node"), "the resolver had ended"),
     ];
     for (command, told) in broken {
-        city.in_router(0, 1, command);
+        lab.in_router(0, 1, command);
         if let Some(pid) = command.strip_prefix("kill -9 ") {
             // A process that is still dying would be reported as one that does not answer.
             let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
             until("dnsmasq has ended", || stat().is_none_or(|stat| stat.contains(") Z ")));
         }
-        let repairs = city.apply_to(0, &tenants);
+        let repairs = lab.apply_to(0, &tenants);
         assert!(repairs.iter().any(|repair| repair == told), "{command}: {repairs:?}");
         until(&format!("all works after `{command}`"), works);
-        assert_eq!(city.apply_to(0, &tenants), Vec::<String>::new(), "{command}: once is enough");
+        assert_eq!(lab.apply_to(0, &tenants), Vec::<String>::new(), "{command}: once is enough");
     }
     let broken = [
         ("nft flush ruleset", "rules of the node were changed"),
@@ -71,8 +71,8 @@ fn what_somebody_else_changed_is_repaired_and_told() {
         ("ip link set scpr1 down", "link scpr1 was changed"),
     ];
     for (command, told) in broken {
-        city.on_server(0, command);
-        let repairs = city.apply_to(0, &tenants);
+        lab.on_server(0, command);
+        let repairs = lab.apply_to(0, &tenants);
         assert!(repairs.iter().any(|repair| repair == told), "{command}: {repairs:?}");
         until(&format!("all works after `{command}`"), works);
     }
@@ -80,18 +80,18 @@ fn what_somebody_else_changed_is_repaired_and_told() {
 
 #[test]
 fn a_new_process_takes_over_and_no_packet_is_lost() {
-    let (mut city, mut tenants) = (City::new(2), tenants());
-    let office = city.outsider("office", "10.77.0.99/24");
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    let (mut lab, mut tenants) = (Lab::new(2), tenants());
+    let office = lab.outsider("office", "10.77.0.99/24");
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let pings = [Pings::begin(&guests["a"], "10.0.0.12"), Pings::begin(&office, "10.77.0.200")];
     for _ in 0..5 {
-        city.nodes[0].restart();
-        city.apply(&tenants);
+        lab.nodes[0].restart();
+        lab.apply(&tenants);
         // Rules change in progress too.
         tenants.port_mut("a").rules.rotate_left(1);
         tenants.port_mut("a").groups.push(1);
-        city.apply(&tenants);
+        lab.apply(&tenants);
     }
     for pings in pings {
         let before = pings.answers();
@@ -102,40 +102,40 @@ fn a_new_process_takes_over_and_no_packet_is_lost() {
 
 #[test]
 fn a_dnsmasq_that_hangs_is_replaced() {
-    let (city, tenants) = (City::new(2), tenants());
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    let (lab, tenants) = (Lab::new(2), tenants());
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let pid = |of: &str| {
-        let path = city.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
+        let path = lab.servers.servers[0].path(&format!("/run/scp/network/dns/{of}/pid")).expect("is on");
         std::fs::read_to_string(path).expect("dnsmasq runs").trim().to_string()
     };
     for (of, reported) in [("1", "dnsmasq did not answer"), ("node", "the resolver did not answer")] {
         let hung = pid(of);
-        city.on_server(0, &format!("kill -STOP {hung}"));
+        lab.on_server(0, &format!("kill -STOP {hung}"));
         let started = scp_servers::now();
-        assert_eq!(city.apply_to(0, &tenants), [reported]);
+        assert_eq!(lab.apply_to(0, &tenants), [reported]);
         // The next run starts at most five seconds after the process stopped.
         assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());
         assert_ne!(pid(of), hung);
-        city.apply(&tenants);
+        lab.apply(&tenants);
     }
     assert!(guests["a"].dhcp().contains(&"ip=10.0.0.11".into()));
 }
 
 #[test]
 fn ordinary_creates_and_deletes_are_not_reported_as_repairs() {
-    let (city, full) = (City::new(2), tenants());
+    let (lab, full) = (Lab::new(2), tenants());
     let private = Tenants { floating: vec![], ..full.clone() };
     let mut elsewhere = full.clone();
     elsewhere.networks[0].router = 2;
     let none = Tenants::default();
     // Each call asserts that nothing was repaired.
     for tenants in [&full, &private, &full, &none, &full, &elsewhere, &none, &private] {
-        city.apply(tenants);
+        lab.apply(tenants);
     }
     // A router outlives its last port while the guest still has its tap.
-    let _guests = city.guests(&private);
+    let _guests = lab.guests(&private);
     for tenants in [&full, &none, &full] {
-        city.apply(tenants);
+        lab.apply(tenants);
     }
 }

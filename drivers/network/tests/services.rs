@@ -1,14 +1,14 @@
 //! Tests of a router's services for guests: DHCP, DNS and outbound access.
 
-mod city;
+mod lab;
 
 use std::{
     net::{Ipv6Addr, SocketAddrV6, UdpSocket},
     time::Duration,
 };
 
-use city::{
-    City, Guest,
+use lab::{
+    Guest, Lab,
     tenants::{Port, Tenants},
     until,
 };
@@ -48,11 +48,11 @@ fn dhcp6(guest: &Guest, mac: [u8; 6]) -> Option<Ipv6Addr> {
 
 #[test]
 fn a_guest_gets_its_addresses_its_name_and_the_width_of_its_network() {
-    let (city, mut tenants) = (City::new(2), tenants());
-    city.apply(&tenants);
+    let (lab, mut tenants) = (Lab::new(2), tenants());
+    lab.apply(&tenants);
     let ports = tenants.ports.clone();
     for (port, address, last) in [(&ports[0], "10.0.0.11", 0xb), (&ports[1], "10.0.0.12", 0xc)] {
-        let guest = city.guest(port);
+        let guest = lab.guest(port);
         let told = guest.dhcp();
         for line in [
             format!("ip={address}"),
@@ -74,23 +74,23 @@ fn a_guest_gets_its_addresses_its_name_and_the_width_of_its_network() {
     // An address that goes from one port to another is the other's at once.
     tenants.ports[0].number = 13;
     tenants.ports.push(Port::new("new", 0, 101, 11));
-    city.apply(&tenants);
-    let told = city.guest(tenants.port("new")).dhcp();
+    lab.apply(&tenants);
+    let told = lab.guest(tenants.port("new")).dhcp();
     assert!(told.contains(&"ip=10.0.0.11".into()), "{told:#?}");
     // Also if no port had it in between.
     tenants.ports.pop();
-    city.apply(&tenants);
+    lab.apply(&tenants);
     tenants.ports.push(Port::new("later", 0, 101, 11));
-    city.apply(&tenants);
-    let lease = city.guest(tenants.port("later")).dhcp();
+    lab.apply(&tenants);
+    let lease = lab.guest(tenants.port("later")).dhcp();
     assert!(lease.contains(&"ip=10.0.0.11".into()), "{lease:#?}");
 }
 
 #[test]
 fn names_are_found_with_and_without_their_domain_and_backwards() {
-    let (mut city, tenants) = (City::new(2), tenants());
+    let (mut lab, tenants) = (Lab::new(2), tenants());
     // The server's own resolver is on a loopback address, as systemd's is.
-    let server = &mut city.servers.servers[0];
+    let server = &mut lab.servers.servers[0];
     let own = server.disks().join("resolv.conf");
     std::fs::write(&own, "nameserver 127.0.0.53\n").expect("is written");
     run(server.command("mount").expect("is on").arg("--bind").arg(&own).arg("/etc/resolv.conf"))
@@ -99,8 +99,8 @@ fn names_are_found_with_and_without_their_domain_and_backwards() {
     let words = "--keep-in-foreground --no-resolv --no-hosts --bind-interfaces --listen-address=127.0.0.53 \
                  --address=/example.org/203.0.113.7 --conf-file=/dev/null --pid-file=";
     server.spawn("resolver", resolver.args(words.split_whitespace())).expect("starts");
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let asks = |name: &str, answer: &str| {
         let said = || guests["web"].says(&format!("busybox nslookup {name} 10.0.0.1"));
         until(&format!("{name} is {answer}; {}", said()), || said().contains(answer));

@@ -1,6 +1,6 @@
 //! Tests that the kernel's rules pass exactly what the model allows, with random groups and rules and real packets.
 
-mod city;
+mod lab;
 
 use std::{
     cell::Cell,
@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use city::{
-    City, Guest,
+use lab::{
+    Guest, Lab,
     tenants::{Network, Port, Tenants, group, range},
 };
 use proptest::{
@@ -108,7 +108,7 @@ fn last() -> [Rule; 2] {
 fn sockets(guest: &Guest) -> Sockets {
     let socket = |port: u16| {
         let socket = guest.inside(|| UdpSocket::bind(("::", port)).expect("the port is free"));
-        socket.set_read_timeout(Some(city::SOON)).expect("a limit above zero");
+        socket.set_read_timeout(Some(lab::SOON)).expect("a limit above zero");
         socket.set_nonblocking(port != LAST).expect("a socket may wait or not");
         (port, socket)
     };
@@ -117,7 +117,7 @@ fn sockets(guest: &Guest) -> Sockets {
 
 #[test]
 fn random_rules_let_through_exactly_what_the_model_allows() {
-    let city = City::new(2);
+    let lab = Lab::new(2);
     let ports = [("a", 0, 101, 11), ("b", 0, 101, 12), ("c", 0, 102, 13), ("d", 1, 101, 14)];
     let tenants = Tenants {
         networks: vec![
@@ -127,8 +127,8 @@ fn random_rules_let_through_exactly_what_the_model_allows() {
         ports: ports.map(|(name, node, network, number)| Port::new(name, node, network, number)).into(),
         ..Tenants::default()
     };
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     let sockets: BTreeMap<_, _> = guests.iter().map(|(name, guest)| (*name, sockets(guest))).collect();
     let mut runner = TestRunner::new(Config {
         cases: CASES,
@@ -143,7 +143,7 @@ fn random_rules_let_through_exactly_what_the_model_allows() {
             port.rules = rules.into_iter().chain(last()).collect();
             port.groups = groups;
         }
-        city.apply(&tenants);
+        lab.apply(&tenants);
         for family in [0, 1] {
             let found = std::thread::scope(|scope| {
                 let tries = PAIRS.map(|(from, to)| {

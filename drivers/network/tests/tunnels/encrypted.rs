@@ -6,33 +6,33 @@ use scp_model::network::tunnel::TunnelEncryption::{Off, On};
 use scp_network::OvsOptions;
 
 use crate::{
-    city::{City, Guest, until},
+    lab::{Guest, Lab, until},
     traffic::{apply, apply_order, capture, delivers, has_secret, order, report, tenants, transfer},
 };
 
 /// Whether the switch sees what the guests exchange, once they can.
-fn is_readable(city: &City, a: &Guest, b: &Guest) -> bool {
+fn is_readable(lab: &Lab, a: &Guest, b: &Guest) -> bool {
     let works = || delivers(a, b, "10.0.0.12") && delivers(b, a, "10.0.0.11");
-    has_secret(&capture(&city.switch(), || until("the guests reach each other", works)))
+    has_secret(&capture(&lab.switch(), || until("the guests reach each other", works)))
 }
 
 #[test]
 fn the_underlay_shows_no_tenant_bytes_while_encryption_is_on() {
-    let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
-    city.start_ovs(0);
-    city.select_ovs(0, Some(OvsOptions::default()));
+    let (mut lab, tenants) = (Lab::new(2), tenants(&[0, 1]));
+    lab.start_ovs(0);
+    lab.select_ovs(0, Some(OvsOptions::default()));
     for node in [0, 1] {
-        city.on_server(node, "sysctl -w net.ipv4.conf.all.rp_filter=1");
+        lab.on_server(node, "sysctl -w net.ipv4.conf.all.rp_filter=1");
     }
-    apply(&city, &tenants, Off);
-    let guests = city.guests(&tenants);
+    apply(&lab, &tenants, Off);
+    let guests = lab.guests(&tenants);
     let (a, b) = (&guests["a"], &guests["b"]);
-    assert!(is_readable(&city, a, b));
+    assert!(is_readable(&lab, a, b));
 
-    assert_eq!(apply(&city, &tenants, On), "");
-    assert!(!is_readable(&city, a, b));
+    assert_eq!(apply(&lab, &tenants, On), "");
+    assert!(!is_readable(&lab, a, b));
     // These guests still have an MTU of 1450.
-    let frames = capture(&city.switch(), || transfer(a, b, "10.0.0.12"));
+    let frames = capture(&lab.switch(), || transfer(a, b, "10.0.0.12"));
     assert!(frames.len() > 2_000_000 && !has_secret(&frames), "{} bytes", frames.len());
     for (from, to, address) in [(a, b, "10.0.0.12:88"), (b, a, "10.0.0.11:88")] {
         let receiver = to.datagrams(88);
@@ -41,88 +41,84 @@ fn the_underlay_shows_no_tenant_bytes_while_encryption_is_on() {
     }
     until("DHCP announces the new MTU", || a.dhcp().contains(&"mtu=1390".to_owned()));
 
-    assert_eq!(apply(&city, &tenants, Off), "");
-    assert!(is_readable(&city, a, b));
-    assert!(!city.ip(1, "link").contains("scpwg") && !city.ip(1, "rule").contains("4789"));
+    assert_eq!(apply(&lab, &tenants, Off), "");
+    assert!(is_readable(&lab, a, b));
+    assert!(!lab.ip(1, "link").contains("scpwg") && !lab.ip(1, "rule").contains("4789"));
     until("DHCP announces the old MTU", || b.dhcp().contains(&"mtu=1450".to_owned()));
 }
 
 #[test]
 fn damage_to_wireguard_never_leads_to_clear_text_and_is_repaired() {
-    let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
-    apply(&city, &tenants, Off);
-    let guests = city.guests(&tenants);
+    let (mut lab, tenants) = (Lab::new(2), tenants(&[0, 1]));
+    apply(&lab, &tenants, Off);
+    let guests = lab.guests(&tenants);
     let (a, b) = (&guests["a"], &guests["b"]);
-    assert!(is_readable(&city, a, b));
-    apply_order(&city, 0, order(&city, 0, &tenants, On)).expect("it is applied");
+    assert!(is_readable(&lab, a, b));
+    apply_order(&lab, 0, order(&lab, 0, &tenants, On)).expect("it is applied");
     assert!(!delivers(b, a, "10.0.0.11"), "clear text from a member is refused");
-    apply(&city, &tenants, On);
+    apply(&lab, &tenants, On);
 
     for damage in
         ["ip rule del pref 520", "ip link del scpwg", "ip route flush table 52999", "nft flush ruleset"]
     {
-        city.on_server(0, damage);
-        let frames = capture(&city.switch(), || _ = delivers(a, b, "10.0.0.12"));
+        lab.on_server(0, damage);
+        let frames = capture(&lab.switch(), || _ = delivers(a, b, "10.0.0.12"));
         assert!(!has_secret(&frames), "{damage}");
-        assert!(apply(&city, &tenants, On).contains("changed"), "{damage}");
-        assert!(!is_readable(&city, a, b), "{damage}");
+        assert!(apply(&lab, &tenants, On).contains("changed"), "{damage}");
+        assert!(!is_readable(&lab, a, b), "{damage}");
     }
 
-    let key = |city: &City| report(city, 0).and_then(|it| it.key).expect("it has a key");
-    let first = key(&city);
-    city.nodes[0].restart();
-    assert_eq!(
-        (apply(&city, &tenants, On), key(&city)),
-        (String::new(), first),
-        "a new driver keeps the key"
-    );
-    assert_eq!(city.on_server(0, "stat -c %a /run/scp/network/wireguard.key"), "600\n");
-    city.on_server(0, "rm /run/scp/network/wireguard.key");
-    assert_eq!(apply(&city, &tenants, On), "");
-    assert!(key(&city) != first && !is_readable(&city, a, b), "a deleted key is replaced");
+    let key = |lab: &Lab| report(lab, 0).and_then(|it| it.key).expect("it has a key");
+    let first = key(&lab);
+    lab.nodes[0].restart();
+    assert_eq!((apply(&lab, &tenants, On), key(&lab)), (String::new(), first), "a new driver keeps the key");
+    assert_eq!(lab.on_server(0, "stat -c %a /run/scp/network/wireguard.key"), "600\n");
+    lab.on_server(0, "rm /run/scp/network/wireguard.key");
+    assert_eq!(apply(&lab, &tenants, On), "");
+    assert!(key(&lab) != first && !is_readable(&lab, a, b), "a deleted key is replaced");
 }
 
 #[test]
 fn tunnels_between_ipv6_servers_are_encrypted_too() {
-    let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
+    let (mut lab, tenants) = (Lab::new(2), tenants(&[0, 1]));
     for node in [0, 1] {
         let address = format!("fd77::{}", node + 1);
-        city.ip(node, &format!("address add {address}/64 dev eth0 nodad"));
-        city.nodes[node].move_to(address.parse().expect("an address"));
+        lab.ip(node, &format!("address add {address}/64 dev eth0 nodad"));
+        lab.nodes[node].move_to(address.parse().expect("an address"));
     }
-    city.start_ovs(0);
-    city.select_ovs(0, Some(OvsOptions::default()));
-    apply(&city, &tenants, Off);
-    let guests = city.guests(&tenants);
+    lab.start_ovs(0);
+    lab.select_ovs(0, Some(OvsOptions::default()));
+    apply(&lab, &tenants, Off);
+    let guests = lab.guests(&tenants);
     let (a, b) = (&guests["a"], &guests["b"]);
-    assert!(is_readable(&city, a, b));
-    apply(&city, &tenants, On);
-    assert!(!is_readable(&city, a, b));
+    assert!(is_readable(&lab, a, b));
+    apply(&lab, &tenants, On);
+    assert!(!is_readable(&lab, a, b));
     transfer(a, b, "10.0.0.12");
     until("DHCP announces the new MTU", || a.dhcp().contains(&"mtu=1350".to_owned()));
 }
 
 #[test]
 fn a_node_without_wireguard_sends_no_tenant_bytes_in_an_encrypted_city() {
-    let (mut city, tenants) = (City::new(2), tenants(&[0, 1, 1]));
-    city.start_ovs(0);
-    city.select_ovs(0, Some(OvsOptions::default()));
+    let (mut lab, tenants) = (Lab::new(2), tenants(&[0, 1, 1]));
+    lab.start_ovs(0);
+    lab.select_ovs(0, Some(OvsOptions::default()));
     for node in [0, 1].into_iter().filter(|_| Path::new("/usr/bin/wg").exists()) {
-        city.on_server(node, "mount --bind /bin/false /usr/bin/wg");
+        lab.on_server(node, "mount --bind /bin/false /usr/bin/wg");
     }
-    apply(&city, &tenants, Off);
-    let guests = city.guests(&tenants);
+    apply(&lab, &tenants, Off);
+    let guests = lab.guests(&tenants);
     let (a, b) = (&guests["a"], &guests["b"]);
-    assert!(is_readable(&city, a, b));
+    assert!(is_readable(&lab, a, b));
 
-    apply(&city, &tenants, On);
+    apply(&lab, &tenants, On);
     let is_cut = || assert!(!delivers(a, b, "10.0.0.12") && !delivers(b, a, "10.0.0.11"));
-    assert!(!has_secret(&capture(&city.switch(), is_cut)));
+    assert!(!has_secret(&capture(&lab.switch(), is_cut)));
     assert!(delivers(b, &guests["c"], "10.0.0.13"), "guests of one server still reach each other");
     for node in [0, 1] {
-        let report = report(&city, node).expect("it has a desired state");
+        let report = report(&lab, node).expect("it has a desired state");
         assert_eq!((report.key, report.blocks_clear_text), (None, true));
     }
-    apply(&city, &tenants, Off);
-    assert!(is_readable(&city, a, b));
+    apply(&lab, &tenants, Off);
+    assert!(is_readable(&lab, a, b));
 }

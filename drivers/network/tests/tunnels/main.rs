@@ -2,16 +2,16 @@
 //!
 //! `cargo xtask test tunnels` runs these tests, and the ignored ones, on a kernel that has WireGuard, Open vSwitch and 802.1Q.
 
-#[path = "../city/mod.rs"]
-mod city;
 mod encrypted;
+#[path = "../lab/mod.rs"]
+mod lab;
 mod ovs;
 mod traffic;
 mod vlan;
 
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 
-use city::City;
+use lab::Lab;
 use scp_model::network::{node::NetNumber, tunnel::TunnelEncryption};
 use scp_network::{
     Ovs, OvsOptions,
@@ -25,7 +25,7 @@ const LINK: &str = "vx101";
 
 /// One server's end of the tunnel, with the address 10.9.0.N and the hardware address 02:00:00:00:00:0N.
 struct End<'a> {
-    city: &'a City,
+    lab: &'a Lab,
     node: usize,
     layer: Arc<dyn TunnelLayer>,
 }
@@ -35,28 +35,28 @@ fn mac(node: usize) -> String {
 }
 
 impl<'a> End<'a> {
-    fn new(city: &'a City, node: usize, layer: Arc<dyn TunnelLayer>) -> Self {
-        city.on_server(node, &format!("ip netns add {}", router_namespace(ROUTER)));
-        let members = city.nodes.iter().map(|it| it.address).collect();
+    fn new(lab: &'a Lab, node: usize, layer: Arc<dyn TunnelLayer>) -> Self {
+        lab.on_server(node, &format!("ip netns add {}", router_namespace(ROUTER)));
+        let members = lab.nodes.iter().map(|it| it.address).collect();
         let (underlay, prepared) = (Underlay { members, encryption: TunnelEncryption::Off }, layer.clone());
-        city.nodes[node].run(move |_| async move { prepared.prepare(&underlay).expect("it is prepared") });
-        Self { city, node, layer }
+        lab.nodes[node].run(move |_| async move { prepared.prepare(&underlay).expect("it is prepared") });
+        Self { lab, node, layer }
     }
 
     fn in_router<T: Send + 'static>(&self, work: impl FnOnce(&dyn TunnelLayer) -> T + Send + 'static) -> T {
         let layer = self.layer.clone();
-        self.city.nodes[self.node].run(move |_| async move {
+        self.lab.nodes[self.node].run(move |_| async move {
             let namespace = Namespace::open(&router_namespace(ROUTER)).expect("it was added");
             namespace.run(|| work(&*layer)).expect("root may enter")
         })
     }
 
     fn create(&self, id: u32) -> Tunnels {
-        let node = &self.city.nodes[self.node];
+        let node = &self.lab.nodes[self.node];
         let tunnels = Tunnels::from([(LINK.into(), Tunnel { router: ROUTER, id, local: node.address })]);
         let (layer, ordered) = (self.layer.clone(), tunnels.clone());
         node.run(move |_| async move { layer.create(&ordered).expect("the link is created") });
-        let ip = |words: String| self.city.in_router(self.node, ROUTER.0, &format!("ip {words}"));
+        let ip = |words: String| self.lab.in_router(self.node, ROUTER.0, &format!("ip {words}"));
         ip(format!("link set dev {LINK} address {} up", mac(self.node)));
         ip(format!("address add 10.9.0.{}/24 dev {LINK}", self.node + 1));
         ip(format!("neigh replace 10.9.0.9 dev {LINK} lladdr {} nud permanent", mac(8)));
@@ -68,23 +68,21 @@ impl<'a> End<'a> {
         for words in
             [format!("link set dev {LINK} address {}", mac(8)), format!("address add 10.9.0.9/24 dev {LINK}")]
         {
-            self.city.in_router(self.node, ROUTER.0, &format!("ip {words}"));
+            self.lab.in_router(self.node, ROUTER.0, &format!("ip {words}"));
         }
         self.in_router(|_| UdpSocket::bind("10.9.0.9:7").expect("the address is here"))
     }
 
     /// Sends frames for that host to a server, or to none.
     fn forward(&self, to: Option<usize>) -> Destinations {
-        let to = to.map(|node| (Remote { link: LINK.into(), mac: mac(8) }, self.city.nodes[node].address));
+        let to = to.map(|node| (Remote { link: LINK.into(), mac: mac(8) }, self.lab.nodes[node].address));
         self.set_destinations(to.into_iter().collect())
     }
 
     /// Sends frames without a destination of their own to these servers.
     fn flood(&self, to: &[usize]) -> Destinations {
         let remote = Remote { link: LINK.into(), mac: FLOOD.into() };
-        self.set_destinations(
-            to.iter().map(|node| (remote.clone(), self.city.nodes[*node].address)).collect(),
-        )
+        self.set_destinations(to.iter().map(|node| (remote.clone(), self.lab.nodes[*node].address)).collect())
     }
 
     fn set_destinations(&self, wanted: Destinations) -> Destinations {
@@ -113,9 +111,9 @@ impl<'a> End<'a> {
     }
 }
 
-fn suite(city: &City, layer: Arc<dyn TunnelLayer>) {
-    let tested = End::new(city, 0, layer);
-    let peers = [1, 2].map(|node| End::new(city, node, Arc::new(Vxlan)));
+fn suite(lab: &Lab, layer: Arc<dyn TunnelLayer>) {
+    let tested = End::new(lab, 0, layer);
+    let peers = [1, 2].map(|node| End::new(lab, node, Arc::new(Vxlan)));
     let [first, second] = peers.each_ref().map(|peer| {
         peer.create(101);
         peer.listen()
@@ -161,12 +159,12 @@ fn suite(city: &City, layer: Arc<dyn TunnelLayer>) {
 
 #[test]
 fn vxlan_passes_the_tunnel_suite() {
-    suite(&City::new(3), Arc::new(Vxlan));
+    suite(&Lab::new(3), Arc::new(Vxlan));
 }
 
 #[test]
 fn ovs_passes_the_tunnel_suite() {
-    let city = City::new(3);
-    city.start_ovs(0);
-    suite(&city, Arc::new(Ovs::new(city.nodes[0].address, OvsOptions::default())));
+    let lab = Lab::new(3);
+    lab.start_ovs(0);
+    suite(&lab, Arc::new(Ovs::new(lab.nodes[0].address, OvsOptions::default())));
 }

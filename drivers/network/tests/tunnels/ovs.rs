@@ -6,20 +6,20 @@ use scp_model::network::tunnel::TunnelEncryption::Off;
 use scp_network::OvsOptions;
 
 use crate::{
-    city::{City, Guest, tenants::Tenants, until},
+    lab::{Guest, Lab, tenants::Tenants, until},
     traffic::{SECRET, apply, apply_order, capture, delivers, has_secret, order, tenants, transfer},
 };
 
 type Guests = BTreeMap<&'static str, Guest>;
 
-fn start() -> (City, Tenants, Guests) {
-    let (mut city, tenants) = (City::new(2), tenants(&[0, 1]));
-    city.start_ovs(0);
-    city.select_ovs(0, Some(OvsOptions::default()));
-    city.apply(&tenants);
-    let guests = city.guests(&tenants);
+fn start() -> (Lab, Tenants, Guests) {
+    let (mut lab, tenants) = (Lab::new(2), tenants(&[0, 1]));
+    lab.start_ovs(0);
+    lab.select_ovs(0, Some(OvsOptions::default()));
+    lab.apply(&tenants);
+    let guests = lab.guests(&tenants);
     until("the guests reach each other", || works(&guests));
-    (city, tenants, guests)
+    (lab, tenants, guests)
 }
 
 fn works(guests: &Guests) -> bool {
@@ -28,62 +28,62 @@ fn works(guests: &Guests) -> bool {
 
 #[test]
 fn ovs_works_with_kernel_vxlan_and_repairs_its_flows_after_a_restart() {
-    let (mut city, tenants, guests) = start();
+    let (mut lab, tenants, guests) = start();
     transfer(&guests["a"], &guests["b"], "10.0.0.12");
-    city.nodes[0].restart();
-    assert_eq!([(); 2].map(|()| apply(&city, &tenants, Off)), ["", ""], "a new driver adopts the bridge");
+    lab.nodes[0].restart();
+    assert_eq!([(); 2].map(|()| apply(&lab, &tenants, Off)), ["", ""], "a new driver adopts the bridge");
 
-    city.crash_ovs(0);
+    lab.crash_ovs(0);
     until("the flows are lost", || !works(&guests));
-    assert!(apply(&city, &tenants, Off).contains("Open vSwitch had restarted"));
+    assert!(apply(&lab, &tenants, Off).contains("Open vSwitch had restarted"));
     until("the flows are back", || works(&guests));
 
     for (damage, repair) in [
         ("ovs-vsctl del-br scp-tunnels", "bridge scp-tunnels"),
         ("ip link del scpt101", "link vx101 was gone"),
     ] {
-        city.on_server(0, damage);
-        let repairs = apply(&city, &tenants, Off);
+        lab.on_server(0, damage);
+        let repairs = apply(&lab, &tenants, Off);
         assert!(repairs.contains(repair), "{damage}: {repairs}");
         until(damage, || works(&guests));
     }
-    assert_eq!(apply(&city, &tenants, Off), "");
+    assert_eq!(apply(&lab, &tenants, Off), "");
 }
 
 #[test]
 fn a_round_waits_only_once_for_a_hung_ovs() {
-    let (city, tenants, guests) = start();
-    let pid = city.on_server(0, "cat /run/openvswitch/ovs-vswitchd.pid");
-    city.on_server(0, &format!("kill -STOP {}", pid.trim()));
+    let (lab, tenants, guests) = start();
+    let pid = lab.on_server(0, "cat /run/openvswitch/ovs-vswitchd.pid");
+    lab.on_server(0, &format!("kill -STOP {}", pid.trim()));
     let started = scp_servers::now();
-    let outcome = apply_order(&city, 0, order(&city, 0, &tenants, Off));
+    let outcome = apply_order(&lab, 0, order(&lab, 0, &tenants, Off));
     let waited = started.elapsed();
-    city.on_server(0, &format!("kill -CONT {}", pid.trim()));
+    lab.on_server(0, &format!("kill -CONT {}", pid.trim()));
     assert!(outcome.expect_err("it hangs").contains("lacks an Open vSwitch that runs and answers"));
     assert!(waited < Duration::from_secs(30), "{waited:?}");
-    apply(&city, &tenants, Off);
+    apply(&lab, &tenants, Off);
     until("traffic passes again", || works(&guests));
 }
 
 #[test]
 fn a_server_changes_its_back_end_under_running_guests() {
-    let (mut city, tenants, guests) = start();
-    city.select_ovs(0, None);
-    apply(&city, &tenants, Off);
-    assert!(!city.on_server(0, "ovs-vsctl list-br").contains("scp-tunnels"));
+    let (mut lab, tenants, guests) = start();
+    lab.select_ovs(0, None);
+    apply(&lab, &tenants, Off);
+    assert!(!lab.on_server(0, "ovs-vsctl list-br").contains("scp-tunnels"));
     until("the kernel carries the traffic", || works(&guests));
 
-    city.select_ovs(0, Some(OvsOptions::default()));
+    lab.select_ovs(0, Some(OvsOptions::default()));
     // The first round fails while the kernel's devices hold the UDP port.
-    until("Open vSwitch takes over", || apply_order(&city, 0, order(&city, 0, &tenants, Off)).is_ok());
-    assert_eq!(city.in_router(0, 1, "ip link show type vxlan"), "");
+    until("Open vSwitch takes over", || apply_order(&lab, 0, order(&lab, 0, &tenants, Off)).is_ok());
+    assert_eq!(lab.in_router(0, 1, "ip link show type vxlan"), "");
     until("Open vSwitch carries the traffic", || works(&guests));
 }
 
 #[test]
 fn ovs_accepts_vxlan_from_members_only() {
-    let (city, tenants, guests) = start();
-    let stranger = city.outsider("stranger", "10.77.0.99/24");
+    let (lab, tenants, guests) = start();
+    let stranger = lab.outsider("stranger", "10.77.0.99/24");
     for words in [
         "link add vx type vxlan id 101 remote 10.77.0.11 dstport 4789",
         "address add 10.0.0.99/24 dev vx",
@@ -93,27 +93,27 @@ fn ovs_accepts_vxlan_from_members_only() {
         stranger.ip(words);
     }
     assert!(!delivers(&stranger, &guests["a"], "10.0.0.11"));
-    let mut joined = order(&city, 0, &tenants, Off);
+    let mut joined = order(&lab, 0, &tenants, Off);
     joined.members.insert([10, 77, 0, 99].into());
-    assert_eq!(apply_order(&city, 0, joined).as_deref(), Ok(""));
+    assert_eq!(apply_order(&lab, 0, joined).as_deref(), Ok(""));
     until("a member is accepted", || delivers(&stranger, &guests["a"], "10.0.0.11"));
 }
 
 #[test]
 fn ovs_mirrors_and_samples_tunnel_traffic_as_configured() {
-    let (mut city, tenants, guests) = start();
-    let (probe, collector) = (city.cable(0, "eth2", "probe", "192.0.2.9/24"), city.server(0).datagrams(0));
+    let (mut lab, tenants, guests) = start();
+    let (probe, collector) = (lab.cable(0, "eth2", "probe", "192.0.2.9/24"), lab.server(0).datagrams(0));
     let is_mirrored = || has_secret(&capture(&probe, || until("traffic passes", || works(&guests))));
     let sflow = Some(([127, 0, 0, 1], collector.local_addr().expect("it is bound").port()).into());
 
-    city.ip(0, "address add 192.0.2.1/24 dev eth2");
-    city.select_ovs(0, Some(OvsOptions { mirror: Some("eth2".into()), sflow }));
-    let refusal = apply_order(&city, 0, order(&city, 0, &tenants, Off)).expect_err("the interface is in use");
+    lab.ip(0, "address add 192.0.2.1/24 dev eth2");
+    lab.select_ovs(0, Some(OvsOptions { mirror: Some("eth2".into()), sflow }));
+    let refusal = apply_order(&lab, 0, order(&lab, 0, &tenants, Off)).expect_err("the interface is in use");
     assert!(refusal.contains("nothing is mirrored to interface eth2: it has an address"), "{refusal}");
     assert!(!is_mirrored() && probe.pings("192.0.2.1"));
 
-    city.ip(0, "address del 192.0.2.1/24 dev eth2");
-    assert_eq!(apply(&city, &tenants, Off), "");
+    lab.ip(0, "address del 192.0.2.1/24 dev eth2");
+    assert_eq!(apply(&lab, &tenants, Off), "");
     until("the probe gets a copy", is_mirrored);
     let (sender, _receiver) = (guests["a"].datagrams(0), guests["b"].datagrams(7));
     collector.set_read_timeout(Some(Duration::from_millis(200))).expect("above zero");
@@ -124,8 +124,8 @@ fn ovs_mirrors_and_samples_tunnel_traffic_as_configured() {
         collector.recv(&mut datagram).is_ok() && datagram.starts_with(&[0, 0, 0, 5]) && has_secret(&datagram)
     });
 
-    city.select_ovs(0, Some(OvsOptions::default()));
-    apply(&city, &tenants, Off);
+    lab.select_ovs(0, Some(OvsOptions::default()));
+    apply(&lab, &tenants, Off);
     until("the copies end", || !is_mirrored());
-    assert_eq!(city.on_server(0, "ovs-vsctl list sflow"), "");
+    assert_eq!(lab.on_server(0, "ovs-vsctl list sflow"), "");
 }

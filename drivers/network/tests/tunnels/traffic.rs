@@ -11,8 +11,8 @@ use scp_model::network::{
     tunnel::{NodeTunnels, TunnelEncryption},
 };
 
-use crate::city::{
-    City, Guest, exchange,
+use crate::lab::{
+    Guest, Lab, exchange,
     tenants::{Port, Tenants},
 };
 
@@ -27,29 +27,29 @@ pub fn tenants(nodes: &[usize]) -> Tenants {
 }
 
 /// What a node would report; none before its first desired state.
-pub fn report(city: &City, node: usize) -> Option<NodeTunnels> {
-    city.nodes[node].run(|networks| async move { networks.tunnels().await }).expect("the driver runs").report
+pub fn report(lab: &Lab, node: usize) -> Option<NodeTunnels> {
+    lab.nodes[node].run(|networks| async move { networks.tunnels().await }).expect("the driver runs").report
 }
 
 /// A node's desired state, with the keys that the others report.
-pub fn order(city: &City, node: usize, tenants: &Tenants, encryption: TunnelEncryption) -> NodeNetwork {
-    let servers: Vec<IpAddr> = city.nodes.iter().map(|it| it.address).collect();
+pub fn order(lab: &Lab, node: usize, tenants: &Tenants, encryption: TunnelEncryption) -> NodeNetwork {
+    let servers: Vec<IpAddr> = lab.nodes.iter().map(|it| it.address).collect();
     let others = (0..servers.len()).filter(|other| *other != node);
-    let keys = others.filter_map(|other| Some((servers[other], report(city, other)?.key?)));
+    let keys = others.filter_map(|other| Some((servers[other], report(lab, other)?.key?)));
     NodeNetwork { encryption, keys: keys.collect(), ..tenants.order(node, &servers) }
 }
 
 /// Returns the repairs, or the error.
-pub fn apply_order(city: &City, node: usize, order: NodeNetwork) -> Result<String, String> {
-    let done = city.nodes[node].run(move |networks| async move { networks.apply(&order).await });
+pub fn apply_order(lab: &Lab, node: usize, order: NodeNetwork) -> Result<String, String> {
+    let done = lab.nodes[node].run(move |networks| async move { networks.apply(&order).await });
     let repairs = done.map_err(|error| error.to_string())?;
     Ok(repairs.into_iter().map(|repair| repair.what).collect::<Vec<_>>().join("; "))
 }
 
 /// Gives every node its desired state, and returns the repairs.
-pub fn apply(city: &City, tenants: &Tenants, encryption: TunnelEncryption) -> String {
-    let each = |node| apply_order(city, node, order(city, node, tenants, encryption)).expect("it is applied");
-    (0..city.nodes.len()).map(each).collect()
+pub fn apply(lab: &Lab, tenants: &Tenants, encryption: TunnelEncryption) -> String {
+    let each = |node| apply_order(lab, node, order(lab, node, tenants, encryption)).expect("it is applied");
+    (0..lab.nodes.len()).map(each).collect()
 }
 
 /// Whether [`SECRET`] arrives, in one of three datagrams.

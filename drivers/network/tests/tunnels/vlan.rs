@@ -3,8 +3,8 @@
 use scp_model::network::node::{Floating, LeadsTo, Uplink};
 
 use crate::{
-    city::{
-        City, is_served,
+    lab::{
+        Lab, is_served,
         tenants::{Network, Port, Tenants, ipv4, uplink},
     },
     traffic::transfer,
@@ -12,11 +12,11 @@ use crate::{
 
 #[test]
 fn bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other() {
-    let city = City::new(2);
-    let desk = city.outsider("desk", "10.77.0.99/24");
+    let lab = Lab::new(2);
+    let desk = lab.outsider("desk", "10.77.0.99/24");
     desk.ip("link add link eth0 name office up type vlan id 20");
     desk.ip("address add 192.168.8.99/24 dev office");
-    let untagged = city.outsider("untagged", "192.168.8.98/24");
+    let untagged = lab.outsider("untagged", "192.168.8.98/24");
     let shop_ip =
         Floating { address: ipv4("192.168.8.200"), uplink: 0, leads_to: LeadsTo::Port(ipv4("10.0.0.5")) };
     let tenants = Tenants {
@@ -34,16 +34,16 @@ fn bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other() {
         floating: vec![("shop", shop_ip)],
         ..Tenants::default()
     };
-    city.apply(&tenants);
+    lab.apply(&tenants);
     let [files, mail] = ["files", "mail"].map(|name| {
         let port = tenants.port(name);
-        let guest = city.guest(port);
+        let guest = lab.guest(port);
         guest.ip("link set eth0 mtu 1500");
         guest.ip(&format!("address add 192.168.8.{}/24 dev eth0", port.number));
         guest.serve(80);
         guest
     });
-    let shop = city.guest(tenants.port("shop"));
+    let shop = lab.guest(tenants.port("shop"));
     shop.configure(&tenants);
     shop.serve(80);
     for client in [&desk, &mail] {
@@ -55,11 +55,11 @@ fn bridged_guests_and_floating_ips_are_on_their_vlan_and_on_no_other() {
     transfer(&desk, &files, "192.168.8.20");
     assert!(!untagged.pings("192.168.8.20") && !files.pings("192.168.8.98"));
     assert!(!files.says("ip neigh show 192.168.8.98").contains("lladdr"));
-    city.apply(&tenants);
+    lab.apply(&tenants);
 
     let port = tenants.port("mail").id();
-    city.nodes[1].run(move |networks| async move { networks.remove_tap(port).await.expect("it goes") });
-    city.apply_to(1, &Tenants::default());
-    let links = city.ip(1, "link");
+    lab.nodes[1].run(move |networks| async move { networks.remove_tap(port).await.expect("it goes") });
+    lab.apply_to(1, &Tenants::default());
+    let links = lab.ip(1, "link");
     assert!(!links.contains("scpv") && !links.contains("PROMISC"), "{links}");
 }

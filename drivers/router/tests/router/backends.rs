@@ -10,7 +10,7 @@ use scp_model::{
 use scp_router::Health;
 use tokio::time::Instant;
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 async fn backends_of_some_requests() -> BTreeSet<String> {
     let mut seen = BTreeSet::new();
@@ -20,18 +20,18 @@ async fn backends_of_some_requests() -> BTreeSet<String> {
     seen
 }
 
-async fn wait_for_health(world: &World, backend: &str, health: Health) {
-    let holds = async || world.near.stats().await.backends[backend].health == health;
+async fn wait_for_health(rig: &Rig, backend: &str, health: Health) {
+    let holds = async || rig.near.stats().await.backends[backend].health == health;
     until(&format!("{backend} is {health:?}"), holds).await;
 }
 
 #[tokio::test]
 async fn the_least_busy_backend_is_chosen_unless_a_cookie_names_one() {
-    let world = World::new();
+    let rig = Rig::new();
     let origins = ["a", "b"].map(Origin::start);
-    let mut routing = routing(["a", "b"].map(|it| world.near.backend(it)));
+    let mut routing = routing(["a", "b"].map(|it| rig.near.backend(it)));
     pool(&mut routing).is_sticky = true;
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     assert_eq!(backends_of_some_requests().await.len(), 2);
 
     let first = Client::https(&routing.certificates[0].chain).await.get("/").await;
@@ -46,7 +46,7 @@ async fn the_least_busy_backend_is_chosen_unless_a_cookie_names_one() {
         assert_eq!((again.backend(), again.header("set-cookie")), (first.backend(), ""));
 
         pool(&mut routing).backends[own].is_draining = true;
-        world.apply(&routing).await;
+        rig.apply(&routing).await;
         let moved = get_with("/", "cookie", &cookies).await;
         assert!(moved.backend() == other && !moved.header("set-cookie").is_empty());
         origins[own].state.release.add_permits(1);
@@ -56,19 +56,18 @@ async fn the_least_busy_backend_is_chosen_unless_a_cookie_names_one() {
 
 #[tokio::test]
 async fn a_held_request_waits_for_the_next_backend_and_is_sent_once() {
-    let world = World::new();
+    let rig = Rig::new();
     let (a, b) = (Origin::start("a"), Origin::start("b"));
-    let mut routing = routing([world.near.backend("a")]);
+    let mut routing = routing([rig.near.backend("a")]);
     (pool(&mut routing).holds_requests, pool(&mut routing).backends[0].is_draining) = (true, true);
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let restart = async {
-        until("the request to arrive", async || world.near.router.stats().await.unwrap().connections > 0)
-            .await;
-        pool(&mut routing).backends = vec![world.near.backend("absent")];
-        world.apply(&routing).await;
-        wait_for_health(&world, "absent", Health::Unhealthy).await;
-        pool(&mut routing).backends = vec![world.near.backend("b")];
-        world.apply(&routing).await;
+        until("the request to arrive", async || rig.near.router.stats().await.unwrap().connections > 0).await;
+        pool(&mut routing).backends = vec![rig.near.backend("absent")];
+        rig.apply(&routing).await;
+        wait_for_health(&rig, "absent", Health::Unhealthy).await;
+        pool(&mut routing).backends = vec![rig.near.backend("b")];
+        rig.apply(&routing).await;
     };
     assert_eq!(tokio::join!(post("/", "order"), restart).0.status, 200);
     assert_eq!((post("/crash", "order").await.status, b.seen("POST /crash")), (502, 1));
@@ -77,10 +76,10 @@ async fn a_held_request_waits_for_the_next_backend_and_is_sent_once() {
 
 #[tokio::test]
 async fn a_connection_on_which_a_client_has_logged_in_serves_that_client_alone() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origins = ["a", "b"].map(Origin::start);
-    let routing = routing(["a", "b"].map(|it| world.near.backend(it)));
-    world.apply(&routing).await;
+    let routing = routing(["a", "b"].map(|it| rig.near.backend(it)));
+    rig.apply(&routing).await;
     for (number, login) in
         ["Negotiate YW5h", "ntlm YW5h", "Kerberos YW5h", "Unheard-Of"].into_iter().enumerate()
     {
@@ -104,109 +103,109 @@ async fn a_connection_on_which_a_client_has_logged_in_serves_that_client_alone()
 
 #[tokio::test]
 async fn only_safe_requests_are_repeated() {
-    let world = World::new();
+    let rig = Rig::new();
     let [a, b, c] = ["a", "b", "c"].map(Origin::start);
-    let mut routing = routing(["a", "b", "c"].map(|it| world.near.backend(it)));
-    world.apply(&routing).await;
+    let mut routing = routing(["a", "b", "c"].map(|it| rig.near.backend(it)));
+    rig.apply(&routing).await;
     let seen = |request| a.seen(request) + b.seen(request) + c.seen(request);
     assert_eq!((post("/crash", "order").await.status, seen("POST /crash")), (502, 1));
     assert_eq!((get("/crash").await.status, seen("GET /crash")), (502, 2));
 
     // The backend closes each connection at its second request.
     pool(&mut routing).backends.truncate(1);
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     for _ in 0..3 {
         assert_eq!((get("/stale").await.status, post("/stale", "order").await.status), (200, 200));
     }
     assert!(a.seen("GET /stale") > 3 && a.seen("POST /stale") == 3);
 
-    pool(&mut routing).backends.push(world.near.backend("b"));
-    world.apply(&routing).await;
-    wait_for_health(&world, "b", Health::Healthy).await;
+    pool(&mut routing).backends.push(rig.near.backend("b"));
+    rig.apply(&routing).await;
+    wait_for_health(&rig, "b", Health::Healthy).await;
     b.stop().await;
     for _ in 0..3 {
         assert_eq!(post("/collect", "the whole body").await.text, "the whole body");
     }
-    assert_eq!(world.near.stats().await.backends["b"].health, Health::Unhealthy);
+    assert_eq!(rig.near.stats().await.backends["b"].health, Health::Unhealthy);
 }
 
 #[tokio::test]
 async fn health_checks_remove_and_restore_a_backend_but_never_the_last() {
-    let world = World::new();
+    let rig = Rig::new();
     let [a, b] = ["a", "b"].map(Origin::start);
-    let mut routing = routing(["a", "b"].map(|it| world.near.backend(it)));
+    let mut routing = routing(["a", "b"].map(|it| rig.near.backend(it)));
     pool(&mut routing).check = Check::Succeeds { host: HOST.into(), path: "/health".into() };
     b.state.is_sick.store(true, SeqCst);
-    world.apply(&routing).await;
-    wait_for_health(&world, "b", Health::Unhealthy).await;
+    rig.apply(&routing).await;
+    wait_for_health(&rig, "b", Health::Unhealthy).await;
     assert_eq!(backends_of_some_requests().await, ["a".to_owned()].into());
     a.state.is_sick.store(true, SeqCst);
-    wait_for_health(&world, "a", Health::Unhealthy).await;
+    wait_for_health(&rig, "a", Health::Unhealthy).await;
     assert_eq!(backends_of_some_requests().await.len(), 2);
     pool(&mut routing).check = Check::Responds { host: HOST.into(), path: "/health".into() };
-    world.apply(&routing).await;
-    wait_for_health(&world, "b", Health::Healthy).await;
+    rig.apply(&routing).await;
+    wait_for_health(&rig, "b", Health::Healthy).await;
 }
 
 #[tokio::test]
 async fn a_backend_that_accepts_requests_and_answers_none_is_removed_until_it_answers() {
-    let world = World::new();
+    let rig = Rig::new();
     let [a, b] = ["a", "b"].map(Origin::start);
-    let mut routing = routing([world.near.backend("a")]);
+    let mut routing = routing([rig.near.backend("a")]);
     pool(&mut routing).check = Check::Responds { host: HOST.into(), path: "/hold".into() };
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let meanwhile = async {
         a.wait_for("GET /hold").await;
-        pool(&mut routing).backends.push(world.near.backend("b"));
-        world.apply(&routing).await;
-        wait_for_health(&world, "a", Health::Unhealthy).await;
+        pool(&mut routing).backends.push(rig.near.backend("b"));
+        rig.apply(&routing).await;
+        wait_for_health(&rig, "a", Health::Unhealthy).await;
         assert_eq!(backends_of_some_requests().await, ["b".to_owned()].into());
         a.state.release.add_permits(100);
     };
     tokio::join!(get("/hold"), meanwhile);
-    wait_for_health(&world, "a", Health::Healthy).await;
+    wait_for_health(&rig, "a", Health::Healthy).await;
     assert_eq!(b.seen("GET /hold"), 0, "a backend that answers its clients is not sent checks");
 }
 
 #[tokio::test]
 async fn a_monitor_counts_checks_by_its_own_statuses_and_round_robin_ignores_the_load() {
-    let world = World::new();
+    let rig = Rig::new();
     let [a, b] = ["a", "b"].map(Origin::start);
-    let mut routing = routing([world.near.backend("a")]);
+    let mut routing = routing([rig.near.backend("a")]);
     pool(&mut routing).is_round_robin = true;
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let meanwhile = async {
         a.wait_for("GET /hold").await;
-        pool(&mut routing).backends.push(world.near.backend("b"));
-        world.apply(&routing).await;
+        pool(&mut routing).backends.push(rig.near.backend("b"));
+        rig.apply(&routing).await;
         assert_eq!(backends_of_some_requests().await.len(), 2);
         a.state.release.add_permits(1);
     };
     tokio::join!(get("/hold"), meanwhile);
 
-    wait_for_health(&world, "b", Health::Healthy).await;
+    wait_for_health(&rig, "b", Health::Healthy).await;
     pool(&mut routing).check = Check::Succeeds { host: HOST.into(), path: "/health".into() };
     let monitor = Monitor { interval_s: 1, fall: 2, statuses: "500".into(), ..Monitor::default() };
     pool(&mut routing).monitor = Some(monitor);
     a.state.is_sick.store(true, SeqCst);
-    world.apply(&routing).await;
-    wait_for_health(&world, "b", Health::Unhealthy).await;
+    rig.apply(&routing).await;
+    wait_for_health(&rig, "b", Health::Unhealthy).await;
     assert!(b.seen("GET /health") >= 2);
-    assert_eq!(world.near.stats().await.backends["a"].health, Health::Healthy);
+    assert_eq!(rig.near.stats().await.backends["a"].health, Health::Healthy);
 }
 
 #[tokio::test]
 async fn a_thousand_unused_pools_cause_few_checks() {
-    let world = World::new();
+    let rig = Rig::new();
     let [unused, used] = ["unused", "used"].map(Origin::start);
-    let mut routing = routing([world.near.backend("used")]);
+    let mut routing = routing([rig.near.backend("used")]);
     pool(&mut routing).check = Check::Succeeds { host: HOST.into(), path: "/health".into() };
     for number in 0..1000 {
-        let pool = Pool { backends: vec![world.near.backend("unused")], ..Pool::default() };
+        let pool = Pool { backends: vec![rig.near.backend("unused")], ..Pool::default() };
         routing.pools.insert(format!("pool-{number}"), pool);
     }
     let started = Instant::now();
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     get("/").await.backend();
     until("the used pool has been checked twice", async || used.seen("GET /health") >= 2).await;
     until("an unused pool has been checked", async || unused.state.connections.load(SeqCst) > 0).await;
@@ -216,11 +215,11 @@ async fn a_thousand_unused_pools_cause_few_checks() {
 
 #[tokio::test]
 async fn a_rollout_under_load_fails_no_request() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let mut origin = Origin::start("v0");
-    let mut routing = routing([world.near.backend("v0")]);
-    world.apply_to_both(&routing).await;
+    let mut routing = routing([rig.near.backend("v0")]);
+    rig.apply_to_both(&routing).await;
     let (is_over, answered) = (Cell::new(false), Cell::new(0));
     let load = async |mut client: Client| {
         while !is_over.get() {
@@ -231,17 +230,16 @@ async fn a_rollout_under_load_fails_no_request() {
     };
     let root = routing.certificates[0].chain.clone();
     let rollout = async {
-        for (name, node) in [("v1", &world.far), ("v2", &world.far), ("v3", &world.near), ("v4", &world.near)]
-        {
+        for (name, node) in [("v1", &rig.far), ("v2", &rig.far), ("v3", &rig.near), ("v4", &rig.near)] {
             let next = Origin::start(name);
             let backends = &mut pool(&mut routing).backends;
             backends[0].is_draining = true;
             backends.push(node.backend(name));
             let old = backends[0].id.clone();
-            world.apply_to_both(&routing).await;
-            until("the old one is idle", async || world.near.stats().await.backends[&old].active == 0).await;
+            rig.apply_to_both(&routing).await;
+            until("the old one is idle", async || rig.near.stats().await.backends[&old].active == 0).await;
             pool(&mut routing).backends.remove(0);
-            world.apply_to_both(&routing).await;
+            rig.apply_to_both(&routing).await;
             std::mem::replace(&mut origin, next).stop().await;
             let before = answered.get();
             until("requests are answered", async || answered.get() > before + 20).await;
@@ -254,9 +252,9 @@ async fn a_rollout_under_load_fails_no_request() {
 
 #[tokio::test]
 async fn what_is_in_flight_ends_when_its_backend_leaves_the_pool() {
-    let world = World::new();
+    let rig = Rig::new();
     let [a, b] = ["a", "b"].map(Origin::start);
-    world.apply(&routing([world.near.backend("a")])).await;
+    rig.apply(&routing([rig.near.backend("a")])).await;
     let (read, write) = (tokio::spawn(get("/hold")), tokio::spawn(post("/hold", "order")));
     a.wait_for("GET /hold").await;
     a.wait_for("POST /hold").await;
@@ -266,7 +264,7 @@ async fn what_is_in_flight_ends_when_its_backend_leaves_the_pool() {
     soon(endless.frame()).await.unwrap().unwrap();
 
     b.state.release.add_permits(1);
-    world.apply(&routing([world.near.backend("b")])).await;
+    rig.apply(&routing([rig.near.backend("b")])).await;
     assert_eq!((read.await.unwrap().backend().as_str(), write.await.unwrap().status), ("b", 502));
     assert!(soon(endless.collect()).await.is_err(), "a truncated response looks complete");
     assert_eq!(rest(socket).await, "");
@@ -274,10 +272,10 @@ async fn what_is_in_flight_ends_when_its_backend_leaves_the_pool() {
 
 #[tokio::test]
 async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _origins = ["near", "far"].map(Origin::start);
-    world.apply_to_both(&routing([world.near.backend("near"), world.far.backend("far")])).await;
+    rig.apply_to_both(&routing([rig.near.backend("near"), rig.far.backend("far")])).await;
     until("both are used", async || backends_of_some_requests().await.len() == 2).await;
     silence_far_node();
     // Some get an idle connection to the dead server, some try to open one.
@@ -290,18 +288,18 @@ async fn a_dead_server_delays_requests_briefly_and_is_used_again_when_it_returns
     assert!(requests.join_all().await.iter().all(|reply| reply.backend() == "near"));
     eprintln!("the slowest request took {:?}", started.elapsed());
     assert!(started.elapsed() < Duration::from_secs(6));
-    assert_eq!(world.near.stats().await.backends["far"].health, Health::Unhealthy);
+    assert_eq!(rig.near.stats().await.backends["far"].health, Health::Unhealthy);
     sh("nft delete table inet t");
     until("both are used again", async || backends_of_some_requests().await.len() == 2).await;
 }
 
 #[tokio::test]
 async fn a_backend_can_refuse_an_upload_before_it_has_arrived() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _origin = Origin::start("a");
-    for node in [&world.near, &world.far] {
-        world.apply_to_both(&routing([node.backend("a")])).await;
+    for node in [&rig.near, &rig.far] {
+        rig.apply_to_both(&routing([node.backend("a")])).await;
         let response =
             raw(&format!("POST /refuse HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 9999999\r\n\r\nstart"))
                 .await;

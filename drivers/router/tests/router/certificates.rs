@@ -12,7 +12,7 @@ use tokio::{
     process::{Child, Command},
 };
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 /// Makes `ca.pem`, and with it `NAME.pem` and `NAME.key` for `ec` and `rsa`.
 fn issue(dir: &Path, names: &str) -> impl Fn(&str) -> String + use<> {
@@ -95,9 +95,9 @@ async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
 
 #[tokio::test]
 async fn acme_issues_a_certificate_for_a_challenge_that_the_router_serves() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    let (directory, _pebble) = start_pebble(world.dir.path()).await;
+    let (directory, _pebble) = start_pebble(rig.dir.path()).await;
     let untrusted = Directory { root: Some(certificate("other").chain), ..directory.clone() };
     let error = Account::create(&untrusted).await.err().unwrap().to_string();
     assert!(error.contains("set the root certificate"), "{error}");
@@ -106,17 +106,17 @@ async fn acme_issues_a_certificate_for_a_challenge_that_the_router_serves() {
     let error = account.order("closed.example.org").await.unwrap().finish().await.err().unwrap().to_string();
     assert!(error.contains("closed.example.org") && error.contains("must reach port 80"), "{error}");
 
-    let mut routing = Routing { certificates: Vec::new(), ..routing([world.near.backend("a")]) };
+    let mut routing = Routing { certificates: Vec::new(), ..routing([rig.near.backend("a")]) };
     routing.routes[0].allows_http = false;
     let order = account.order(HOST).await.unwrap();
     let challenge = order.challenge().unwrap().clone();
     routing.challenges.insert(challenge.token, challenge.key_authorization);
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let issued = order.finish().await.unwrap();
     let hosts = inspect(&issued.chain, &issued.key).unwrap().hosts;
     routing.certificates.push(HostCertificate { hosts, chain: issued.chain, key: issued.key });
     routing.challenges.clear();
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let root = sh("curl -sk --noproxy '*' https://127.0.0.1:15000/roots/0");
     assert_eq!(Client::https(&root).await.get("/").await.backend(), "a");
 

@@ -19,7 +19,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::{
     origin::{Body, full},
-    world::{HOST, HTTP, HTTPS, soon},
+    rig::{HOST, HTTP, HTTPS, soon},
 };
 
 pub enum Client {

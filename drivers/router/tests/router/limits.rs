@@ -6,14 +6,14 @@ use http_body_util::BodyExt;
 use scp_router::Limits;
 use tokio::{io::AsyncWriteExt, net::UnixStream, time::sleep};
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 #[tokio::test]
 async fn large_headers_are_refused() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     for mut client in [Client::plain().await, Client::http2(&routing.certificates[0].chain).await] {
         for (bytes, status) in [(60_000, 200), (70_000, 431)] {
             let large = request("GET", "/").header("cookie", "a".repeat(bytes));
@@ -32,10 +32,10 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         stream_idle_time: time,
         ..Limits::default()
     };
-    let world = World::with_limits(limits);
+    let rig = Rig::with_limits(limits);
     let _origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     let head = format!("HTTP/1.1\r\nHost: {HOST}\r\n");
     let silent = async |address| assert_eq!(rest(tcp(address).await).await, "");
     let trickle = async |first: &str| {
@@ -82,16 +82,16 @@ async fn slow_clients_and_silent_backends_are_cut_off_but_slow_progress_is_not()
         stalled_response,
         idle_http2,
     );
-    until("nothing is left", async || world.near.router.stats().await.unwrap().connections == 0).await;
-    assert_eq!(world.near.stats().await.backends["a"].active, 0);
+    until("nothing is left", async || rig.near.router.stats().await.unwrap().connections == 0).await;
+    assert_eq!(rig.near.stats().await.backends["a"].active, 0);
 }
 
 #[tokio::test]
 async fn connections_are_limited_for_each_client_and_in_all() {
-    let world = World::with_limits(Limits { connections: 5, connections_per_client: 2, ..Limits::default() });
-    world.apply(&routing([])).await;
+    let rig = Rig::with_limits(Limits { connections: 5, connections_per_client: 2, ..Limits::default() });
+    rig.apply(&routing([])).await;
     let connect = async |address: &str| {
-        let mut stream = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+        let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         stream.write_all(format!("http {address}\n").as_bytes()).await.unwrap();
         let mut client = Client::over(stream).await;
         client.start(request("GET", "/").body(full("")).unwrap()).await.is_ok().then_some(client)
@@ -104,17 +104,17 @@ async fn connections_are_limited_for_each_client_and_in_all() {
     }
     let admitted: Vec<_> = held.iter().map(Option::is_some).collect();
     assert_eq!(admitted, [true, true, false, true, true, false, true, false]);
-    assert_eq!(world.near.router.stats().await.unwrap().refused_connections, 3);
+    assert_eq!(rig.near.router.stats().await.unwrap().refused_connections, 3);
     held.remove(0);
     until("there is room again", async || connect("10.0.0.1").await.is_some()).await;
 }
 
 #[tokio::test]
 async fn the_http2_connection_that_is_idle_longest_is_closed_and_a_busy_one_is_not() {
-    let world = World::with_limits(Limits { idle_http2_connections: 2, ..Limits::default() });
+    let rig = Rig::with_limits(Limits { idle_http2_connections: 2, ..Limits::default() });
     let origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     let connect = async || {
         let mut client = Client::http2(&routing.certificates[0].chain).await;
         assert_eq!(client.get("/").await.backend(), "a");
@@ -137,10 +137,10 @@ async fn the_http2_connection_that_is_idle_longest_is_closed_and_a_busy_one_is_n
 
 #[tokio::test]
 async fn concurrent_http2_requests_count_as_connections() {
-    let world = World::with_limits(Limits { connections: 2, ..Limits::default() });
+    let rig = Rig::with_limits(Limits { connections: 2, ..Limits::default() });
     let origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     let Client::Http2(sender) = Client::http2(&routing.certificates[0].chain).await else { unreachable!() };
     let status = async |path: &str| Client::Http2(sender.clone()).get(path).await.status;
     let further = async {

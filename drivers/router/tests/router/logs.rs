@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use scp_model::app::order::LogLine;
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 fn lines(path: &Path) -> Vec<LogLine> {
     let text = fs::read_to_string(path).unwrap_or_default();
@@ -14,17 +14,17 @@ fn lines(path: &Path) -> Vec<LogLine> {
 
 #[tokio::test]
 async fn requests_are_counted_and_logged_without_their_query() {
-    let world = World::new();
+    let rig = Rig::new();
     let origin = Origin::start("a");
-    let mut routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let mut routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     post("/collect?password=secret", "12345").await.backend();
     assert_eq!(get("/crash").await.status, 502);
     let abandoned = tokio::spawn(get("/hold"));
     origin.wait_for("GET /hold").await;
-    assert_eq!(world.near.stats().await.backends["a"].active, 1);
+    assert_eq!(rig.near.stats().await.backends["a"].active, 1);
     abandoned.abort();
-    let log = world.near.config.logs.join(OWNER.to_string()).join("router.log");
+    let log = rig.near.config.logs.join(OWNER.to_string()).join("router.log");
     until("three lines are written", async || lines(&log).len() == 3).await;
     let logged = lines(&log);
     for (line, start) in logged.iter().zip([
@@ -39,18 +39,18 @@ async fn requests_are_counted_and_logged_without_their_query() {
         assert_eq!(line.source, "router");
     }
     routing.challenges.insert("a".into(), "change".into());
-    world.apply(&routing).await;
-    let stats = world.near.stats().await;
+    rig.apply(&routing).await;
+    let stats = rig.near.stats().await;
     assert_eq!((stats.requests, stats.latency.iter().sum::<u64>()), ([0, 1, 0, 1, 1], 3));
 }
 
 #[tokio::test]
 async fn the_log_is_rotated_and_a_full_or_hung_disk_costs_only_lines() {
-    let world = World::new();
-    let dir = world.near.config.logs.join(OWNER.to_string());
+    let rig = Rig::new();
+    let dir = rig.near.config.logs.join(OWNER.to_string());
     let [log, old, filler] = ["router.log", "router.log.1", "filler"].map(|name| dir.join(name));
     sh(&format!("mkdir -p {0}; mount -t tmpfs -o size=3m none {0}", dir.display()));
-    world.apply(&routing([])).await;
+    rig.apply(&routing([])).await;
     let (mut client, long) = (Client::plain().await, format!("/{}", "x".repeat(1000)));
     let mut send = async |count| {
         for _ in 0..count {

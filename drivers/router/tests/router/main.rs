@@ -9,6 +9,6 @@ mod limits;
 mod logs;
 mod origin;
 mod process;
+mod rig;
 mod tcp;
 mod web;
-mod world;

@@ -29,7 +29,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::world::{add_namespace, certificate, until};
+use crate::rig::{add_namespace, certificate, until};
 
 pub const ADDRESS: &str = "127.0.0.1:3000";
 

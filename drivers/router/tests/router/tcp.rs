@@ -10,7 +10,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
 };
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 pub const BALANCER: &str = "127.0.0.1:5000";
 
@@ -20,13 +20,13 @@ pub fn listener(namespace: Option<&str>) -> TcpRoute {
 
 #[tokio::test]
 async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _echo = echo("a");
-    for node in [&world.near, &world.far] {
+    for node in [&rig.near, &rig.far] {
         let mut routing = routing([node.backend("a")]);
         routing.listeners.push(listener(None));
-        world.apply_to_both(&routing).await;
+        rig.apply_to_both(&routing).await;
         // A client that does not read must not stall the tunnel for the next one.
         let mut stalled = tcp(BALANCER).await;
         let stalled =
@@ -39,16 +39,16 @@ async fn a_listener_passes_bytes_and_half_closes_to_local_and_remote_backends() 
         assert!(received[0] == b'a' && received[1..] == sent);
         stalled.abort();
     }
-    assert_eq!(world.near.stats().await.tcp_connections, 4);
+    assert_eq!(rig.near.stats().await.tcp_connections, 4);
 }
 
 #[tokio::test]
 async fn a_listener_follows_its_namespace() {
-    let world = World::new();
+    let rig = Rig::new();
     let _echo = echo("a");
-    let mut routing = routing([world.near.backend("a")]);
+    let mut routing = routing([rig.near.backend("a")]);
     routing.listeners.push(listener(Some("tenant")));
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     for _ in 0..2 {
         add_namespace("tenant");
         let connect = async || {
@@ -64,27 +64,27 @@ async fn a_listener_follows_its_namespace() {
 
 #[tokio::test]
 async fn a_client_of_a_pool_waits_for_a_backend_and_is_closed_when_it_leaves() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _echoes = ["a", "b"].map(echo);
-    let run = &world.near.config.run;
-    world.apply(&routing([])).await;
+    let run = &rig.near.config.run;
+    rig.apply(&routing([])).await;
     assert_eq!(scp_router::socket(run).metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let mut routing = routing([world.far.backend("a")]);
-    let (stream, ()) = tokio::join!(open_pool(run, POOL), world.apply_to_both(&routing));
+    let mut routing = routing([rig.far.backend("a")]);
+    let (stream, ()) = tokio::join!(open_pool(run, POOL), rig.apply_to_both(&routing));
     let mut stream = stream.unwrap();
     read_through(&mut stream, "a").await;
 
     pool(&mut routing).backends[0].is_draining = true;
-    pool(&mut routing).backends.push(world.near.backend("b"));
+    pool(&mut routing).backends.push(rig.near.backend("b"));
     routing.pools.insert("other".into(), Pool::default());
     routing.https = None;
-    world.apply_to_both(&routing).await;
+    rig.apply_to_both(&routing).await;
     assert_echoes(&mut stream).await;
     read_through(&mut open_pool(run, POOL).await.unwrap(), "b").await;
 
     pool(&mut routing).backends.remove(0);
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     assert_eq!(rest(stream).await, "");
     let error = open_pool(run, "other").await.unwrap_err().to_string();
     assert_eq!(error, "no backend of the pool other is available: it has none");
@@ -92,16 +92,16 @@ async fn a_client_of_a_pool_waits_for_a_backend_and_is_closed_when_it_leaves() {
 
 #[tokio::test]
 async fn other_nodes_reach_only_the_backends_of_this_node() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _echoes = ["a", "b"].map(echo);
-    world.apply_to_both(&routing([world.near.backend("a"), world.far.backend("b")])).await;
-    let (far, address) = (world.far.place, (world.far.place.address, GATE_PORT).into());
-    let mut stream = gateway::reach(&world.near.config.identity, far.node, address).await.unwrap();
+    rig.apply_to_both(&routing([rig.near.backend("a"), rig.far.backend("b")])).await;
+    let (far, address) = (rig.far.place, (rig.far.place.address, GATE_PORT).into());
+    let mut stream = gateway::reach(&rig.near.config.identity, far.node, address).await.unwrap();
     stream.write_all(b"backend b\n").await.unwrap();
     gateway::answer(&mut stream).await.unwrap();
     read_through(&mut stream, "b").await;
-    let run = &world.far.config.run;
+    let run = &rig.far.config.run;
     assert_eq!(open_backend(run, "a").await.unwrap_err().to_string(), "there is no backend a on this server");
     for line in ["router takeover", "watch", "pool shop", "backend b\nwatch"] {
         assert!(open_for_peer(run, line).await.is_err(), "{line}");

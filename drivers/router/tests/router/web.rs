@@ -9,19 +9,19 @@ use scp_model::{
 };
 use tokio::{io::AsyncWriteExt, net::UnixStream};
 
-use crate::{client::*, origin::*, world::*};
+use crate::{client::*, origin::*, rig::*};
 
 #[tokio::test]
 async fn the_longest_route_of_the_host_wins_and_others_get_error_pages() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origins = ["a", "b"].map(Origin::start);
-    let mut routing = routing([world.near.backend("a")]);
+    let mut routing = routing([rig.near.backend("a")]);
     for (name, backends) in [("b", vec!["b"]), ("empty", vec![]), ("gone", vec!["gone"])] {
-        let backends = backends.into_iter().map(|it| world.near.backend(it)).collect();
+        let backends = backends.into_iter().map(|it| rig.near.backend(it)).collect();
         routing.pools.insert(name.into(), Pool { backends, ..Pool::default() });
         routing.routes.push(route(HOST, &format!("/{name}"), name));
     }
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     for (path, backend) in [("/", "a"), ("/b", "b"), ("/b/c?d=%20", "b"), ("/bc", "a")] {
         let reply = get_with(path, "host", "Shop.Example.org.:8080").await;
         assert_eq!(reply.backend(), backend);
@@ -43,11 +43,11 @@ async fn the_longest_route_of_the_host_wins_and_others_get_error_pages() {
 
 #[tokio::test]
 async fn http_is_redirected_except_for_challenges() {
-    let world = World::new();
+    let rig = Rig::new();
     let mut routing = routing([]);
     routing.routes[0].allows_http = false;
     routing.challenges.insert("token".into(), "token.proof".into());
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let reply = get_with("/a?b", "host", &format!("{HOST}:8080")).await;
     assert_eq!((reply.status, reply.header("location")), (301, &*format!("https://{HOST}:8443/a?b")));
     assert_eq!(post("/", "form").await.status, 308);
@@ -56,16 +56,16 @@ async fn http_is_redirected_except_for_challenges() {
         "token.proof"
     );
     routing.https = Some("127.0.0.1:443".parse().unwrap());
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     assert_eq!(get("/").await.header("location"), format!("https://{HOST}/"));
 }
 
 #[tokio::test]
 async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     let root = &routing.certificates[0].chain;
     let mut forged =
         request("GET", "/socket").header("connection", "x-secret, x-forwarded-for, host, upgrade");
@@ -98,7 +98,7 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
     assert_eq!((reply.header("x-hop"), reply.header("connection")), ("", ""));
     assert!(client.get("/").await.text.contains("x-forwarded-proto: https\n"));
 
-    let mut local = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+    let mut local = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
     local.write_all(b"https 10.1.2.3\n").await.unwrap();
     let text = Client::over(secure(local, HOST, root, "http/1.1").await.unwrap()).await.get("/").await.text;
     assert!(text.contains("x-forwarded-for: 10.1.2.3\n"), "{text}");
@@ -106,10 +106,10 @@ async fn forwarding_headers_are_the_routers_and_hop_by_hop_headers_end_here() {
 
 #[tokio::test]
 async fn an_application_neither_receives_nor_sets_the_consoles_cookie() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     let mut client = Client::http2(&routing.certificates[0].chain).await;
     for (sent, received) in [
         (&["a=1; __Host-scp-session=secret; b=2"][..], Some("a=1; b=2")),
@@ -125,14 +125,14 @@ async fn an_application_neither_receives_nor_sets_the_consoles_cookie() {
 
 #[tokio::test]
 async fn an_application_that_calls_as_loopback_reaches_only_its_own_hosts() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    let (mut routing, caller) = (routing([world.near.backend("a")]), ResourceId::from_u128(77));
+    let (mut routing, caller) = (routing([rig.near.backend("a")]), ResourceId::from_u128(77));
     routing.routes.push(route("own.example.org", "", POOL));
     routing.routes.push(HttpRoute { owner: caller, ..route("own.example.org", "/archive", POOL) });
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     for (host, status) in [("own.example.org", 200), (HOST, 404)] {
-        let mut local = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+        let mut local = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         local.write_all(format!("http 127.0.0.1 {caller}\n").as_bytes()).await.unwrap();
         let reply = Client::over(local).await.send(request("GET", "/").header("host", host), full("")).await;
         assert_eq!(reply.status, status, "{host}");
@@ -141,10 +141,10 @@ async fn an_application_that_calls_as_loopback_reaches_only_its_own_hosts() {
 
 #[tokio::test]
 async fn the_certificate_is_chosen_by_name_then_by_wildcard() {
-    let world = World::new();
+    let rig = Rig::new();
     let mut routing = routing([]);
     routing.certificates = ["*.example.org", HOST, HOST, "127.0.0.1"].map(certificate).into();
-    world.apply(&routing).await;
+    rig.apply(&routing).await;
     let is_served = async |host, index: usize| {
         secure(tcp(HTTPS).await, host, &routing.certificates[index].chain, "h2").await.is_ok()
     };
@@ -156,7 +156,7 @@ async fn the_certificate_is_chosen_by_name_then_by_wildcard() {
 
     routing.certificates[0] = certificate("*.example.org");
     routing.certificates[1].key = certificate(HOST).key;
-    let error = world.near.router.apply(&routing).await.unwrap_err().to_string();
+    let error = rig.near.router.apply(&routing).await.unwrap_err().to_string();
     assert!(error.contains(HOST) && error.contains("does not belong"), "{error}");
     for (host, index) in [("other.example.org", 0), (HOST, 2)] {
         secure(tcp(HTTPS).await, host, &routing.certificates[index].chain, "h2").await.unwrap();
@@ -165,13 +165,13 @@ async fn the_certificate_is_chosen_by_name_then_by_wildcard() {
 
 #[tokio::test]
 async fn bodies_and_websockets_stream_to_local_and_remote_backends() {
-    let world = World::new();
-    world.far.start_gateway().await;
+    let rig = Rig::new();
+    rig.far.start_gateway().await;
     let _origins = [Origin::start("plain"), Origin::start_with_tls("tls")];
-    for (node, name) in [(&world.near, "plain"), (&world.far, "plain"), (&world.far, "tls")] {
+    for (node, name) in [(&rig.near, "plain"), (&rig.far, "plain"), (&rig.far, "tls")] {
         let mut routing = routing([node.backend(name)]);
         pool(&mut routing).has_inner_tls = name == "tls";
-        world.apply_to_both(&routing).await;
+        rig.apply_to_both(&routing).await;
         let root = &routing.certificates[0].chain;
         for mut client in [Client::https(root).await, Client::http2(root).await] {
             // Each piece returns before the next is sent.
@@ -192,10 +192,10 @@ async fn bodies_and_websockets_stream_to_local_and_remote_backends() {
 
 #[tokio::test]
 async fn an_abandoned_upload_does_not_look_complete() {
-    let world = World::new();
+    let rig = Rig::new();
     let origin = Origin::start("a");
-    let routing = routing([world.near.backend("a")]);
-    world.apply(&routing).await;
+    let routing = routing([rig.near.backend("a")]);
+    rig.apply(&routing).await;
     for (round, mut client) in
         (1..).zip([Client::plain().await, Client::http2(&routing.certificates[0].chain).await])
     {
@@ -215,9 +215,9 @@ async fn an_abandoned_upload_does_not_look_complete() {
 
 #[tokio::test]
 async fn a_connection_survives_pauses_at_any_point() {
-    let world = World::new();
+    let rig = Rig::new();
     let origin = Origin::start("a");
-    world.apply(&routing([world.near.backend("a")])).await;
+    rig.apply(&routing([rig.near.backend("a")])).await;
     // Longer than the time after which the router parks a quiet connection.
     let pause = || tokio::time::sleep(std::time::Duration::from_millis(350));
     let mut stream = tcp(HTTP).await;
@@ -247,12 +247,12 @@ async fn a_connection_survives_pauses_at_any_point() {
 
 #[tokio::test]
 async fn a_slow_reader_gets_the_end_of_a_response_that_the_backend_has_finished() {
-    let world = World::new();
+    let rig = Rig::new();
     let _origin = Origin::start("a");
-    world.apply(&routing([world.near.backend("a")])).await;
+    rig.apply(&routing([rig.near.backend("a")])).await;
     // Around the size of the socket's buffer, so that some responses end in the router's own buffer.
     let fetch = async |length: usize| {
-        let mut stream = UnixStream::connect(scp_router::socket(&world.near.config.run)).await.unwrap();
+        let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
         let head = format!("POST /collect HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {length}\r\n\r\n");
         stream.write_all(format!("http 10.0.0.1\n{head}{}", "#".repeat(length)).as_bytes()).await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(1500)).await;

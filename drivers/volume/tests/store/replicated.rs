@@ -32,13 +32,13 @@ use crate::{
 const EPOCH: Epoch = Epoch(1);
 const SIZE_MIB: u64 = 48;
 
-struct City {
+struct Mirror {
     nodes: [Node; 2],
     head: EnsureHead,
     _home: Home,
 }
 
-impl City {
+impl Mirror {
     /// The head is on the first node.
     async fn new(format: ReplicaFormat) -> Self {
         let home = Home(tempfile::tempdir().expect("a directory"));
@@ -64,13 +64,13 @@ impl City {
             damaged: Default::default(),
             limits: IoLimits::default(),
         };
-        let mut city = Self { nodes, head, _home: home };
+        let mut mirror = Self { nodes, head, _home: home };
         for node in 0..2 {
-            city.order_replica(node, StorageOrder { format, ..StorageOrder::default() }).await;
+            mirror.order_replica(node, StorageOrder { format, ..StorageOrder::default() }).await;
         }
-        city.order_head(|_| ()).await;
-        eventually(async || city.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
-        city
+        mirror.order_head(|_| ()).await;
+        eventually(async || mirror.nodes[0].config.paths.guest_socket(VOLUME).exists()).await;
+        mirror
     }
 
     async fn order_replica(&self, node: usize, storage: StorageOrder) {
@@ -228,107 +228,107 @@ impl City {
 
 #[tokio::test]
 async fn a_flipped_bit_never_reaches_the_guest_and_is_repaired_from_the_other_replica() {
-    let mut city = City::new(ReplicaFormat::Encrypted).await;
-    assert!(city.guest(&["write -P 1 0 2M"]));
-    city.flip(0, 5000);
-    city.flip(1, 1 << 20);
-    assert!(city.guest(&["read -P 1 0 1M"]));
-    assert_eq!(city.check(1).await, [1, 1]);
-    let status = fs::read_to_string(city.nodes[0].config.paths.copy_status(VOLUME)).expect("a status");
+    let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    assert!(mirror.guest(&["write -P 1 0 2M"]));
+    mirror.flip(0, 5000);
+    mirror.flip(1, 1 << 20);
+    assert!(mirror.guest(&["read -P 1 0 1M"]));
+    assert_eq!(mirror.check(1).await, [1, 1]);
+    let status = fs::read_to_string(mirror.nodes[0].config.paths.copy_status(VOLUME)).expect("a status");
     assert!(status.contains(r#""damaged_offsets":[4096]"#), "{status}");
-    city.repair().await;
+    mirror.repair().await;
     for node in 0..2 {
-        eventually(async || city.file(node).await.storage.repaired_blocks == 1).await;
+        eventually(async || mirror.file(node).await.storage.repaired_blocks == 1).await;
     }
-    assert_eq!(city.check(2).await, [0, 0]);
+    assert_eq!(mirror.check(2).await, [0, 0]);
 
     // With no intact copy left, only that block fails, until the guest overwrites it.
-    (0..2).for_each(|node| city.flip(node, 8192));
-    assert!(!city.guest(&["read 8k 4k"]) && city.guest(&["read -P 1 0 8k", "read -P 1 12k 1M"]));
-    assert!(city.guest(&["write -P 2 8k 4k", "read -P 2 8k 4k"]));
-    assert_eq!(city.check(3).await, [0, 0]);
+    (0..2).for_each(|node| mirror.flip(node, 8192));
+    assert!(!mirror.guest(&["read 8k 4k"]) && mirror.guest(&["read -P 1 0 8k", "read -P 1 12k 1M"]));
+    assert!(mirror.guest(&["write -P 2 8k 4k", "read -P 2 8k 4k"]));
+    assert_eq!(mirror.check(3).await, [0, 0]);
 }
 
 #[tokio::test]
 async fn only_blocks_that_no_replica_can_have_intact_are_zeroed() {
-    let mut city = City::new(ReplicaFormat::Encrypted).await;
-    let driver = city.nodes[0].driver.clone();
-    assert!(city.guest(&["write -P 1 0 1M"]));
+    let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    let driver = mirror.nodes[0].driver.clone();
+    assert!(mirror.guest(&["write -P 1 0 1M"]));
     for (node, offset) in [(0, 0), (1, 4096), (0, 8192), (1, 8192)] {
-        city.flip(node, offset);
+        mirror.flip(node, offset);
     }
-    assert_eq!(city.check(1).await, [2, 2]);
+    assert_eq!(mirror.check(1).await, [2, 2]);
     // A third replica, which is unreachable.
     let absent =
-        HeadReplica { is_in_sync: false, is_away: true, ..city.head.replicas[&city.nodes[1].config.me] };
-    city.order_head(|head| head.replicas.extend([(NodeId(u64::MAX), absent)])).await;
+        HeadReplica { is_in_sync: false, is_away: true, ..mirror.head.replicas[&mirror.nodes[1].config.me] };
+    mirror.order_head(|head| head.replicas.extend([(NodeId(u64::MAX), absent)])).await;
     let error = driver.zero_damaged_blocks(VOLUME).await.expect_err("it may have the block");
-    assert!(error.to_string().contains("not in sync") && !city.guest(&["read 8k 4k"]), "{error}");
-    city.order_head(|head| head.replicas.retain(|_, replica| replica.is_in_sync)).await;
+    assert!(error.to_string().contains("not in sync") && !mirror.guest(&["read 8k 4k"]), "{error}");
+    mirror.order_head(|head| head.replicas.retain(|_, replica| replica.is_in_sync)).await;
     assert_eq!(driver.zero_damaged_blocks(VOLUME).await.expect("it is zeroed"), [8192]);
-    assert!(city.guest(&["read -P 1 0 4k", "read -P 1 4k 4k", "read -P 0 8k 4k", "read -P 1 12k 4k"]));
-    assert_eq!(city.check(2).await, [1, 1]);
+    assert!(mirror.guest(&["read -P 1 0 4k", "read -P 1 4k 4k", "read -P 0 8k 4k", "read -P 1 12k 4k"]));
+    assert_eq!(mirror.check(2).await, [1, 1]);
 }
 
 #[tokio::test]
 async fn a_resync_from_a_damaged_replica_keeps_intact_blocks_and_never_revives_outdated_ones() {
-    let mut city = City::new(ReplicaFormat::Plain).await;
-    assert!(city.guest(&["write -P 1 0 1M"]));
-    let other = city.nodes[1].config.me;
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    assert!(mirror.guest(&["write -P 1 0 1M"]));
+    let other = mirror.nodes[1].config.me;
     let mut replica = None;
-    city.order_head(|head| replica = head.replicas.remove(&other)).await;
+    mirror.order_head(|head| replica = head.replicas.remove(&other)).await;
     // The second replica misses these writes. All three blocks are in one unit of a resync.
-    assert!(city.guest(&["write -P 2 4k 8k"]));
-    city.flip(0, 0);
-    city.flip(0, 4096);
+    assert!(mirror.guest(&["write -P 2 4k 8k"]));
+    mirror.flip(0, 0);
+    mirror.flip(0, 4096);
     let replica = HeadReplica { is_in_sync: false, ..replica.expect("it had one") };
-    city.order_head(|head| head.replicas.extend([(other, replica)])).await;
-    eventually(async || city.sync().await.level.contains(&other)).await;
-    city.set_in_sync(1, true).await;
-    assert!(city.guest(&["read -P 1 0 4k", "read -P 2 8k 4k"]) && !city.guest(&["read 4k 4k"]));
-    assert_eq!(city.check(1).await, [2, 1]);
-    city.repair().await;
-    eventually(async || city.file(0).await.storage.damaged_blocks == 1).await;
+    mirror.order_head(|head| head.replicas.extend([(other, replica)])).await;
+    eventually(async || mirror.sync().await.level.contains(&other)).await;
+    mirror.set_in_sync(1, true).await;
+    assert!(mirror.guest(&["read -P 1 0 4k", "read -P 2 8k 4k"]) && !mirror.guest(&["read 4k 4k"]));
+    assert_eq!(mirror.check(1).await, [2, 1]);
+    mirror.repair().await;
+    eventually(async || mirror.file(0).await.storage.damaged_blocks == 1).await;
 }
 
 #[tokio::test]
 async fn damage_in_what_was_dirty_at_a_power_cut_is_replaced_and_not_resynced() {
-    let mut city = City::new(ReplicaFormat::Encrypted).await;
-    city.write_and_cut_power().await;
+    let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    mirror.write_and_cut_power().await;
     for (node, offset) in [(0, 100), (1, 5000), (0, 700_000), (1, 800_000)] {
-        city.flip(node, offset);
+        mirror.flip(node, offset);
     }
-    let stale = city.open_after_crash(&[0, 1]).await;
-    assert!(city.guest(&["write -P 1 1k 512", "read -P 1 0 8k"]));
-    city.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
+    let stale = mirror.open_after_crash(&[0, 1]).await;
+    assert!(mirror.guest(&["write -P 1 1k 512", "read -P 1 0 8k"]));
+    mirror.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
 }
 
 #[tokio::test]
 async fn a_replica_that_returns_late_from_a_power_cut_corrects_damage_and_undoes_no_write() {
-    let mut city = City::new(ReplicaFormat::Plain).await;
-    city.write_and_cut_power().await;
-    [100, 5000, 9000].into_iter().for_each(|offset| city.flip(0, offset));
-    assert_eq!(city.open_after_crash(&[0]).await, 1);
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.write_and_cut_power().await;
+    [100, 5000, 9000].into_iter().for_each(|offset| mirror.flip(0, offset));
+    assert_eq!(mirror.open_after_crash(&[0]).await, 1);
     // Nothing can correct the third block now, so what the guest has read must stay.
     let seen = "read -P 0 -s 808 -l 1 8k 4k";
-    assert!(city.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", seen]));
-    city.order_replica(1, StorageOrder::default()).await;
+    assert!(mirror.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", seen]));
+    mirror.order_replica(1, StorageOrder::default()).await;
     let reads = ["read -P 1 0 4k", "read -P 2 4k 4k", seen, "read -P 3 12k 4k", "read -P 1 16k 1008k"];
-    city.reads_after_resync(1, &reads).await;
+    mirror.reads_after_resync(1, &reads).await;
 }
 
 #[tokio::test]
 async fn a_snapshot_waits_for_the_repair_of_a_damaged_block() {
-    let mut city = City::new(ReplicaFormat::Encrypted).await;
-    city.hosted().await;
-    assert!(city.guest(&["write -P 1 0 1M"]));
-    city.flip(0, 5000);
-    let (driver, config) = (city.nodes[0].driver.clone(), city.nodes[0].config.clone());
+    let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    mirror.hosted().await;
+    assert!(mirror.guest(&["write -P 1 0 1M"]));
+    mirror.flip(0, 5000);
+    let (driver, config) = (mirror.nodes[0].driver.clone(), mirror.nodes[0].config.clone());
     let (_, contents) = driver.read(VOLUME, (config.me, config.gate.ip())).await.expect("a snapshot");
     let repair = async {
-        eventually(async || city.file(0).await.storage.damaged_blocks == 1).await;
-        assert!(city.guest(&["write -P 2 512k 4k"]));
-        city.repair().await;
+        eventually(async || mirror.file(0).await.storage.damaged_blocks == 1).await;
+        assert!(mirror.guest(&["write -P 2 512k 4k"]));
+        mirror.repair().await;
     };
     let (read, ()) = tokio::join!(contents.try_collect::<Vec<_>>(), repair);
     assert!(read.expect("it is repaired")[0][..1 << 20].iter().all(|byte| *byte == 1));
@@ -336,9 +336,9 @@ async fn a_snapshot_waits_for_the_repair_of_a_damaged_block() {
 
 #[tokio::test]
 async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
-    let mut city = City::new(ReplicaFormat::Qcow2).await;
-    assert!(city.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
-    let (own, socket) = (city.nodes[0].config.me, city.nodes[0].config.paths.head_socket(VOLUME));
+    let mut mirror = Mirror::new(ReplicaFormat::Qcow2).await;
+    assert!(mirror.guest(&["write -P 77 0 3M", "write -z -u 1M 1M"]));
+    let (own, socket) = (mirror.nodes[0].config.me, mirror.nodes[0].config.paths.head_socket(VOLUME));
     // On a thread of its own, so that it misses no report while the guest blocks this one.
     let reports = tokio::task::spawn_blocking(move || {
         let mut was_lost = false;
@@ -357,51 +357,51 @@ async fn replicas_are_converted_and_encrypted_while_the_guest_writes() {
     for (node, format) in
         [(0, ReplicaFormat::Plain), (1, ReplicaFormat::Encrypted), (0, ReplicaFormat::Encrypted)]
     {
-        city.order_replica(node, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
+        mirror.order_replica(node, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
         loop {
             // The guest blocks this thread, on which the conversion is started.
             tokio::task::yield_now().await;
-            let file = city.file(node).await;
+            let file = mirror.file(node).await;
             if file.storage.format == Some(format) && !file.is_converting {
                 break;
             }
             assert!(reads.len() < 5000, "the conversion does not end");
             let place = format!("-P {} {} 512", 1 + reads.len() % 250, (4 << 20) + reads.len() * 7680);
-            assert!(city.guest(&[format!("write {place}")]));
+            assert!(mirror.guest(&[format!("write {place}")]));
             reads.push(format!("read {place}"));
         }
-        assert_eq!(has_plaintext(city.path(node)), format == ReplicaFormat::Plain);
-        assert!(!city.path(node).with_extension("qcow2").exists());
+        assert_eq!(has_plaintext(mirror.path(node)), format == ReplicaFormat::Plain);
+        assert!(!mirror.path(node).with_extension("qcow2").exists());
     }
-    assert!(city.guest(&reads));
-    city.order_head(|head| head.replicas.retain(|node, _| *node != own)).await;
-    assert!(city.guest(&reads), "the second replica has everything too");
-    drop(city);
+    assert!(mirror.guest(&reads));
+    mirror.order_head(|head| head.replicas.retain(|node, _| *node != own)).await;
+    assert!(mirror.guest(&reads), "the second replica has everything too");
+    drop(mirror);
     assert!(!reports.await.expect("the head has ended"), "a replica in conversion stays in sync");
 }
 
 #[tokio::test]
 async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
-    let mut city = City::new(ReplicaFormat::Encrypted).await;
-    let (paths, driver) = (city.nodes[0].config.paths.clone(), city.nodes[0].driver.clone());
-    city.hosted().await;
-    assert!(city.guest(&["write -P 1 0 1M"]));
+    let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+    let (paths, driver) = (mirror.nodes[0].config.paths.clone(), mirror.nodes[0].driver.clone());
+    mirror.hosted().await;
+    assert!(mirror.guest(&["write -P 1 0 1M"]));
 
     let first = process::find(&paths.copy_pid(VOLUME));
     driver.carry_out(&Op::RemoveUnit { unit: Unit::Head(VOLUME), epoch: EPOCH }).await.expect("it closes");
     assert_eq!(process::find(&paths.copy_pid(VOLUME)), first, "a closed head leaves the replica running");
-    city.next_head().await;
-    assert!(city.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
+    mirror.next_head().await;
+    assert!(mirror.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
 
     // If only the other replica stored the last mark, this one would need a resync. A fenced replica stores no more marks.
-    city.order_replica_for(1, Epoch(city.head.epoch.0 + 1), StorageOrder::default()).await;
-    eventually(async || city.mark(0) >= city.mark(1)).await;
+    mirror.order_replica_for(1, Epoch(mirror.head.epoch.0 + 1), StorageOrder::default()).await;
+    eventually(async || mirror.mark(0) >= mirror.mark(1)).await;
     process::kill(&paths.head_pid(VOLUME)).await.expect("the head crashes");
-    city.next_head().await;
-    assert!(city.guest(&["read -P 2 0 4k", "read -P 1 4k 4k"]));
+    mirror.next_head().await;
+    assert!(mirror.guest(&["read -P 2 0 4k", "read -P 1 4k 4k"]));
 
     // Only the replica in the head's own process is given to a later head.
-    city.order_replica_for(0, Epoch(9), StorageOrder::default()).await;
+    mirror.order_replica_for(0, Epoch(9), StorageOrder::default()).await;
     let qemu_io = |command: &str, export: &str, socket: PathBuf| {
         let mut qemu_io = Command::new("qemu-io");
         qemu_io.args(["-f", "raw", "-c", command]).stdout(Stdio::null());
@@ -409,11 +409,11 @@ async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
         qemu_io
     };
     let reads = |node: usize, head: Epoch, command: &str| {
-        let socket = city.nodes[node].config.paths.copy_socket(VOLUME);
+        let socket = mirror.nodes[node].config.paths.copy_socket(VOLUME);
         qemu_io(command, &head.0.to_string(), socket).status().expect("qemu-io runs").success()
     };
     let mut guest = qemu_io("write -P 3 0 4k", EXPORT, paths.guest_socket(VOLUME)).spawn().expect("a guest");
-    eventually(async || reads(1, city.head.epoch, "read -P 3 0 4k")).await;
+    eventually(async || reads(1, mirror.head.epoch, "read -P 3 0 4k")).await;
     assert!(reads(0, Epoch(9), "read -P 2 0 4k") && guest.try_wait().expect("a guest").is_none());
     guest.kill().and_then(|()| guest.wait()).expect("the guest ends");
 }
@@ -421,29 +421,31 @@ async fn a_replica_inside_its_head_outlives_that_head_and_fences_it() {
 #[tokio::test]
 async fn a_head_continues_when_the_replica_in_its_process_fails_or_is_removed() {
     for fails in [true, false] {
-        let mut city = City::new(ReplicaFormat::Plain).await;
-        let paths = city.nodes[0].config.paths.clone();
-        city.hosted().await;
-        assert!(city.guest(&["write -P 1 0 1M"]));
+        let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+        let paths = mirror.nodes[0].config.paths.clone();
+        mirror.hosted().await;
+        assert!(mirror.guest(&["write -P 1 0 1M"]));
         if fails {
-            fs::remove_file(city.path(0)).expect("the file is deleted");
+            fs::remove_file(mirror.path(0)).expect("the file is deleted");
         } else {
             let remove = Op::RemoveUnit { unit: Unit::Replica(VOLUME), epoch: EPOCH };
-            city.nodes[0].driver.carry_out(&remove).await.expect("the replica is removed");
+            mirror.nodes[0].driver.carry_out(&remove).await.expect("the replica is removed");
         }
         eventually(async || process::find(&paths.copy_pid(VOLUME)).is_none()).await;
-        city.set_in_sync(0, false).await;
-        assert!(city.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
-        city.order_replica(0, StorageOrder { format: ReplicaFormat::Plain, ..StorageOrder::default() }).await;
-        eventually(async || city.sync().await.level.contains(&city.nodes[0].config.me)).await;
+        mirror.set_in_sync(0, false).await;
+        assert!(mirror.guest(&["read -P 1 0 1M", "write -P 2 0 4k"]));
+        mirror
+            .order_replica(0, StorageOrder { format: ReplicaFormat::Plain, ..StorageOrder::default() })
+            .await;
+        eventually(async || mirror.sync().await.level.contains(&mirror.nodes[0].config.me)).await;
     }
 }
 
 #[tokio::test]
 async fn a_guest_is_no_faster_than_its_limit() {
-    let mut city = City::new(ReplicaFormat::Plain).await;
-    city.order_head(|head| head.limits.iops = 20).await;
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    mirror.order_head(|head| head.limits.iops = 20).await;
     let began = Instant::now();
-    assert!(city.guest(&["read 0 4k"; 13]));
+    assert!(mirror.guest(&["read 0 4k"; 13]));
     assert!(began.elapsed() >= Duration::from_millis(500));
 }

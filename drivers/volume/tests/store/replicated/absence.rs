@@ -10,13 +10,13 @@ use scp_model::{
 };
 use scp_store::{Header, NO_WITNESSES};
 
-use super::City;
+use super::Mirror;
 use crate::{VOLUME, eventually};
 
 /// The guest reads a flipped bit in the third block while nothing can correct it.
 const SEEN: &str = "read -P 0 -s 808 -l 1 8k 4k";
 
-impl City {
+impl Mirror {
     fn has_recorded_witnesses(&self) -> bool {
         let file = fs::File::open(self.path(0)).expect("a replica");
         Header::read(&file).expect("a header").witnesses != NO_WITNESSES
@@ -24,14 +24,14 @@ impl City {
 
     /// The guest runs on the first replica alone, whose first three blocks were damaged at a power cut.
     async fn without_witness() -> Self {
-        let mut city = Self::new(ReplicaFormat::Plain).await;
-        city.write_and_cut_power().await;
-        [100, 5000, 9000].into_iter().for_each(|offset| city.flip(0, offset));
-        assert_eq!(city.open_after_crash(&[0]).await, 1);
-        city.hosted().await;
-        eventually(async || city.has_recorded_witnesses()).await;
-        assert!(city.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", SEEN]));
-        city
+        let mut mirror = Self::new(ReplicaFormat::Plain).await;
+        mirror.write_and_cut_power().await;
+        [100, 5000, 9000].into_iter().for_each(|offset| mirror.flip(0, offset));
+        assert_eq!(mirror.open_after_crash(&[0]).await, 1);
+        mirror.hosted().await;
+        eventually(async || mirror.has_recorded_witnesses()).await;
+        assert!(mirror.guest(&["write -P 2 4k 4k", "write -P 3 12k 4k", SEEN]));
+        mirror
     }
 
     /// Opens the volume on the first replica. Then the second one returns.
@@ -52,15 +52,17 @@ impl City {
 
 #[tokio::test]
 async fn a_replica_that_returns_after_the_volume_was_closed_corrects_damage_and_undoes_no_write() {
-    let mut city = City::without_witness().await;
-    let close = Op::RemoveUnit { unit: Unit::Head(VOLUME), epoch: city.head.epoch };
-    city.nodes[0].driver.carry_out(&close).await.expect("it closes");
-    city.reopen_and_resync(Contents::Equal).await;
+    let mut mirror = Mirror::without_witness().await;
+    let close = Op::RemoveUnit { unit: Unit::Head(VOLUME), epoch: mirror.head.epoch };
+    mirror.nodes[0].driver.carry_out(&close).await.expect("it closes");
+    mirror.reopen_and_resync(Contents::Equal).await;
 }
 
 #[tokio::test]
 async fn a_replica_that_returns_after_a_second_crash_corrects_damage_and_undoes_no_write() {
-    let mut city = City::without_witness().await;
-    process::kill(&city.nodes[0].config.paths.copy_pid(VOLUME)).await.expect("the head and its replica end");
-    city.reopen_and_resync(Contents::MayDiffer).await;
+    let mut mirror = Mirror::without_witness().await;
+    process::kill(&mirror.nodes[0].config.paths.copy_pid(VOLUME))
+        .await
+        .expect("the head and its replica end");
+    mirror.reopen_and_resync(Contents::MayDiffer).await;
 }

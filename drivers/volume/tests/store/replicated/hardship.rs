@@ -6,43 +6,43 @@ use super::*;
 
 #[tokio::test]
 async fn a_resync_and_a_check_share_the_budget_of_their_server() {
-    let mut city = City::new(ReplicaFormat::Plain).await;
-    let (other, mut replica) = (city.nodes[1].config.me, None);
-    city.order_head(|head| replica = head.replicas.remove(&other)).await;
-    assert!(city.guest(&["write -P 1 0 8M"]));
-    Budget::open(&city.nodes[0].config.paths.run).and_then(|it| it.set_rate(5 << 20)).expect("a budget");
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    let (other, mut replica) = (mirror.nodes[1].config.me, None);
+    mirror.order_head(|head| replica = head.replicas.remove(&other)).await;
+    assert!(mirror.guest(&["write -P 1 0 8M"]));
+    Budget::open(&mirror.nodes[0].config.paths.run).and_then(|it| it.set_rate(5 << 20)).expect("a budget");
     let (began, stale) = (Instant::now(), HeadReplica { is_in_sync: false, ..replica.expect("it had one") });
-    city.order_head(|head| head.replicas.extend([(other, stale)])).await;
-    city.check(1).await;
-    eventually(async || city.sync().await.level.contains(&other)).await;
+    mirror.order_head(|head| head.replicas.extend([(other, stale)])).await;
+    mirror.check(1).await;
+    eventually(async || mirror.sync().await.level.contains(&other)).await;
     assert!(began.elapsed() >= Duration::from_secs(2), "16 MiB, of which 5 are in reserve");
 }
 
 #[tokio::test]
 async fn a_probe_fails_while_writes_would_wait() {
-    let mut city = City::new(ReplicaFormat::Plain).await;
-    let driver = city.nodes[0].driver.clone();
+    let mut mirror = Mirror::new(ReplicaFormat::Plain).await;
+    let driver = mirror.nodes[0].driver.clone();
     driver.probe(VOLUME).await.expect("the volume works");
-    process::kill(&city.nodes[1].config.paths.copy_pid(VOLUME)).await.expect("it ends");
+    process::kill(&mirror.nodes[1].config.paths.copy_pid(VOLUME)).await.expect("it ends");
     let error = driver.probe(VOLUME).await.expect_err("a replica in sync is gone");
     assert!(error.to_string().contains("requests wait"), "{error}");
-    city.set_in_sync(1, false).await;
+    mirror.set_in_sync(1, false).await;
     driver.probe(VOLUME).await.expect("the volume works again");
 }
 
 #[tokio::test]
 async fn the_same_bad_sector_on_all_replicas_and_a_power_cut_lose_nothing() {
     for (name, offset) in [("disk.raw", 20), ("disk.raw", 4100), ("stamp", 17)] {
-        let mut city = City::new(ReplicaFormat::Encrypted).await;
-        city.write_and_cut_power().await;
+        let mut mirror = Mirror::new(ReplicaFormat::Encrypted).await;
+        mirror.write_and_cut_power().await;
         for node in 0..2 {
-            let file = fs::File::options().write(true).open(city.path(node).with_file_name(name));
+            let file = fs::File::options().write(true).open(mirror.path(node).with_file_name(name));
             file.and_then(|file| file.write_all_at(b"99", offset)).expect("it is written");
-            fs::remove_file(city.nodes[node].config.paths.running(VOLUME).join("opened"))
+            fs::remove_file(mirror.nodes[node].config.paths.running(VOLUME).join("opened"))
                 .expect("/run is emptied");
         }
-        let stale = city.open_after_crash(&[0, 1]).await;
-        city.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
+        let stale = mirror.open_after_crash(&[0, 1]).await;
+        mirror.reads_after_resync(stale, &["read -P 1 0 1M"]).await;
     }
 }
 
@@ -77,9 +77,9 @@ async fn a_write_waits_while_all_disks_are_full_or_hang_and_then_succeeds() {
             .and_then(|()| std::os::unix::fs::symlink(data, &config.paths.data))
             .expect("a link");
     }
-    let city = City::of(home, nodes, ReplicaFormat::Encrypted).await;
-    city.hosted().await;
-    let Node { config, driver } = &city.nodes[0];
+    let mirror = Mirror::of(home, nodes, ReplicaFormat::Encrypted).await;
+    mirror.hosted().await;
+    let Node { config, driver } = &mirror.nodes[0];
     let uri = format!("nbd+unix:///{EXPORT}?socket={}", config.paths.guest_socket(VOLUME).display());
     for (fault, remedy, place, is_full) in [
         ("! cat /dev/zero > disk/filler", "rm disk/filler", "-P 1 1M 4M", true),
@@ -99,11 +99,11 @@ async fn a_write_waits_while_all_disks_are_full_or_hang_and_then_succeeds() {
         assert!(disk.shell(remedy));
         // The agent repeats its orders.
         for node in 0..2 {
-            city.order_replica(node, StorageOrder::default()).await;
+            mirror.order_replica(node, StorageOrder::default()).await;
         }
         let written = tokio::time::timeout(Duration::from_secs(20), guest.wait()).await;
         assert!(written.expect("the write ends").expect("qemu-io runs").success());
-        assert!(city.guest(&[format!("read {place}")]));
+        assert!(mirror.guest(&[format!("read {place}")]));
         driver.probe(VOLUME).await.expect("the volume works again");
     }
 }

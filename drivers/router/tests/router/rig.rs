@@ -34,7 +34,7 @@ pub const HTTPS: &str = "127.0.0.1:8443";
 pub const GATE_PORT: u16 = 7000;
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-pub struct World {
+pub struct Rig {
     pub dir: TempDir,
     /// Clients use this one.
     pub near: Node,
@@ -76,7 +76,7 @@ pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     timeout(DEADLINE, poll).await.unwrap_or_else(|_| panic!("it never happened that {what}"));
 }
 
-impl World {
+impl Rig {
     pub fn new() -> Self {
         Self::with_limits(Limits::default())
     }
@@ -197,7 +197,7 @@ impl Node {
     }
 }
 
-impl Drop for World {
+impl Drop for Rig {
     fn drop(&mut self) {
         for node in [&self.near, &self.far] {
             node.pid_files().iter().for_each(|file| process::signal_kill(file));

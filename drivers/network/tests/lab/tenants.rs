@@ -37,7 +37,7 @@ pub struct Network {
 #[derive(Debug, Clone)]
 pub struct Port {
     pub name: &'static str,
-    /// Place of its node in the city.
+    /// Place of its node in the lab.
     pub node: usize,
     pub network: u32,
     /// Its addresses end in it.

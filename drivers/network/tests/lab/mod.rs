@@ -1,4 +1,4 @@
-//! A test city on one machine: servers from `scp-servers`, a driver on each, and namespaces as guests.
+//! A network lab on one machine: servers from `scp-servers`, a driver on each, and namespaces as guests.
 //!
 //! ```text
 //! namespace scp-RUN-GUEST ── veth ── router ── transit link ── server scp-RUN-n1 ── bridge ── n2, outside
@@ -36,7 +36,7 @@ pub const SOON: Duration = Duration::from_secs(30);
 /// What is to be answered is answered at once, and what is dropped never is.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-pub struct City {
+pub struct Lab {
     // In this order: drivers let go of the servers before those end.
     pub nodes: Vec<Node>,
     pub servers: Servers,
@@ -61,7 +61,7 @@ fn enter(network: &File, mounts: &File) -> io::Result<()> {
     Ok(move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount))?)
 }
 
-impl City {
+impl Lab {
     pub fn new(count: usize) -> Self {
         let options = Options { count, libvirt: false };
         let mut servers =

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use scp_network::OvsOptions;
 
-use super::{City, until};
+use super::{Lab, until};
 
 const VSWITCHD: &str = "ovs-vswitchd --pidfile --detach --log-file=/run/openvswitch/log";
 
@@ -12,7 +12,7 @@ pub fn is_userspace() -> bool {
     !Path::new("/sys/module/openvswitch").exists()
 }
 
-impl City {
+impl Lab {
     /// Starts the daemons, as their package would.
     pub fn start_ovs(&self, node: usize) {
         for command in [

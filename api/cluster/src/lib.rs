@@ -11,7 +11,6 @@ mod problems;
 pub mod requests;
 pub mod server_health;
 mod subjects;
-pub mod vault;
 
 use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc};
 
@@ -22,12 +21,16 @@ use scp_codec::Since;
 use scp_model::{
     Digest, DiskId, Level, Name, NodeId, ResourceId, Timestamp, disk::DiskSeen, op::Failing, vm::Vm,
 };
+pub use scp_model::{
+    backup::{BackupSet, SavedVolume},
+    vault::protocol as vault,
+};
 use scp_state::State;
 pub use scp_state::treaty::{SignedTreaty, TreatyTerms};
 use serde::{Deserialize, Serialize};
 
 pub use crate::{
-    folders::{BackupSet, CapturedDisk, OpenFolder, OpenedFolder, SavedVolume, VmCapture},
+    folders::{CapturedDisk, OpenFolder, OpenedFolder, VmCapture},
     problems::internal,
     subjects::{
         Cluster, Connections, Consensus, Credentials, Federation, JobConnections, Jobs, Nodes, Placement,

@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, NodeId, ResourceId, Since, Timestamp, keys::Wrapped};
+use crate::{
+    Digest, Name, NodeId, ProjectId, ResourceId, Since, Timestamp, VmId, keys::Wrapped,
+    vm_snapshot::SnapshotConsistency,
+};
 
 const MINUTE_MS: u64 = 60_000;
 /// After a failure it is tried again that late.
@@ -137,6 +140,38 @@ impl BackupSchedule {
         let runs = self.run.is_some_and(|run| now.since_ms(run.since) < 2 * self.every.ms());
         has_failed || is_missed && !runs && now.since_ms(turn.max(covered_since)) > RETRY_MS
     }
+}
+
+/// A backup, as its folder has it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedVolume {
+    pub id: Digest,
+    pub volume: ResourceId,
+    pub project: ProjectId,
+    /// Of the volume, then.
+    pub name: Name,
+    pub at: Timestamp,
+    pub size_bytes: u64,
+    /// A VM booted from it.
+    pub boots: bool,
+    #[serde(default, with = "Since::<3>")]
+    pub set: Option<BackupSet>,
+}
+
+impl SavedVolume {
+    /// Whether both were taken from one VM at one instant.
+    pub fn fits(&self, other: &Self) -> bool {
+        self.set.is_some() && (self.set, self.at) == (other.set, other.at)
+    }
+}
+
+/// The VM whose volumes were backed up together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSet {
+    pub vm: VmId,
+    pub consistency: SnapshotConsistency,
+    /// How many volumes the VM had. A set with fewer backups is incomplete.
+    pub disks: u64,
 }
 
 #[cfg(test)]

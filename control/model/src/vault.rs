@@ -5,6 +5,8 @@
 //!   partner:  HostedVault ─▶ one directory for each end of retention ─▶ removed whole when that has passed
 //! ```
 
+pub mod protocol;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};

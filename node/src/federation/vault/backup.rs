@@ -1,7 +1,11 @@
 //! One backup: the volumes, the databases, and last the state, which then names all that was sent.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use scp_backup::vault::{
+    blocking,
+    session::{File, Session},
+};
 use scp_cluster::{
     ByteStream, CapturedDisk, ClusterError,
     vault::{CHUNK_BYTES, STATE},
@@ -20,7 +24,6 @@ use tokio_util::io::StreamReader;
 use super::{
     VaultError, crypto, failed,
     runs::{Run, key_name},
-    session::{File, Session, blocking},
 };
 
 /// A database archives its log once a minute. For this long a run waits for what was committed before its start.
@@ -203,8 +206,8 @@ impl Run {
         })
         .await?;
         // The state has a key of its own.
-        let (link, key) = (self.link.clone(), Digest::default());
-        let session = Session { link, object: STATE, until, key, salt: key, subjects: subjects.into() };
+        let (partner, key) = (Arc::new(self.link.clone()), Digest::default());
+        let session = Session { partner, object: STATE, until, key, salt: key, subjects: subjects.into() };
         session.commit(at, sealed.into()).await
     }
 }

@@ -5,6 +5,8 @@
 //!   runs ─▶ backup, restore ─▶ session ── POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
 //!                               └ crypto     over the link      treaty?
 //! ```
+//! Session, store and the encryption of pieces are in [`scp_backup::vault`].
+//!
 //! # Guarantees
 //! - The partner gets ciphertext, and the ids, sizes and times of objects.
 //! - No request removes or replaces intact data. The partner removes a generation by its own clock.
@@ -18,8 +20,6 @@ mod backup;
 pub mod crypto;
 mod restore;
 pub mod runs;
-mod session;
-mod store;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -27,6 +27,11 @@ use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
 use scp_api::server::FromCity;
+pub use scp_backup::vault::VaultError;
+use scp_backup::vault::{
+    failed,
+    store::{Limits, Store},
+};
 use scp_cluster::{
     CityQuestion,
     requests::{SLOW, UseHostedVault, VERSION},
@@ -34,7 +39,6 @@ use scp_cluster::{
 };
 use scp_model::{Kind, Name, ResourceId, ResourceKey};
 
-use self::store::{Limits, Store};
 use crate::{cities::Cities, proposer::Proposer, services::Service, wire};
 
 const PATH: &str = "/vault";
@@ -43,20 +47,6 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// For a whole request with its reply. The link has a shorter limit for the start of the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Why a request to a partner has no result.
-#[derive(Debug, Clone, thiserror::Error)]
-pub enum VaultError {
-    /// Further requests would fail in the same way, and as slowly.
-    #[error("{0}")]
-    Unreachable(String),
-    #[error("{0}")]
-    Failed(String),
-}
-
-fn failed(why: impl ToString) -> VaultError {
-    VaultError::Failed(why.to_string())
-}
 
 /// A node's part in all vaults.
 pub struct Vaults {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures::TryStreamExt;
+use scp_backup::vault::session::{File, Session};
 use scp_client::v1::Time;
 use scp_cluster::{
     ByteStream,
@@ -25,7 +26,6 @@ use tokio_util::io::StreamReader;
 use super::{
     VaultError, failed,
     runs::{Run, key_name},
-    session::{File, Session},
 };
 
 /// The first error of a download, which the reader of its bytes would only report as a broken stream.

@@ -2,11 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use scp_cluster::Cluster;
+use async_trait::async_trait;
+use scp_backup::vault::session::{Partner, Session, unexpected};
+use scp_cluster::{
+    Cluster,
+    vault::{Listing, VaultReply, VaultRequest},
+};
 use scp_database::Databases;
 use scp_keys::Custody;
 use scp_model::{
@@ -20,10 +28,7 @@ use scp_state::State;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{
-    VaultError, Vaults, crypto, failed,
-    session::{Link, Session},
-};
+use super::{VaultError, Vaults, crypto, failed};
 use crate::{encryption, proposer::Proposer, services::Service};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -95,6 +100,41 @@ impl Service for VaultRuns {
 
     async fn wait(&mut self) {
         sleep(INTERVAL).await;
+    }
+}
+
+/// One run's connection to a vault.
+#[derive(Clone)]
+pub(super) struct Link {
+    vaults: Arc<Vaults>,
+    pub(super) partner: Name,
+    /// Bytes of the pieces that were sent or fetched.
+    bytes: Arc<AtomicU64>,
+}
+
+impl Link {
+    pub(super) async fn list(&self, to: Option<Timestamp>) -> Result<Listing, VaultError> {
+        match self.vaults.ask(&self.partner, &VaultRequest::List { to }).await? {
+            VaultReply::Listing(listing) => Ok(listing),
+            VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
+        }
+    }
+}
+
+#[async_trait]
+impl Partner for Link {
+    async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError> {
+        let (state, now) = (self.vaults.proposer.published.state(), self.vaults.proposer.clock.now());
+        if let Some(why) = disclosed.iter().find_map(|it| state.bars_from_vault(&self.partner, *it, now)) {
+            return Err(failed(why));
+        }
+        let reply = self.vaults.ask(&self.partner, &request).await?;
+        if let (VaultRequest::Put(_, piece), VaultReply::Stored)
+        | (VaultRequest::Get(_), VaultReply::Piece(piece)) = (&request, &reply)
+        {
+            self.bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+        }
+        Ok(reply)
     }
 }
 
@@ -209,7 +249,7 @@ impl Run {
         encryption::await_project_key(self.proposer(), &self.runner.custody, name.project).await;
         let secret = self.runner.custody.keyring().vault_key(name).map_err(failed)?;
         Ok(Session {
-            link: self.link.clone(),
+            partner: Arc::new(self.link.clone()),
             object: key.id,
             until,
             key: secret,

@@ -3,6 +3,10 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all};
+use scp_backup::{
+    keys,
+    repository::{self, FolderError, Repository},
+};
 use scp_cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_host::keys::Keyring;
 use scp_keys::Custody;
@@ -15,10 +19,6 @@ use tokio::{
 };
 use tokio_util::io::ReaderStream;
 
-use super::{
-    keys,
-    repository::{self, FolderError, Repository},
-};
 use crate::{
     encryption,
     proposer::Proposer,

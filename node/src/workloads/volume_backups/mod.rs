@@ -12,8 +12,6 @@
 
 mod erasure;
 pub mod folders;
-mod keys;
-pub mod repository;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,6 +19,8 @@ use std::{
     time::Duration,
 };
 
+use scp_backup::keys;
+pub use scp_backup::repository;
 use scp_cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
 use scp_host::keys::Keyring;
 use scp_model::{

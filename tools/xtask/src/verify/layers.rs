@@ -22,6 +22,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("scp-volume", &["scp-mutant", "scp-model", "scp-mesh", "scp-host", "scp-drivers", "scp-store"]),
     ("scp-sandbox", &["scp-host"]),
     ("scp-database", &["scp-mutant", "scp-model", "scp-drivers", "scp-sandbox", "scp-network", "scp-host"]),
+    ("scp-backup", &["scp-model", "scp-host", "scp-database"]),
     ("scp-router", &["scp-mutant", "scp-model", "scp-mesh", "scp-host"]),
     ("scp-share", &["scp-mutant", "scp-model", "scp-host"]),
     ("scp-app", &["scp-mutant", "scp-model", "scp-host", "scp-sandbox"]),
@@ -62,6 +63,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-network",
             "scp-volume",
             "scp-database",
+            "scp-backup",
             "scp-router",
             "scp-share",
             "scp-app",
@@ -114,7 +116,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
 
 /// Crates without I/O, clock or randomness, and all that they may use from outside.
 const PURE: [&str; 4] = ["scp-model", "scp-state", "scp-scheduler", "scp-agent"];
-const PURE_MAY_USE: [&str; 8] = ["serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
+const PURE_MAY_USE: [&str; 9] =
+    ["bytes", "serde", "serde_json", "thiserror", "uuid", "imbl", "sha2", "time", "toml"];
 
 /// Dependencies that point the wrong way, from `cargo metadata`.
 pub fn directions(metadata: &Value) -> Findings {

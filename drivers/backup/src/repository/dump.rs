@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, ffi::OsString, io};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, stream};
+use scp_host::program::{self, Limit};
 use tokio::{io::AsyncReadExt, process::Child};
 
 use super::{Priority, Repository, last_words, unstartable};
@@ -81,7 +82,7 @@ impl Reader {
                 (self.delivered, self.attempt) = (attempt.position, Some(attempt));
                 return Ok(Some(piece));
             }
-            let output = attempt.child.wait_with_output().await?;
+            let output = program::wait(attempt.child, Limit::PROGRESS).await?;
             if output.status.success() {
                 return Ok(None);
             }

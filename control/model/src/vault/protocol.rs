@@ -3,8 +3,9 @@
 //! These types are the format between two cities, which may run different releases: new variants go last.
 
 use bytes::Bytes;
-use scp_model::{ResourceId, Timestamp};
 use serde::{Deserialize, Serialize};
+
+use crate::{ResourceId, Timestamp};
 
 /// The object under which the city's state is stored.
 pub const STATE: ResourceId = ResourceId::from_u128(0);

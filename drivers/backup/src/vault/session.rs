@@ -1,102 +1,66 @@
 //! Sends and fetches the files of one object, in chunks.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{io, sync::Arc};
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use scp_cluster::vault::{CHUNK_BYTES, Listing, Piece, Record, VaultReply, VaultRequest};
-use scp_model::{Digest, Name, ResourceId, Subject, Timestamp};
+use scp_model::vault::protocol::{CHUNK_BYTES, Piece, Record, VaultReply, VaultRequest};
+use scp_model::{Digest, ResourceId, Subject, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::{VaultError, Vaults, crypto, failed};
+use super::{VaultError, blocking, crypto, failed};
 
 /// So many chunks are in flight. All of them must cross the link within its timeout, which needs about 1 Mbit/s.
 const IN_FLIGHT: usize = 4;
 
 /// The record of a volume or a database is a list of these, as JSON. **This is a stored format.**
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct File {
-    pub(super) name: String,
-    pub(super) bytes: u64,
+pub struct File {
+    pub name: String,
+    pub bytes: u64,
     /// The names of its chunks; none: zeros.
-    pub(super) chunks: Vec<Option<String>>,
+    pub chunks: Vec<Option<String>>,
 }
 
-/// One run's connection to a vault.
-#[derive(Clone)]
-pub(super) struct Link {
-    pub(super) vaults: Arc<Vaults>,
-    pub(super) partner: Name,
-    /// Bytes of the pieces that were sent or fetched.
-    pub(super) bytes: Arc<AtomicU64>,
+/// The connection to a vault.
+#[async_trait]
+pub trait Partner: Send + Sync {
+    /// Sends a request, unless the treaty or a policy forbids that for one of the subjects that it discloses.
+    async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError>;
 }
 
 /// An object in one generation.
 #[derive(Clone)]
-pub(super) struct Session {
-    pub(super) link: Link,
-    pub(super) object: ResourceId,
-    pub(super) until: Timestamp,
-    pub(super) key: Digest,
-    /// See [`crypto::salt`].
-    pub(super) salt: Digest,
+pub struct Session {
+    pub partner: Arc<dyn Partner>,
+    pub object: ResourceId,
+    pub until: Timestamp,
+    pub key: Digest,
+    /// Part of every chunk's name, so that a restored city reuses no chunk of the lost one.
+    pub salt: Digest,
     /// Sending stops as soon as one of these may not go.
-    pub(super) subjects: Arc<[Subject]>,
+    pub subjects: Arc<[Subject]>,
 }
 
-fn unexpected() -> VaultError {
+pub fn unexpected() -> VaultError {
     failed("the partner answered another request")
 }
 
-pub(super) async fn blocking<T: Send + 'static, E: ToString + Send + 'static>(
-    work: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, VaultError> {
-    tokio::task::spawn_blocking(work).await.map_err(failed)?.map_err(failed)
-}
-
-impl Link {
-    pub(super) async fn list(&self, to: Option<Timestamp>) -> Result<Listing, VaultError> {
-        match self.vaults.ask(&self.partner, &VaultRequest::List { to }).await? {
-            VaultReply::Listing(listing) => Ok(listing),
-            VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
-        }
-    }
-
-    async fn get(&self, piece: Piece) -> Result<Bytes, VaultError> {
-        let VaultReply::Piece(bytes) = self.vaults.ask(&self.partner, &VaultRequest::Get(piece)).await?
-        else {
-            return Err(unexpected());
-        };
-        self.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        Ok(bytes)
-    }
-}
-
 impl Session {
-    /// Sends a request that discloses something, if treaty and policies still allow that.
-    async fn send(&self, request: VaultRequest) -> Result<VaultReply, VaultError> {
-        let Link { vaults, partner, .. } = &self.link;
-        let (state, now) = (vaults.proposer.published.state(), vaults.proposer.clock.now());
-        match self.subjects.iter().find_map(|it| state.bars_from_vault(partner, *it, now)) {
-            Some(why) => Err(failed(why)),
-            None => vaults.ask(partner, &request).await,
+    async fn get(&self, piece: Piece) -> Result<Bytes, VaultError> {
+        match self.partner.ask(VaultRequest::Get(piece), &[]).await? {
+            VaultReply::Piece(bytes) => Ok(bytes),
+            VaultReply::Listing(_) | VaultReply::Has(_) | VaultReply::Stored => Err(unexpected()),
         }
     }
 
-    async fn put(&self, piece: Piece, bytes: Bytes) -> Result<(), VaultError> {
-        let length = bytes.len() as u64;
-        let VaultReply::Stored = self.send(VaultRequest::Put(piece, bytes)).await? else {
-            return Err(unexpected());
-        };
-        self.link.bytes.fetch_add(length, Ordering::Relaxed);
-        Ok(())
+    async fn store(&self, request: VaultRequest) -> Result<(), VaultError> {
+        match self.partner.ask(request, &self.subjects).await? {
+            VaultReply::Stored => Ok(()),
+            VaultReply::Listing(_) | VaultReply::Has(_) | VaultReply::Piece(_) => Err(unexpected()),
+        }
     }
 
     fn piece(&self, name: &str) -> Piece {
@@ -112,19 +76,16 @@ impl Session {
         }
         let name = blocking(move || io::Result::Ok(crypto::chunk_name(&key, &salt, &named))).await?;
         let piece = self.piece(&name);
-        if self.send(VaultRequest::Has(piece.clone())).await? != VaultReply::Has(true) {
+        if self.partner.ask(VaultRequest::Has(piece.clone()), &self.subjects).await? != VaultReply::Has(true)
+        {
             let sealed_as = name.clone();
             let sealed = blocking(move || crypto::seal(&key, &sealed_as, &chunk)).await?;
-            self.put(piece, sealed.into()).await?;
+            self.store(VaultRequest::Put(piece, sealed.into())).await?;
         }
         Ok((length, Some(name)))
     }
 
-    pub(super) async fn put_file(
-        &self,
-        name: &str,
-        from: impl AsyncRead + Unpin,
-    ) -> Result<File, VaultError> {
+    pub async fn put_file(&self, name: &str, from: impl AsyncRead + Unpin) -> Result<File, VaultError> {
         let (mut from, mut in_flight) = (Some(from), stream::FuturesOrdered::new());
         let mut file = File { name: name.into(), bytes: 0, chunks: Vec::new() };
         loop {
@@ -145,29 +106,26 @@ impl Session {
     }
 
     /// Stores a backup's record, and so completes the backup.
-    pub(super) async fn commit(&self, at: Timestamp, sealed: Bytes) -> Result<(), VaultError> {
+    pub async fn commit(&self, at: Timestamp, sealed: Bytes) -> Result<(), VaultError> {
         let pieces = u32::try_from(sealed.len().div_ceil(CHUNK_BYTES)).map_err(failed)?;
         let record = Record { until: self.until, object: self.object, at, pieces };
         for (number, piece) in (0..).zip(sealed.chunks(CHUNK_BYTES)) {
-            self.put(record.piece(number), sealed.slice_ref(piece)).await?;
+            self.store(VaultRequest::Put(record.piece(number), sealed.slice_ref(piece))).await?;
         }
-        let VaultReply::Stored = self.send(VaultRequest::Commit(record)).await? else {
-            return Err(unexpected());
-        };
-        Ok(())
+        self.store(VaultRequest::Commit(record)).await
     }
 
-    pub(super) async fn commit_files(&self, at: Timestamp, files: Vec<File>) -> Result<(), VaultError> {
+    pub async fn commit_files(&self, at: Timestamp, files: Vec<File>) -> Result<(), VaultError> {
         let key = self.key;
         let sealed =
             blocking(move || crypto::seal(&key, &record_name(at), &serde_json::to_vec(&files)?)).await?;
         self.commit(at, sealed.into()).await
     }
 
-    pub(super) async fn files(&self, record: Record) -> Result<Vec<File>, VaultError> {
+    pub async fn files(&self, record: Record) -> Result<Vec<File>, VaultError> {
         let (mut sealed, key) = (Vec::new(), self.key);
         for number in 0..record.pieces {
-            sealed.extend_from_slice(&self.link.get(record.piece(number)).await?);
+            sealed.extend_from_slice(&self.get(record.piece(number)).await?);
         }
         blocking(move || {
             io::Result::Ok(serde_json::from_slice(&crypto::open(&key, &record_name(record.at), &sealed)?)?)
@@ -177,7 +135,7 @@ impl Session {
 
     async fn get_chunk(self, name: Option<String>, length: usize) -> Result<Bytes, VaultError> {
         let Some(name) = name else { return Ok(vec![0; length].into()) };
-        let (sealed, key) = (self.link.get(self.piece(&name)).await?, self.key);
+        let (sealed, key) = (self.get(self.piece(&name)).await?, self.key);
         let chunk = blocking(move || crypto::open(&key, &name, &sealed)).await?;
         if chunk.len() == length {
             Ok(chunk.into())
@@ -187,10 +145,7 @@ impl Session {
     }
 
     /// The bytes of a file. The stream ends with an error unless all of them are authentic.
-    pub(super) fn contents(
-        &self,
-        file: File,
-    ) -> impl Stream<Item = Result<Bytes, VaultError>> + Send + use<> {
+    pub fn contents(&self, file: File) -> impl Stream<Item = Result<Bytes, VaultError>> + Send + use<> {
         let (session, bytes) = (self.clone(), file.bytes);
         let fetches = file.chunks.into_iter().enumerate().map(move |(number, name)| {
             let left = bytes.saturating_sub(number as u64 * CHUNK_BYTES as u64);

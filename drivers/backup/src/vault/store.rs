@@ -16,8 +16,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use scp_cluster::vault::{Listing, PIECE_BYTES_MAX, Piece, Record, StoredBackup, VaultReply, VaultRequest};
 use scp_host::file::{Readers, replace_with, sync_dir};
+use scp_model::vault::protocol::{
+    Listing, PIECE_BYTES_MAX, Piece, Record, StoredBackup, VaultReply, VaultRequest,
+};
 use scp_model::{Name, ResourceId, Timestamp};
 use sha2::{Digest as _, Sha256};
 
@@ -32,13 +34,13 @@ const CLOCKS_MS: u64 = 10 * 60 * 1000;
 
 /// What the partner's administrator allows, and the partner's time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) quota_bytes: u64,
-    pub(super) keep_s_max: u64,
-    pub(super) now: Timestamp,
+pub struct Limits {
+    pub quota_bytes: u64,
+    pub keep_s_max: u64,
+    pub now: Timestamp,
 }
 
-pub(super) struct Store {
+pub struct Store {
     root: PathBuf,
     free_bytes_min: u64,
     /// The size of each vault, counted at its first use. Held while a file is written.
@@ -50,7 +52,7 @@ fn refused(why: impl Into<String>) -> io::Error {
 }
 
 impl Store {
-    pub(super) fn new(root: PathBuf) -> Self {
+    pub fn new(root: PathBuf) -> Self {
         Self { root, free_bytes_min: FREE_BYTES_MIN, used: Mutex::default() }
     }
 
@@ -58,12 +60,7 @@ impl Store {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn execute(
-        &self,
-        city: &Name,
-        limits: Limits,
-        request: &VaultRequest,
-    ) -> io::Result<VaultReply> {
+    pub fn execute(&self, city: &Name, limits: Limits, request: &VaultRequest) -> io::Result<VaultReply> {
         Ok(match request {
             VaultRequest::List { to } => VaultReply::Listing(self.list(city, limits, *to)?),
             VaultRequest::Has(piece) => VaultReply::Has(read(&self.path(city, piece)?)?.is_some()),
@@ -179,7 +176,7 @@ impl Store {
     }
 
     /// The generations whose retention has ended.
-    pub(super) fn expired(&self, now: Timestamp) -> io::Result<Vec<PathBuf>> {
+    pub fn expired(&self, now: Timestamp) -> io::Result<Vec<PathBuf>> {
         let mut expired = Vec::new();
         for city in names(&self.root)? {
             let all = generations(&self.root.join(city))?.into_iter();
@@ -188,7 +185,7 @@ impl Store {
         Ok(expired)
     }
 
-    pub(super) fn remove_expired(&self, now: Timestamp) -> io::Result<()> {
+    pub fn remove_expired(&self, now: Timestamp) -> io::Result<()> {
         for dir in self.expired(now)? {
             let removed = fs::remove_dir_all(&dir);
             self.used().clear();

@@ -144,7 +144,7 @@ async fn a_backup_that_ends_while_another_one_runs_waits_and_counts() {
     second.expect("so does the slow one");
 
     // The manual's command, although another volume was saved last.
-    let manual = include_str!("../../../../../docs/operating/volumes.md");
+    let manual = include_str!("../../../../docs/operating/volumes.md");
     let line =
         manual.lines().find(|line| line.starts_with("restic ") && line.contains(" dump ")).expect("is there");
     let line = line.replace("/mnt/backup", dir.path().to_str().expect("a path in UTF-8"));

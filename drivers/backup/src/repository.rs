@@ -17,13 +17,15 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt, TryStreamExt};
-use scp_cluster::{BackupSet, ByteStream, SavedVolume};
+use futures::{Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use scp_model::{
-    Digest, Name, ProjectId, ResourceId, Timestamp, backup::Every, vm_snapshot::SnapshotConsistency,
+    Digest, Name, ProjectId, ResourceId, Timestamp,
+    backup::{BackupSet, Every, SavedVolume},
+    vm_snapshot::SnapshotConsistency,
 };
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use sha2::{Digest as _, Sha256};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
@@ -32,7 +34,7 @@ use tokio::{
 };
 
 use self::dump::Dump;
-pub(super) use self::progress::Progress;
+pub use self::progress::Progress;
 use super::keys::{self, Hint};
 
 /// Within the folder that an administrator named.
@@ -59,6 +61,7 @@ pub enum FolderError {
     Failed(String),
 }
 
+type ByteStream = BoxStream<'static, io::Result<bytes::Bytes>>;
 type Result<T> = std::result::Result<T, FolderError>;
 
 fn failed(why: impl ToString) -> FolderError {
@@ -100,10 +103,8 @@ pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
     if found.is_none() || !Repository::new(folder, key).await.opens().await {
         people.add_key(key).await?;
     }
-    look(folder)
-        .await
-        .flatten()
-        .ok_or_else(|| failed(format!("{folder} does not keep what is written to it")))
+    let identity = look(folder).await.flatten();
+    identity.ok_or_else(|| failed(format!("{folder} does not keep what is written to it")))
 }
 
 /// What a backup is of.
@@ -146,10 +147,16 @@ struct Summary {
 #[derive(Deserialize)]
 struct Snapshot {
     id: String,
-    time: scp_client::v1::Time,
+    #[serde(deserialize_with = "timestamp")]
+    time: Timestamp,
     paths: Vec<String>,
     #[serde(default)]
     tags: Vec<String>,
+}
+
+fn timestamp<'de, D: Deserializer<'de>>(text: D) -> std::result::Result<Timestamp, D::Error> {
+    let ms = time::serde::rfc3339::deserialize(text)?.unix_timestamp_nanos() / 1_000_000;
+    u64::try_from(ms).map(Timestamp).map_err(serde::de::Error::custom)
 }
 
 impl Repository {
@@ -220,7 +227,9 @@ impl Repository {
             .command(Priority::Background, &[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
         if set.is_some() {
             // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
-            let time = scp_client::v1::Time(*at).to_string().replace('T', " ").replace('Z', "");
+            let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
+            let time =
+                time.map_err(failed)?.format(&Rfc3339).map_err(failed)?.replace('T', " ").replace('Z', "");
             save.args(["--time", &time]).env("TZ", "UTC");
         }
         let mut child = save.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
@@ -303,7 +312,7 @@ impl Repository {
                 .snapshots(Some(&tags))
                 .await?
                 .into_iter()
-                .partition(|snapshot| now.since_ms(snapshot.time.0) > kept_ms);
+                .partition(|snapshot| now.since_ms(snapshot.time) > kept_ms);
             self.forget_these(&old).await?;
             return Ok(left.len());
         }
@@ -329,9 +338,8 @@ impl Repository {
 
     /// Gives free what no backup needs.
     pub async fn prune(&self) -> Result<()> {
-        self.finish(self.command(Priority::Background, &["prune"]).spawn().map_err(unstartable)?)
-            .await
-            .map(drop)
+        let child = self.command(Priority::Background, &["prune"]).spawn().map_err(unstartable)?;
+        self.finish(child).await.map(drop)
     }
 
     /// Removes all backups of a project, and every block that only they had.
@@ -374,7 +382,7 @@ impl Repository {
 }
 
 /// The error of a restore. It wraps a [`FolderError`], by which callers distinguish it from a broken upload.
-pub(super) fn unreadable(volume: &Name, why: &str) -> io::Error {
+pub fn unreadable(volume: &Name, why: &str) -> io::Error {
     io::Error::other(failed(format!(
         "the backup of {volume} cannot be read ({why}); for an earlier one to restore with --to, see: scpctl backup list {volume}"
     )))
@@ -450,7 +458,7 @@ fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
         volume: tag("volume:")?.parse().ok()?,
         project: tag("project:")?.parse().ok()?,
         name: Name::new(name).ok()?,
-        at: Timestamp(snapshot.time.0.0),
+        at: snapshot.time,
         size_bytes: tag("bytes:")?.parse().ok()?,
         boots: has("boots"),
         set: set(),

@@ -1,31 +1,29 @@
-//! Simulates a sample of seeds: no invariant is violated. Five seeds run twice and must give the same trace.
+//! Runs the simulator in each of its modes with a sample of seeds: no invariant is violated, and a seed gives one trace.
 
 use std::process::Command;
 
-fn run(seed: u64) -> (bool, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_scp-sim"))
-        .args(["--seed", &seed.to_string(), "--trace-hash"])
-        .output()
-        .expect("the simulator runs");
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+/// Returns the simulator's output, and fails if it found a violation.
+fn simulate(arguments: &[&str]) -> String {
+    let output =
+        Command::new(env!("CARGO_BIN_EXE_scp-sim")).args(arguments).output().expect("the simulator runs");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    printed
 }
 
-fn keeps_its_promises(seed: u64) -> String {
-    let (ok, first) = run(seed);
-    assert!(ok, "{first}");
-    assert!(first.starts_with(&format!("seed {seed}\ntrace ")), "{first}");
-    first
+fn traced(seed: u64, transport: &str) -> String {
+    let printed = simulate(&["--seed", &seed.to_string(), "--transport", transport, "--trace-hash"]);
+    assert!(printed.starts_with(&format!("seed {seed}\ntrace ")), "{printed}");
+    printed
 }
 
-fn gives_one_trace(seed: u64) {
-    let first = keeps_its_promises(seed);
-    let (_, second) = run(seed);
-    assert_eq!(first, second, "seed {seed} gave two traces");
+fn gives_one_trace(seed: u64, transport: &str) {
+    assert_eq!(traced(seed, transport), traced(seed, transport), "seed {seed} gave two traces");
 }
 
 macro_rules! seeds {
-    ($judge:ident: $($(#[$why:meta])* $name:ident = $seed:literal,)*) => {
-        $($(#[$why])* #[test] fn $name() { $judge($seed); })*
+    ($judge:ident, $transport:literal: $($(#[$why:meta])* $name:ident = $seed:literal,)*) => {
+        $($(#[$why])* #[test] fn $name() { $judge($seed, $transport); })*
     };
 }
 
@@ -34,39 +32,22 @@ macro_rules! seeds {
 /// A node told its own fresh image to be gone, and dropped the only copy.
 #[test]
 fn seed_2_keeps_its_promises_and_gives_one_trace() {
-    gives_one_trace(2);
+    gives_one_trace(2, "memory");
 }
 
-#[test]
-fn seed_4_keeps_its_promises_and_gives_one_trace() {
-    gives_one_trace(4);
-}
-
-#[test]
-fn seed_9_keeps_its_promises_and_gives_one_trace() {
-    gives_one_trace(9);
-}
-
-#[test]
-fn seed_17_keeps_its_promises_and_gives_one_trace() {
-    gives_one_trace(17);
-}
-
-#[test]
-fn seed_20_keeps_its_promises_and_gives_one_trace() {
-    gives_one_trace(20);
+seeds! { gives_one_trace, "memory":
+    seed_4_keeps_its_promises_and_gives_one_trace = 4,
+    seed_9_keeps_its_promises_and_gives_one_trace = 9,
+    seed_17_keeps_its_promises_and_gives_one_trace = 17,
+    seed_20_keeps_its_promises_and_gives_one_trace = 20,
 }
 
 /// A city's scratch directory took its name from the seed, too, and more of that when other cities had the name.
 #[test]
 fn seeds_that_run_at_once_give_the_traces_that_they_give_alone() {
-    let output = Command::new(env!("CARGO_BIN_EXE_scp-sim"))
-        .args(["--seeds", "33..35"])
-        .output()
-        .expect("the simulator runs");
-    let together = String::from_utf8_lossy(&output.stdout);
+    let together = simulate(&["--seeds", "33..35"]);
     for seed in 33..35 {
-        let (_, alone) = run(seed);
+        let alone = traced(seed, "memory");
         let trace = alone.lines().nth(1).expect("a line with its digest");
         let has_both = |line: &str| line.starts_with(&format!("seed {seed} ")) && line.contains(trace);
         assert!(together.lines().any(has_both), "alone {alone}\ntogether {together}");
@@ -75,23 +56,15 @@ fn seeds_that_run_at_once_give_the_traces_that_they_give_alone() {
 
 #[test]
 fn a_city_with_slow_disks_and_nodes_keeps_its_promises() {
-    let output = Command::new(env!("CARGO_BIN_EXE_scp-sim"))
-        .args(["--seed", "1", "--nodes", "3", "--slow"])
-        .output()
-        .expect("the simulator runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    simulate(&["--seed", "1", "--nodes", "3", "--slow"]);
 }
 
 #[test]
 fn a_switch_restart_and_a_cold_start_evacuate_no_vm() {
-    let output = Command::new(env!("CARGO_BIN_EXE_scp-sim"))
-        .args(["--seed", "1", "--nodes", "3", "--quiet", "10", "--outages"])
-        .output()
-        .expect("the simulator runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    simulate(&["--seed", "1", "--nodes", "3", "--quiet", "10", "--outages"]);
 }
 
-seeds! { keeps_its_promises:
+seeds! { traced, "memory":
     seed_1_keeps_its_promises = 1,
     seed_3_keeps_its_promises = 3,
     seed_5_keeps_its_promises = 5,
@@ -109,4 +82,122 @@ seeds! { keeps_its_promises:
     seed_5822_keeps_its_promises = 5822,
     /// The same with the pause before a crashed VM is started again.
     seed_700154_keeps_its_promises = 700_154,
+}
+
+/// The production mesh: QUIC and TLS over links that lose, delay and duplicate datagrams.
+#[test]
+fn seed_17_keeps_its_promises_and_gives_one_trace_with_quic() {
+    gives_one_trace(17, "quic");
+}
+
+seeds! { traced, "quic":
+    /// Certificates have expired when the faults begin.
+    seed_20_keeps_its_promises_with_quic = 20,
+    /// Certificates become due during the run.
+    seed_5_keeps_its_promises_with_quic = 5,
+    /// A node renewed its expired certificate while a connection to it was being made: the other end served nothing but
+    /// renewal on it, for minutes, and no end had a reason to dial again.
+    seed_20448_keeps_its_promises_with_quic = 20448,
+}
+
+#[test]
+fn rollouts_keep_their_promises() {
+    simulate(&["--apps", "--seed", "3"]);
+}
+
+/// Members that all had to leave their servers handed the primary to each other without end.
+#[test]
+fn a_primary_stays_while_no_other_member_can() {
+    simulate(&["--databases", "--seed", "18"]);
+}
+
+#[test]
+fn hung_processes_are_replaced_and_damaged_members_cost_no_row() {
+    let trace = simulate(&["--data-faults", "--seed", "1", "--replay"]);
+    for process in ["the head", "the storage daemon", "the gateway", "the database proxy", "the engine"] {
+        let is_replaced = |line: &str| line.contains(process) && line.contains("is replaced after");
+        assert!(trace.lines().any(is_replaced), "this seed does not hang {process}");
+    }
+    for damage in ["is deleted", "is truncated", "is restored"] {
+        let is_damaged = |line: &str| line.contains("its member of database") && line.contains(damage);
+        assert!(trace.lines().any(is_damaged), "with this seed no member {damage}");
+    }
+}
+
+/// With three of ten seeds, a city starts on an earlier release and is upgraded server by server.
+#[test]
+fn a_city_is_upgraded_under_all_faults() {
+    for seed in ["2", "11"] {
+        let told = simulate(&["--seed", seed, "--replay"]);
+        assert!(told.contains("is upgraded"), "seed {seed} is of one release: choose another\n{told}");
+    }
+}
+
+#[test]
+fn ten_members_know_an_update_within_a_second_and_a_death_within_three() {
+    simulate(&["curve", "--members", "10"]);
+}
+
+#[test]
+fn a_hundred_members_know_an_update_within_a_second_and_a_death_within_three() {
+    simulate(&["curve", "--members", "100"]);
+}
+
+/// One every 370 ms: all the time there are some that are dead, observe others, and do not count as down yet.
+#[test]
+fn of_thirty_members_that_die_one_after_the_other_each_is_declared_dead_within_three_seconds() {
+    simulate(&["curve", "--members", "100", "--deaths-alone", "--deaths", "30"]);
+}
+
+fn two_cities(seed: &str) -> String {
+    simulate(&["--two-cities", "--seed", seed, "--replay", "--trace-hash"])
+}
+
+#[test]
+fn two_cities_keep_their_treaty_under_faults() {
+    // Which refusals a seed meets changes with the code: seeds are played until each one has occurred.
+    let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
+    for seed in 9..17 {
+        let told = two_cities(&seed.to_string());
+        missing.retain(|refusal| !told.contains(refusal));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("nobody is told {missing:?} with any of these seeds");
+}
+
+#[test]
+fn the_same_seed_gives_two_cities_the_same_trace() {
+    assert_eq!(two_cities("1"), two_cities("1"));
+}
+
+fn digest(said: &str) -> &str {
+    let line = said.lines().find_map(|line| line.strip_prefix("trace "));
+    line.expect("the digest is printed")
+}
+
+#[test]
+fn a_run_that_is_told_has_the_digest_of_one_that_is_not() {
+    let dir = tempfile::tempdir().expect("a directory for the page");
+    let path = dir.path().join("run.html");
+    let path = path.to_str().expect("it is text");
+    let plain = simulate(&["--seed", "2", "--trace-hash"]);
+    let told = simulate(&["--seed", "2", "--trace-hash", "--report", "--html", path]);
+    assert_eq!(digest(&plain), digest(&told));
+
+    for line in told.lines() {
+        assert!(line.chars().count() <= 120, "{line}");
+    }
+    assert!(told.contains("leads in term 1"), "{told}");
+    assert!(told.contains("the city is founded; faults begin"), "{told}");
+    assert!(told.contains("every promise was kept"), "{told}");
+    assert!(told.contains("VM placed") || told.contains("VMs placed"), "{told}");
+
+    let page = std::fs::read_to_string(path).expect("the page was written");
+    assert!(page.contains(digest(&plain)), "the page lacks the digest");
+    assert!(page.contains("-- --seed 2 --html run.html"), "the page does not say how to play it again");
+    for mark in ["mark leads", "mark fault", "mark vm", "mark op ok", "mark index"] {
+        assert!(page.contains(mark), "the page lacks a {mark}");
+    }
 }

@@ -157,7 +157,8 @@ fn two_cities(seed: &str) -> String {
 fn two_cities_keep_their_treaty_under_faults() {
     // Which refusals a seed meets changes with the code: seeds are played until each one has occurred.
     let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
-    for seed in 9..17 {
+    // The last refusal is rare, so a seed that is known to meet all three goes first.
+    for seed in (15..17).chain(9..15) {
         let told = two_cities(&seed.to_string());
         missing.retain(|refusal| !told.contains(refusal));
         if missing.is_empty() {

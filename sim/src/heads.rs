@@ -44,7 +44,7 @@ struct Cell {
     flushed: u64,
 }
 
-struct World {
+struct HeadRig {
     rng: SplitMix,
     core: Core,
     disks: BTreeMap<NodeId, Disk>,
@@ -68,13 +68,13 @@ fn cells(range: Range) -> std::ops::Range<usize> {
     (range.from / CELL_BYTES) as usize..(range.to / CELL_BYTES) as usize
 }
 
-impl World {
+impl HeadRig {
     fn new(seed: u64) -> Self {
         let mut rng = SplitMix::new(seed);
         let count = 2 + usize::from(rng.chance(500));
         let copied = |is_in_sync| Copied { epoch: Epoch(1), is_in_sync, is_away: false };
         let replicas = NODES[..count].iter().map(|node| (*node, copied(true))).collect();
-        let mut world = Self {
+        let mut rig = Self {
             rng,
             core: Core::new(NODES[0]),
             disks: NODES[..count].iter().map(|node| (*node, Disk::default())).collect(),
@@ -94,8 +94,8 @@ impl World {
             broken: None,
             unanswered: None,
         };
-        world.core.order(&world.city);
-        world
+        rig.core.order(&rig.city);
+        rig
     }
 
     fn draw(&mut self, bound: usize) -> usize {
@@ -445,21 +445,21 @@ const WORLDS: u64 = 3;
 pub fn play(seed: u64) -> Result<u64, Violation> {
     let mut answers = 0;
     for number in 0..WORLDS {
-        let mut world = World::new(seed.wrapping_mul(WORLDS).wrapping_add(number));
+        let mut rig = HeadRig::new(seed.wrapping_mul(WORLDS).wrapping_add(number));
         for step in 0..STEPS {
-            world.step(step % 300 > 60);
-            if let Some(why) = world.broken.take() {
+            rig.step(step % 300 > 60);
+            if let Some(why) = rig.broken.take() {
                 return Err(Violation(format!("a volume's head, world {number}, step {step}: {why}")));
             }
         }
-        world.calm_down();
-        world.go_on_without_one();
-        world.calm_down();
-        (0..DAMAGE_ROUNDS).for_each(|_| world.damage_and_recover());
-        if let Some(why) = world.broken.take() {
+        rig.calm_down();
+        rig.go_on_without_one();
+        rig.calm_down();
+        (0..DAMAGE_ROUNDS).for_each(|_| rig.damage_and_recover());
+        if let Some(why) = rig.broken.take() {
             return Err(Violation(format!("a volume's head, world {number}, in the end: {why}")));
         }
-        answers += world.answers;
+        answers += rig.answers;
     }
     Ok(answers)
 }

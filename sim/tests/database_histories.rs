@@ -61,7 +61,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct City {
+struct DatabaseRig {
     town: Town,
     engines: Databases,
     agents: BTreeMap<NodeId, Agent>,
@@ -72,7 +72,7 @@ struct City {
     seen: BTreeMap<NodeId, usize>,
 }
 
-impl City {
+impl DatabaseRig {
     fn new(members: u8) -> Self {
         let mut town = Town::new(&town::node(NODES[0]));
         NODES[1..].iter().for_each(|name| town.join(&town::node(name)));
@@ -233,40 +233,40 @@ impl City {
 }
 
 fn play(members: u8, steps: &[Step]) -> Result<(), TestCaseError> {
-    let mut city = City::new(members);
+    let mut rig = DatabaseRig::new(members);
     let mut done = Vec::new();
     for step in steps {
-        city.take(step);
+        rig.take(step);
         done.push(step);
         prop_assert_eq!(
-            city.engines.broken(),
+            rig.engines.broken(),
             None,
             "after {} steps: {:?}",
             done.len(),
-            city.town.state.storage.databases
+            rig.town.state.storage.databases
         );
     }
-    city.off.clear();
+    rig.off.clear();
     for node in 0..NODES.len() {
-        city.take(&Step::Uncordon(node));
+        rig.take(&Step::Uncordon(node));
     }
     for _ in 0..120 {
-        city.take(&Step::Lead);
+        rig.take(&Step::Lead);
         for node in 0..NODES.len() {
-            city.take(&Step::Work { node, behind: 0, reports_lost: false });
+            rig.take(&Step::Work { node, behind: 0, reports_lost: false });
         }
-        city.take(&Step::Wait(1_500));
+        rig.take(&Step::Wait(1_500));
     }
-    prop_assert_eq!(city.engines.broken(), None);
-    prop_assert!(city.is_whole(), "it does not become whole: {:?}", city.town.state.storage.databases);
+    prop_assert_eq!(rig.engines.broken(), None);
+    prop_assert!(rig.is_whole(), "it does not become whole: {:?}", rig.town.state.storage.databases);
     Ok(())
 }
 
 #[test]
 fn a_report_that_was_not_sent_is_planned_again_without_a_pause() {
-    let mut city = City::new(3);
-    let (node, state, now) = (city.node(0), city.town.state.clone(), city.town.state.time);
-    let agent = city.agents.get_mut(&node).expect("each node has its agent");
+    let mut rig = DatabaseRig::new(3);
+    let (node, state, now) = (rig.node(0), rig.town.state.clone(), rig.town.state.time);
+    let agent = rig.agents.get_mut(&node).expect("each node has its agent");
     agent.observed(vec![scp_model::Fact::Engine { engine: Engine::Postgres, version: "15".into() }]);
     let reports = agent.plan(&state, Standing::CaughtUp, now).reports;
     assert!(!reports.is_empty() && agent.plan(&state, Standing::CaughtUp, now).reports.is_empty());
@@ -288,16 +288,16 @@ proptest! {
 
 #[test]
 fn an_op_for_a_member_is_one_order() {
-    let mut city = City::new(3);
+    let mut rig = DatabaseRig::new(3);
     for _ in 0..10 {
-        city.take(&Step::Lead);
-        city.take(&Step::Work { node: 0, behind: 0, reports_lost: false });
-        city.take(&Step::Wait(1_000));
+        rig.take(&Step::Lead);
+        rig.take(&Step::Work { node: 0, behind: 0, reports_lost: false });
+        rig.take(&Step::Wait(1_000));
     }
-    let node = city.town.node("n1");
-    let (state, now) = (city.town.state.clone(), city.town.now);
-    let agent = city.agents.get_mut(&node).expect("each node has its agent");
-    agent.observed(city.engines.observe(node));
+    let node = rig.town.node("n1");
+    let (state, now) = (rig.town.state.clone(), rig.town.now);
+    let agent = rig.agents.get_mut(&node).expect("each node has its agent");
+    agent.observed(rig.engines.observe(node));
     let ops = agent.plan(&state, Standing::CaughtUp, now).ops;
     let is_member = |op: &&Op| matches!(op.subject(), OpSubject::Unit(Unit::Member(_)));
     assert_eq!(ops.iter().filter(is_member).count(), 0, "a member that is as ordered is left alone: {ops:?}");

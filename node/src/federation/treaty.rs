@@ -94,13 +94,13 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-    struct City {
+    struct Signatory {
         identity: Identity,
         name: Name,
         id: CityId,
     }
 
-    impl City {
+    impl Signatory {
         fn new(name: &str) -> Self {
             let (id, name) = (CityId(Uuid::new_v4()), Name::new(name).expect("a name"));
             let authority = Authority::create(id, &name, NOW).expect("an authority");
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn both_cities_keep_the_text_that_both_signed() {
-        let (agueda, valladolid) = (City::new("agueda"), City::new("valladolid"));
+        let (agueda, valladolid) = (Signatory::new("agueda"), Signatory::new("valladolid"));
         let offer = offer(terms(), "Câmara \"Municipal\"", &agueda.signer());
         let there = accept(&offer, Some("Ayuntamiento"), &valladolid.signer()).expect("it is good");
         assert_eq!((there.name.as_str(), there.treaty.city), ("agueda", agueda.id));
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_text_that_was_changed_is_refused_and_so_is_anothers() {
-        let (agueda, valladolid) = (City::new("agueda"), City::new("valladolid"));
+        let (agueda, valladolid) = (Signatory::new("agueda"), Signatory::new("valladolid"));
         let offer = offer(terms(), "Câmara", &agueda.signer());
         let signed =
             accept(&offer, Some("Ayuntamiento"), &valladolid.signer()).expect("it is good").treaty.document;
@@ -168,11 +168,11 @@ mod tests {
         assert!(matches!(refused(&comment), TreatyError::Changed { line: 3, .. }));
         assert!(matches!(refused(&offer), TreatyError::OwnOffer(_)));
         assert!(matches!(refused("Dear colleague"), TreatyError::Unreadable(_)));
-        let stranger = City::new("manchester");
+        let stranger = Signatory::new("manchester");
         let refused = accept(&signed, Some("x"), &stranger.signer()).expect_err("it is between others");
         assert!(matches!(refused, TreatyError::NotOurs(..)), "{refused}");
         // Another authority under the same name is another city.
-        let other = City::new("valladolid");
+        let other = Signatory::new("valladolid");
         let refused = accept(&signed, Some("x"), &other.signer()).expect_err("it is between others");
         assert!(matches!(refused, TreatyError::NotOurs(..)), "{refused}");
     }

@@ -6,7 +6,7 @@ use scp_model::{
 };
 use scp_volume::core::{Command, Core, Proof, proof::Trust};
 
-use super::{CELLS, NODES, World};
+use super::{CELLS, HeadRig, NODES};
 
 /// What a replica has beside its data.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ impl Files {
     }
 }
 
-impl World {
+impl HeadRig {
     /// A second passes, and now and then a server is backed up.
     pub(super) fn tick(&mut self) {
         if self.core.sync().is_ready || !self.has_invisible_damage() {

@@ -15,7 +15,7 @@ use scp_model::{
 };
 use scp_state::node_id_of;
 
-use super::{IMAGE, VM, World};
+use super::{IMAGE, MigrationRig, VM};
 
 const PROJECT: ProjectId = ProjectId::from_u128(1);
 
@@ -45,7 +45,7 @@ pub(super) fn nodes() -> [NodeId; 3] {
     [1, 2, 3].map(|number| admission(number).node)
 }
 
-impl World {
+impl MigrationRig {
     pub(super) fn found(&mut self) {
         let first = nodes()[0];
         let admin = CreateUser {

@@ -48,7 +48,7 @@ struct Scpd {
     heard_at: Timestamp,
 }
 
-struct World {
+struct MigrationRig {
     rng: SplitMix,
     now: Timestamp,
     history: Vec<State>,
@@ -63,19 +63,19 @@ struct World {
 
 /// Plays one seed, and returns how many migrations were completed.
 pub fn run(seed: u64) -> Result<u64, Violation> {
-    let mut world = World::new(seed);
-    let played = world.play();
-    let outcome = world.machines.broken.take().map_or(played, Err);
+    let mut rig = MigrationRig::new(seed);
+    let played = rig.play();
+    let outcome = rig.machines.broken.take().map_or(played, Err);
     outcome.map_err(|why| Violation(format!("live migration: {why}")))?;
     let last =
-        world.history.iter().filter_map(|state| state.compute.vms.get(&VM)?.control.migration.as_deref());
+        rig.history.iter().filter_map(|state| state.compute.vms.get(&VM)?.control.migration.as_deref());
     let done: BTreeSet<_> = last.filter(|it| it.phase == MigrationPhase::Done).map(|it| it.epoch).collect();
     Ok(done.len() as u64)
 }
 
-impl World {
+impl MigrationRig {
     fn new(seed: u64) -> Self {
-        let mut world = Self {
+        let mut rig = Self {
             rng: SplitMix::new(seed),
             now: Timestamp(1_000_000),
             history: vec![State::default()],
@@ -85,9 +85,9 @@ impl World {
             earlier: Vec::new(),
             cuts_streams: false,
         };
-        world.found();
-        founding::nodes().into_iter().for_each(|node| world.restart(node));
-        world
+        rig.found();
+        founding::nodes().into_iter().for_each(|node| rig.restart(node));
+        rig
     }
 
     fn play(&mut self) -> Result<(), String> {
@@ -106,14 +106,12 @@ impl World {
         if self.machines.boots != boots {
             return Err("a drain without faults has restarted the guest".into());
         }
-        self.drain("a drain whose streams are cut", |world, _| world.cuts_streams = true)?;
-        self.drain("a drain to a hung hypervisor", |world, to| {
-            world.machines.on(to).is_hypervisor_hung = true
-        })?;
-        self.drain("a failover beside a hung hypervisor", |world, to| {
-            world.machines.on(to).is_hypervisor_hung = true;
-            let home = world.home();
-            world.lose_power(home);
+        self.drain("a drain whose streams are cut", |rig, _| rig.cuts_streams = true)?;
+        self.drain("a drain to a hung hypervisor", |rig, to| rig.machines.on(to).is_hypervisor_hung = true)?;
+        self.drain("a failover beside a hung hypervisor", |rig, to| {
+            rig.machines.on(to).is_hypervisor_hung = true;
+            let home = rig.home();
+            rig.lose_power(home);
         })
     }
 
@@ -365,8 +363,8 @@ impl World {
         }
         for _ in 0..3 {
             let before = self.machines.acknowledged;
-            self.until("the VM runs and writes", |world| {
-                world.is_at_rest() && world.machines.acknowledged > before + 3
+            self.until("the VM runs and writes", |rig| {
+                rig.is_at_rest() && rig.machines.acknowledged > before + 3
             })?;
             // Earlier failures are forgotten by then.
             self.now = self.now.plus_ms(scp_model::migration::FAILURES_REMEMBERED_MS);
@@ -382,12 +380,11 @@ impl World {
         let to = self.vm().migration().ok_or_else(|| format!("{what} begins no migration"))?.to;
         trouble(self, to);
         // A VM that is restarted may be placed on the hung hypervisor, as any new VM.
-        let has_left = |world: &Self| {
-            let is_hung = |at: NodeId| world.machines.all[&at].is_hypervisor_hung;
-            world
-                .vm()
+        let has_left = |rig: &Self| {
+            let is_hung = |at: NodeId| rig.machines.all[&at].is_hypervisor_hung;
+            rig.vm()
                 .node()
-                .is_some_and(|at| at != node && (is_hung(at) || world.vm().status.phase == VmPhase::Running))
+                .is_some_and(|at| at != node && (is_hung(at) || rig.vm().status.phase == VmPhase::Running))
         };
         self.until(&format!("{what} ends"), has_left)?;
         self.heal()

@@ -282,7 +282,7 @@ fn network(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
     (create(id, false, Spec::Network(Network::default())), later)
 }
 
-fn database_of(members: u8) -> Spec {
+pub fn database_of(members: u8) -> Spec {
     Spec::Database(Database {
         engine: Engine::Postgres,
         members,
@@ -387,12 +387,10 @@ pub fn home_only() -> DataRules {
     }
 }
 
-/// A volume that is saved, and deleted before or after its schedule.
-fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
-    let id = ResourceId::from_u128(id);
-    let volume = Volume {
+fn volume_of(replicas: u8) -> Spec {
+    Spec::Volume(Volume {
         size_mib: 1,
-        replicas: 1,
+        replicas,
         image: None,
         vm: None,
         is_root: false,
@@ -402,7 +400,12 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         share: None,
         is_encrypted: false,
         flattening: Default::default(),
-    };
+    })
+}
+
+/// A volume that is saved, and deleted before or after its schedule.
+fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
+    let id = ResourceId::from_u128(id);
     let spec = |run: Option<BackupRun>, last: Option<VolumeBackup>| {
         let saved = VolumeBackups { last, ..VolumeBackups::default() };
         Spec::BackupSchedule(BackupSchedule {
@@ -430,7 +433,7 @@ fn backups(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         delete(Kind::Volume, id),
         delete(Kind::BackupSchedule, id),
     ];
-    (create(id, false, Spec::Volume(volume)), [later, through_trash(rng, Kind::Volume, id)].concat())
+    (create(id, false, volume_of(1)), [later, through_trash(rng, Kind::Volume, id)].concat())
 }
 
 /// Addresses of a small pool, which runs out.
@@ -448,23 +451,10 @@ fn floating(rng: &mut SplitMix, id: u128) -> (Command, Vec<Command>) {
         return (create(EXTERNAL, true, Spec::ExternalNetwork(external)), Vec::new());
     }
     if rng.chance(300) {
-        let volume = Volume {
-            size_mib: 1,
-            replicas: 2,
-            image: None,
-            vm: None,
-            is_root: false,
-            reverts: 0,
-            checks: 0,
-            limits: Default::default(),
-            share: None,
-            is_encrypted: false,
-            flattening: Default::default(),
-        };
         let allow = ["198.51.100.0/24".parse().expect("the constant is a range")].into();
         let export = create(id, false, Spec::IscsiExport(scp_model::iscsi::IscsiExport::new(id, allow)));
         let later = vec![export, delete(Kind::IscsiExport, id), delete(Kind::Volume, id)];
-        return (create(id, false, Spec::Volume(volume)), later);
+        return (create(id, false, volume_of(2)), later);
     }
     let floating = FloatingIp::of_network(EXTERNAL);
     (create(id, false, Spec::FloatingIp(floating)), vec![delete(Kind::FloatingIp, id)])

@@ -11,15 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use scp_agent::{Agent, Standing};
 use scp_model::{
-    Actor, Command, Digest, NodeId, Op, ResourceId, Unit,
+    Actor, Command, NodeId, Op, ResourceId, Unit,
     command::{CreateResource, DrainNode, MarkNodeUp, ReplacePrimary, SetNodeSchedulable, UpdateNode},
-    database::{Database, Durability, Engine, RESOURCES_MIN},
+    database::{Database, Engine},
     fact::ReportBatch,
     op::OpSubject,
-    resource::Spec,
 };
 use scp_scheduler::View;
-use scp_sim::databases::Databases;
+use scp_sim::{administration::database_of, databases::Databases};
 use scp_state::State;
 use town::Town;
 
@@ -84,28 +83,7 @@ impl DatabaseRig {
         }
         let (node, profile) = (town.node("n1"), town.state.nodes[&town.node("n1")].profile.clone());
         town.lead(Command::UpdateNode(Box::new(UpdateNode { node, profile }))).expect("the level rises");
-        let database = Database {
-            engine: Engine::Postgres,
-            members,
-            resources: RESOURCES_MIN,
-            durability: Durability::Replicated,
-            network: None,
-            addresses: BTreeSet::new(),
-            users: BTreeMap::new(),
-            schemas: BTreeSet::new(),
-            extensions: BTreeSet::new(),
-            secret: Digest([7; 32]),
-            restarts: 0,
-            outside: None,
-            full_after: scp_model::Timestamp(0),
-            from: None,
-            locale: None,
-            encryption: Default::default(),
-            settings: BTreeMap::new(),
-            former_versions: Vec::new(),
-            version: None,
-        };
-        let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), Spec::Database(database));
+        let (name, project, spec) = (town::name("shop"), Some(town::PROJECT), database_of(members));
         let create = CreateResource { id: SHOP, name, project, spec };
         town.lead(Command::CreateResource(Box::new(create))).expect("a database");
         let agents = town.state.nodes.keys().map(|node| (*node, Agent::new(*node))).collect();

@@ -1,7 +1,7 @@
 //! A city of three servers at the newest level, with one VM whose disk is a volume.
 
 use scp_model::{
-    Actor, CityId, Command, DepartmentId, Digest, JoinTokenId, Level, Name, NodeId, ProjectId, PublicKey,
+    Actor, CityId, Command, DepartmentId, Digest, JoinTokenId, Level, NodeId, ProjectId, PublicKey,
     Resources, UserId,
     command::{
         AdmitNode, CreateImage, CreateJoinToken, CreateUser, CreateVm, InitCity, UpdateNode, VmAttachments,
@@ -16,12 +16,9 @@ use scp_model::{
 use scp_state::node_id_of;
 
 use super::{IMAGE, MigrationRig, VM};
+use crate::workload::name;
 
 const PROJECT: ProjectId = ProjectId::from_u128(1);
-
-fn name(text: &str) -> Name {
-    Name::new(text).expect("it is a name")
-}
 
 fn admission(number: u8) -> AdmitNode {
     let public_key = PublicKey([number; 32]);

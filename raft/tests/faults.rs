@@ -25,11 +25,15 @@ async fn alone(disk: &MemDisk) -> Result<Member, StartError> {
     config.segment_bytes = 16 << 10;
     config.snapshot_log_bytes = 8 << 10;
     config.write_timeout = Duration::from_millis(500);
+    start_alone(config, disk).await
+}
+
+async fn start_alone(config: Config, disk: &MemDisk) -> Result<Member, StartError> {
     let ledger = Ledger::default();
     let view = ledger.view();
     let ports = Ports {
         machine: Box::new(ledger),
-        network: Switch::default().port(ONE),
+        network: Switch::default().port(config.node),
         disk: Arc::new(disk.clone()) as Arc<dyn Disk>,
     };
     Ok(Member { raft: Raft::start(config, ports).await?, view, disk: disk.clone() })
@@ -317,12 +321,7 @@ async fn a_stalled_disk_of_one_node_holds_up_nobody() {
 async fn a_directory_of_another_node_is_refused() {
     let disk = MemDisk::new();
     alone(&disk).await.expect("an empty disk starts").raft.shutdown().await;
-    let ports = Ports {
-        machine: Box::new(Ledger::default()),
-        network: Switch::default().port(NodeId(2)),
-        disk: Arc::new(disk),
-    };
-    let refused = Raft::start(Config::new(NodeId(2)), ports).await.err();
+    let refused = start_alone(Config::new(NodeId(2)), &disk).await.err();
     assert_eq!(refused, Some(StartError::Identity { found: ONE, expected: NodeId(2) }));
 }
 
@@ -332,12 +331,7 @@ async fn a_node_that_has_taken_part_does_not_start_without_its_log() {
         let mut config = Config { has_taken_part: true, ..Config::new(ONE) };
         small(&mut config);
         config.segment_bytes = 16 << 10;
-        let ports = Ports {
-            machine: Box::new(Ledger::default()),
-            network: Switch::default().port(ONE),
-            disk: Arc::new(disk.clone()) as Arc<dyn Disk>,
-        };
-        Raft::start(config, ports).await
+        start_alone(config, disk).await
     };
     let empty = MemDisk::new();
     for _ in 0..2 {
@@ -347,7 +341,7 @@ async fn a_node_that_has_taken_part_does_not_start_without_its_log() {
     let member = alone(&disk).await.expect("an empty disk starts");
     member.raft.initialize().await.expect("founds");
     member.raft.shutdown().await;
-    start(&disk).await.expect("its log is there").shutdown().await;
+    start(&disk).await.expect("its log is there").raft.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,8 +91,7 @@ async fn a_partitioned_leader_commits_nothing_and_answers_no_linearizable_read()
 #[tokio::test(start_paused = true)]
 async fn linearizable_reads_from_every_node_see_every_acknowledged_write() {
     let mut group = Group::of(3, whole_log).await;
-    group.boot(FOUR, MemDisk::new()).await;
-    group.join(FOUR).await;
+    group.add_learner(FOUR).await;
     group.switch.set_latency(Duration::from_millis(3));
     for number in 0..20 {
         let command = format!("line {number}");
@@ -182,8 +181,7 @@ async fn a_learner_catches_up_through_a_snapshot_in_chunks() {
     let commands = group.fill(0, 800).await;
     let leader = group.leader().await;
     let status = group.until(leader, "took a snapshot", |status| status.snapshot > 100).await;
-    group.boot(FOUR, MemDisk::new()).await;
-    group.join(FOUR).await;
+    group.add_learner(FOUR).await;
     group.agree(&commands).await;
     let learner = group.until(FOUR, "has the snapshot", |learner| learner.snapshot > 0).await;
     assert!(learner.snapshot >= status.snapshot);

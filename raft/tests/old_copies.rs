@@ -180,8 +180,7 @@ async fn a_whole_group_that_was_put_back_goes_on_from_the_newest_copy() {
 async fn the_only_voter_does_not_go_back_behind_what_a_learner_has() {
     let mut group = Group::single(whole_log).await;
     let (one, two) = (NodeId(1), NodeId(2));
-    group.boot(two, MemDisk::new()).await;
-    group.join(two).await;
+    group.add_learner(two).await;
     group.fill(0, 20).await;
     let copy = group.member(one).disk.fork(Loss::Nothing);
     let lines = group.fill(20, 60).await;

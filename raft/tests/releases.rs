@@ -4,10 +4,7 @@ mod common;
 
 use common::{Group, NEW, small, whole_log};
 use scp_model::NodeId;
-use scp_raft::{
-    Role, StartError,
-    sim::{Loss, MemDisk},
-};
+use scp_raft::{Role, StartError, sim::Loss};
 
 const THREE: NodeId = NodeId(3);
 
@@ -19,8 +16,7 @@ fn new(text: &str) -> String {
 async fn a_node_that_does_not_know_a_command_stops_before_it_and_goes_on_with_the_newer_program() {
     let mut group = Group::of(2, whole_log).await;
     group.old.insert(THREE);
-    group.boot(THREE, MemDisk::new()).await;
-    group.join(THREE).await;
+    group.add_learner(THREE).await;
     group.write("known").await.expect("a majority is up");
     group.write(&new("unknown")).await.expect("a majority is up");
     let stopped = group.until(THREE, "stops", |status| status.role == Role::Stopped).await;
@@ -40,8 +36,7 @@ async fn a_node_that_does_not_know_a_command_stops_before_it_and_goes_on_with_th
 async fn a_snapshot_that_a_node_does_not_know_leaves_its_own_in_place() {
     let mut group = Group::of(2, small).await;
     group.old.insert(THREE);
-    group.boot(THREE, MemDisk::new()).await;
-    group.join(THREE).await;
+    group.add_learner(THREE).await;
     let mut commands = group.fill(0, 10).await;
     group.until(THREE, "has them", |status| status.applied >= 10).await;
     group.raft(THREE).compact().await.expect("the disk has room");

@@ -116,20 +116,18 @@ impl City {
         identity
     }
 
-    pub fn admit(&self, identity: &Identity) {
+    fn change_members<T>(&self, change: impl FnOnce(&mut Members) -> T) {
         self.members.send_modify(|members| {
-            let mut now: Members = members.as_deref().cloned().unwrap_or_default();
-            now.insert(identity.id(), identity.key.public_key());
-            *members = Some(Arc::new(now));
+            change(Arc::make_mut(members.get_or_insert_default()));
         });
     }
 
+    pub fn admit(&self, identity: &Identity) {
+        self.change_members(|members| members.insert(identity.id(), identity.key.public_key()));
+    }
+
     pub fn remove(&self, node: NodeId) {
-        self.members.send_modify(|members| {
-            let mut now: Members = members.as_deref().cloned().unwrap_or_default();
-            now.remove(&node);
-            *members = Some(Arc::new(now));
-        });
+        self.change_members(|members| members.remove(&node));
     }
 
     pub fn ports(&self, service: Arc<dyn Service>) -> Ports {
@@ -261,11 +259,7 @@ impl Service for Registrar {
         self.admit(from, &request)?;
         let subject = Subject::of(from.public_key, &request.profile);
         let certificate = self.city.authority.issue(&subject, self.city.clock.now()).expect("a certificate");
-        self.city.members.send_modify(|members| {
-            let mut now: Members = members.as_deref().cloned().unwrap_or_default();
-            now.insert(from.node(), from.public_key);
-            *members = Some(Arc::new(now));
-        });
+        self.city.change_members(|members| members.insert(from.node(), from.public_key));
         let peers =
             vec![Peer { node: NodeId(1), address: loopback(), public_key: from.public_key, is_voter: true }];
         Ok(JoinReply {

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use scp_mesh::{
-    Lane, Mesh, MeshConfig, MeshError, Transport,
+    Identity, Lane, Mesh, MeshConfig, MeshError, Transport,
     suite::{self, Echo},
 };
 use scp_model::NodeId;
@@ -43,14 +43,20 @@ async fn quic_passes_the_suite() {
     suite::run(&Quic { city: City::new(), nodes: Mutex::default() }).await;
 }
 
-#[tokio::test]
-async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
-    let city = City::new();
+/// A node, a peer that it has dialed, and the peer's identity.
+async fn connected(city: &City) -> (Mesh, Mesh, Identity) {
     let (a, b) = (city.member(), city.member());
     let here = city.start(&a, Echo::new()).await;
     let first = city.start(&b, Echo::new()).await;
     here.set_address(b.id(), Some(first.local_address()));
     assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
+    (here, first, b)
+}
+
+#[tokio::test]
+async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
+    let city = City::new();
+    let (here, first, b) = connected(&city).await;
     first.shutdown().await;
     // Two at once: the operating system cannot give the second the port of the first.
     let second = city.start(&b, Echo::new()).await;
@@ -61,33 +67,25 @@ async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
 #[tokio::test]
 async fn a_peer_that_moved_without_a_word_is_found_at_once() {
     let city = City::new();
-    let (a, b) = (city.member(), city.member());
-    let here = city.start(&a, Echo::new()).await;
-    let first = city.start(&b, Echo::new()).await;
-    here.set_address(b.id(), Some(first.local_address()));
-    assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
+    let (here, first, b) = connected(&city).await;
     // The first life goes on listening, as a half-dead server may; the state says where b is now.
     let second = city.start(&b, Echo::new()).await;
     here.set_address(b.id(), Some(second.local_address()));
-    second.set_address(a.id(), Some(here.local_address()));
+    second.set_address(here.node(), Some(here.local_address()));
     assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
-    assert_eq!(second.connected(), vec![a.id()], "the request went to the second life");
+    assert_eq!(second.connected(), vec![here.node()], "the request went to the second life");
 }
 
 #[tokio::test]
 async fn a_peer_that_restarts_at_the_same_address_is_found_again() {
     let city = City::new();
-    let (a, b) = (city.member(), city.member());
-    let here = city.start(&a, Echo::new()).await;
-    let first = city.start(&b, Echo::new()).await;
+    let (here, first, b) = connected(&city).await;
     let listen = first.local_address();
-    here.set_address(b.id(), Some(listen));
-    assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
     first.shutdown().await;
     let second = Mesh::start(MeshConfig { listen }, b.clone(), city.ports(Echo::new())).await;
     let second = second.expect("the address is free again");
     assert_eq!(ask(&here, b.id(), Lane::Forward).await, Ok("hello".into()));
-    assert_eq!(second.connected(), vec![a.id()]);
+    assert_eq!(second.connected(), vec![here.node()]);
 }
 
 #[tokio::test]

@@ -175,8 +175,7 @@ impl Group {
     pub async fn of(size: u64, tune: fn(&mut Config)) -> Self {
         let mut group = Self::single(tune).await;
         for node in 2..=size {
-            group.boot(NodeId(node), MemDisk::new()).await;
-            group.join(NodeId(node)).await;
+            group.add_learner(NodeId(node)).await;
         }
         let voters: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         group.raft(NodeId(1)).change_voters(voters.clone()).await.expect("all have caught up");
@@ -217,6 +216,12 @@ impl Group {
         self.switch.plug(node, raft.clone());
         self.members.insert(node, Member { raft, view, disk });
         Ok(())
+    }
+
+    /// Starts a node on an empty disk, and joins it.
+    pub async fn add_learner(&mut self, node: NodeId) {
+        self.boot(node, MemDisk::new()).await;
+        self.join(node).await;
     }
 
     /// Makes a booted node a learner that has caught up.

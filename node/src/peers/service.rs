@@ -150,12 +150,7 @@ impl Service for NodeService {
                 let linked = self.cities.load_full().and_then(|cities| cities.open_link(treaty));
                 let no_link = |why: &str| Refusal::new(RefusalKind::NotHere, why);
                 let link = linked.ok_or_else(|| no_link("this node has no link with that city"))?;
-                let mut other = link.open().await.map_err(|why| no_link(&why))?;
-                Ok(Box::new(move |mut duplex| {
-                    Box::pin(async move {
-                        let _ = tokio::io::copy_bidirectional(&mut other, &mut duplex).await;
-                    })
-                }))
+                link.open().await.map(relay).map_err(|why| no_link(&why))
             }
             Opening::Backup { schedule, backup } => {
                 let state = parts.admitter.proposer.published.state();
@@ -175,14 +170,7 @@ impl Service for NodeService {
                 apps.terminal(instance).await.map(relay).map_err(not_found)
             }
             Opening::Connection { vm, port } => {
-                let opened = parts.engines.connections.open(vm, port).await;
-                let mut guest =
-                    opened.map_err(|error| Refusal::new(RefusalKind::NotFound, error.to_string()))?;
-                Ok(Box::new(move |mut duplex| {
-                    Box::pin(async move {
-                        let _ = tokio::io::copy_bidirectional(&mut guest, &mut duplex).await;
-                    })
-                }))
+                parts.engines.connections.open(vm, port).await.map(relay).map_err(not_found)
             }
         }
     }

@@ -18,3 +18,11 @@ pub mod shutdown;
 pub(crate) mod vm_capture;
 pub mod volume_backups;
 pub(crate) mod volumes;
+
+use scp_state::limits::MESSAGE_BYTES_MAX;
+
+/// Truncates an error message to the length that the state accepts.
+fn clipped(why: &str) -> String {
+    let end = why.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= MESSAGE_BYTES_MAX);
+    why[..end.last().unwrap_or(0)].to_owned()
+}

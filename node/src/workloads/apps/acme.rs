@@ -16,13 +16,14 @@ use scp_model::{
     site::{Certificate, Issued},
 };
 use scp_router::acme::{Account, Directory};
-use scp_state::{State, limits::MESSAGE_BYTES_MAX};
+use scp_state::State;
 
 use super::inspect_certificate;
 use crate::{
     proposer::Proposer,
     secrets::{self, Unreadable},
     services::Service,
+    workloads::clipped,
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -138,7 +139,7 @@ impl Service for AcmeOrders {
             (it.challenge, it.failure) = (None, None);
             match outcome {
                 Ok(issued) => (it.issued, it.is_interim) = (Some(issued), false),
-                Err(error) => it.failure = Some((now, format!("{error:#}").chars().scan(0, fits).collect())),
+                Err(error) => it.failure = Some((now, clipped(&format!("{error:#}")))),
             }
         };
         self.change_certificate(id, &host, record)
@@ -149,12 +150,6 @@ impl Service for AcmeOrders {
     async fn wait(&mut self) {
         tokio::time::sleep(ROUND_INTERVAL).await;
     }
-}
-
-/// Passes characters while their bytes fit a message of the state.
-fn fits(bytes: &mut usize, character: char) -> Option<char> {
-    *bytes += character.len_utf8();
-    (*bytes <= MESSAGE_BYTES_MAX).then_some(character)
 }
 
 #[cfg(test)]

@@ -32,10 +32,11 @@ use scp_model::{
     resource::{Of, Resource, Spec},
     volume::Volume,
 };
-use scp_state::{State, backups_due::DueBackup, limits::MESSAGE_BYTES_MAX};
+use scp_state::{State, backups_due::DueBackup};
 use tokio::task::JoinSet;
 
 use self::repository::{About, FolderError, Progress, Repository, Written};
+use super::clipped;
 use crate::{proposer::Proposer, services::Service};
 
 /// How often schedules are looked at.
@@ -403,9 +404,4 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
 
 fn failure(at: Timestamp, why: &str) -> BackupFailure {
     BackupFailure { at, why: clipped(why) }
-}
-
-fn clipped(why: &str) -> String {
-    let end = why.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= MESSAGE_BYTES_MAX);
-    why[..end.last().unwrap_or(0)].to_owned()
 }

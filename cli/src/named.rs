@@ -135,7 +135,7 @@ fn commands_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
 /// Whether people are told what stands in a source: tests and tools of developers tell nobody. What the state says is
 /// stored in every city, and stays.
 fn is_told(path: &Path) -> bool {
-    const OTHERS: [&str; 6] = ["tests", "xtask", "chaos", "servers", "sim", "state"];
+    const OTHERS: [&str; 7] = ["tests", "xtask", "acceptance", "chaos", "servers", "sim", "state"];
     !path.iter().any(|part| OTHERS.iter().any(|other| part == *other))
 }
 

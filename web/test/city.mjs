@@ -1,4 +1,4 @@
-// The city under test. tools/xtask/src/demo/browser.rs starts this program, and serves its requests.
+// The city under test. tools/acceptance/src/demo/browser.rs starts this program, and serves its requests.
 import { createInterface } from "node:readline";
 
 /** `mode`, `url`, `user`, `password`, and the directories `screenshots` and `share`. */

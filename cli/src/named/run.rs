@@ -88,7 +88,7 @@ fn every_subcommand_of_the_manual_is_run_by_a_table_or_the_demo() {
     let shown = found(pages.chain([root.join("README.md")]), named_in);
     let tables = files_in(&root.join("cli/tests/inputs")).filter(|path| !path.ends_with("main.rs"));
     let mut demo = Vec::new();
-    files(&root.join("tools/xtask/src/demo"), &mut demo);
+    files(&root.join("tools/acceptance/src/demo"), &mut demo);
     let run = &found(tables, run_by_table) | &found(demo, run_by_demo);
     assert!(shown.len() > 100, "only {} were found: the search is broken", shown.len());
     let missing = &shown - &run;

@@ -376,7 +376,7 @@ pub const OF_DATA: &[Mutation] = &[
     ),
     m(
         "row-repeated",
-        "tools/xtask/src/demo/writer.sh",
+        "tools/acceptance/src/demo/writer.sh",
         "After a broken connection the client repeats its last row.",
     ),
     m(

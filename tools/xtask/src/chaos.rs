@@ -7,13 +7,14 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-
-use crate::{
-    args::Chaos,
+use scp_acceptance::{
     cargo::{self, Binaries},
+    guest,
     packages::{self, Step},
     progress,
 };
+
+use crate::args::Chaos;
 
 /// The simulator plays these faults with every seed, so on real servers once a night is enough.
 const SIMULATED: [&str; 13] = [
@@ -79,7 +80,7 @@ pub fn chaos(options: &Chaos) -> Result<()> {
 /// The same with those of another folder, and with the released programs where they need them.
 pub fn play(folder: &str, options: &Chaos, released: Option<&Binaries>) -> Result<()> {
     packages::install(&[Step::Build, Step::Servers])?;
-    let guest = crate::guest::image()?;
+    let guest = guest::image()?;
     let known: Vec<_> = scenarios(folder)?.into_iter().map(|(name, _)| name).collect();
     if let Some(name) = options.names.iter().find(|name| !known.contains(name)) {
         bail!("{name:?} is no scenario; there are: {}", known.join(", "));

@@ -1,8 +1,7 @@
 //! The nightly step `dependencies`: cargo-deny checks licences, bans and sources against `deny.toml`.
 
 use anyhow::Result;
-
-use crate::{
+use scp_acceptance::{
     cargo::{self, cargo},
     progress,
 };

@@ -7,8 +7,7 @@
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, bail};
-
-use crate::{
+use scp_acceptance::{
     cargo::{self, cargo},
     packages::{self, Step},
     progress,

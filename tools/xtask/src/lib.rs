@@ -1,38 +1,26 @@
-//! The implementation of `cargo xtask`, with one module per task.
+//! The implementation of `cargo xtask`, which parses the command line and dispatches. The scenarios are in `scp_acceptance`.
 //!
 //! Progress goes to stderr, with the seconds since the start; stdout is for data.
 
 mod args;
 mod bench;
-mod cargo;
 mod chaos;
-mod console;
-mod debian;
-mod demo;
 mod dependencies;
-mod fixture;
 mod fuzz;
-mod guest;
 mod mutants;
 mod nightly;
-mod openapi;
-mod openstack;
 mod package;
-mod packages;
-mod progress;
-mod python;
 mod release;
-mod released;
 mod test;
-mod tunnels;
 mod verify;
-mod web;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
-use args::{MutantTarget, Task};
 use clap::Parser;
+use scp_acceptance::{demo, fixture, guest, progress};
+
+use args::{MutantTarget, Task};
 
 /// The program, called by `main.rs`.
 pub fn main() -> ExitCode {

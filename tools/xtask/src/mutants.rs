@@ -3,8 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
-
-use crate::{
+use scp_acceptance::{
     cargo::cargo,
     packages::{self, Step},
     progress,

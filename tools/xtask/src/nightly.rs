@@ -3,13 +3,13 @@
 //! The scenarios in `chaos/nightly` are like those of the regular tests, except that they need the released binaries.
 
 use anyhow::Result;
-
-use crate::{
-    args::Chaos,
-    cargo, chaos,
+use scp_acceptance::{
+    cargo,
     packages::{self, Step},
-    released, test,
+    released,
 };
+
+use crate::{args::Chaos, chaos, test};
 
 /// Where they lie.
 const SCENARIOS: &str = "chaos/nightly";

@@ -10,13 +10,12 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_servers::output;
-
-use crate::{
+use scp_acceptance::{
     cargo::{self, Binaries},
     packages::{self, Step},
-    progress, release,
+    progress,
 };
+use scp_servers::output;
 
 /// What shells look for, and the shell's name.
 const COMPLETIONS: [(&str, &str); 3] = [("scpctl", "bash"), ("_scpctl", "zsh"), ("scpctl.fish", "fish")];
@@ -30,9 +29,9 @@ pub fn package(is_quick: bool) -> Result<()> {
 }
 
 /// The two packages, `scpctl` first.
-pub fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
+fn build(is_quick: bool) -> Result<[PathBuf; 2]> {
     packages::install(&[Step::Build, Step::Package])?;
-    let binaries = if is_quick { cargo::build_binaries()? } else { release::build()? };
+    let binaries = if is_quick { cargo::build_binaries()? } else { cargo::build_release()? };
     let dir = cargo::target_dir()?.join("package");
     let source = dir.join("scp");
     if dir.exists() {
@@ -99,4 +98,10 @@ fn of_commit(format: &str, further: &[&str]) -> Result<String> {
     let mut of = OsString::from("--format=");
     of.push(format);
     Ok(output(log.arg(of))?.trim().to_owned())
+}
+
+/// The packages for emulated servers. They have the release build unless `SCP_BINARIES` names another: under emulation,
+/// programs without optimisation miss their own time limits.
+pub fn for_emulation() -> Result<[PathBuf; 2]> {
+    build(std::env::var_os("SCP_BINARIES").is_some())
 }

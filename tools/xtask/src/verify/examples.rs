@@ -3,11 +3,12 @@
 use std::{path::PathBuf, process::Command};
 
 use anyhow::Result;
+use scp_acceptance::cargo;
 
 use super::{Findings, tree::Tree};
-use crate::cargo;
 
-const DIRECTORIES: [&str; 3] = ["examples/", "tools/xtask/openstack/", "tools/xtask/src/demo/pilots/"];
+const DIRECTORIES: [&str; 3] =
+    ["examples/", "tools/acceptance/openstack/", "tools/acceptance/src/demo/pilots/"];
 /// What the READMEs let a user install there.
 const VENDORED: &str = "/node_modules/";
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.14.0", "mypy==1.18.2"];
@@ -54,5 +55,5 @@ fn check(words: &[&str], path: &str) -> Option<String> {
 /// The interpreter of a cached virtual environment with the tools and the requirements.
 fn python() -> Result<PathBuf> {
     let requirements = format!("{}\n{}", PYTHON_TOOLS.join("\n"), cargo::read(REQUIREMENTS)?);
-    crate::python::environment("example-linters", &requirements)
+    scp_acceptance::python::environment("example-linters", &requirements)
 }

@@ -111,7 +111,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-node",
         ],
     ),
-    ("scp-xtask", &["scp-servers"]),
+    ("scp-acceptance", &["scp-servers"]),
+    ("scp-xtask", &["scp-servers", "scp-acceptance"]),
 ];
 
 /// Crates without I/O, clock or randomness, and all that they may use from outside.

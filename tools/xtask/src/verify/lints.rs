@@ -8,8 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-
-use crate::cargo::cargo;
+use scp_acceptance::cargo::{self, cargo};
 
 /// The kernel may share processors between sessions first, so the session gets the lowest priority too.
 const WHEN_IDLE: &str =
@@ -25,7 +24,7 @@ fn clippy() -> Command {
 pub fn start_when_idle() {
     let (clippy, mut command) = (clippy(), Command::new("setsid"));
     command.args(["--wait", "sh", "-c", WHEN_IDLE, "sh"]).arg(clippy.get_program()).args(clippy.get_args());
-    command.current_dir(crate::cargo::root()).stdin(Stdio::null());
+    command.current_dir(cargo::root()).stdin(Stdio::null());
     for (name, _) in clippy.get_envs() {
         command.env_remove(name);
     }
@@ -36,7 +35,7 @@ pub fn start_when_idle() {
 /// Waits for the run that was started, or makes one.
 pub fn check() -> Result<()> {
     let Some(started) = STARTED.lock().unwrap_or_else(PoisonError::into_inner).take() else {
-        return crate::cargo::run(&mut clippy()).context("some lints are fixed by `cargo xtask fix`");
+        return cargo::run(&mut clippy()).context("some lints are fixed by `cargo xtask fix`");
     };
     let output = started.join().expect("it only waits").context("clippy cannot be started")?;
     std::io::stderr().write_all(&output.stderr)?;

@@ -14,15 +14,15 @@ mod unit;
 mod words;
 
 use anyhow::{Result, bail};
-
-use crate::{
+use scp_acceptance::{
     cargo::{self, cargo},
     packages::{self, Step},
     progress, web,
 };
 
-pub use docs::story;
 use tree::Tree;
+
+pub use docs::story;
 
 /// What is wrong, each as `path:line: what`.
 pub type Findings = Vec<String>;

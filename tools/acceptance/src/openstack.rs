@@ -1,7 +1,7 @@
 //! Tests the OpenStack API with OpenStack's own tools, unmodified, against real cities.
 //!
 //! ```text
-//! tools/xtask/openstack/*.py ─ openstack, tempest, OpenTofu, Ansible ─▶ the API of n1
+//! tools/acceptance/openstack/*.py ─ openstack, tempest, OpenTofu, Ansible ─▶ the API of n1
 //!   on a client machine      └ ssh, psql ─▶ floating IPs
 //! ```
 //! This module builds the city, the guest and the tools; the scripts contain the checks. The client machine has no route beyond
@@ -26,7 +26,7 @@ use crate::{
     progress, python,
 };
 
-const SCRIPTS: &str = "tools/xtask/openstack";
+const SCRIPTS: &str = "tools/acceptance/openstack";
 /// `CLIENT` in `cloud.py`.
 const CLIENT: &str = "10.77.0.129";
 const CLIENTS: &str = "\

@@ -32,7 +32,7 @@ use scp_servers::run;
 
 use self::server::Server;
 use crate::{
-    guest, package,
+    guest,
     packages::{self, Step},
     released,
 };
@@ -41,34 +41,33 @@ use crate::{
 const WITHOUT_KVM: [&str; 2] = ["Westmere"; 2];
 
 /// Plays the day, and leaves nothing of it behind.
-pub fn first_day() -> Result<()> {
-    play(WITHOUT_KVM, bring_release, day)
+pub fn first_day(debs: &[PathBuf]) -> Result<()> {
+    play(debs, WITHOUT_KVM, bring_release, day)
 }
 
 /// Tests LVM, a SAN and an iSCSI export with Debian's kernel.
-pub fn storage() -> Result<()> {
-    play(WITHOUT_KVM, |_| Ok(()), storage::steps)
+pub fn storage(debs: &[PathBuf]) -> Result<()> {
+    play(debs, WITHOUT_KVM, |_| Ok(()), storage::steps)
 }
 
 /// Tests guests and their live migration under KVM.
-pub fn guests_under_kvm() -> Result<()> {
-    play(kvm::PROCESSORS, kvm::supply, kvm::steps)
+pub fn guests_under_kvm(debs: &[PathBuf]) -> Result<()> {
+    play(debs, kvm::PROCESSORS, kvm::supply, kvm::steps)
 }
 
 /// `supply` adds files to the directory that the servers have at `/mnt`.
 fn play(
+    debs: &[PathBuf],
     processors: [&str; 2],
     supply: fn(&Path) -> Result<()>,
     steps: fn(&mut [Server; 2]) -> Result<()>,
 ) -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
-    // As they are shipped, unless others are named: under emulation, programs without optimisation miss their own time limits.
-    let debs = package::build(std::env::var_os("SCP_BINARIES").is_some())?;
-    let machine = disk::machine(&debs)?;
+    let machine = disk::machine(debs)?;
     let dir = guest::cache_dir()?.join(format!("debian-{}", std::process::id()));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     let servers =
-        bring(&debs, supply, &dir).and_then(|brought| server::boot_two(&machine, processors, &brought, &dir));
+        bring(debs, supply, &dir).and_then(|brought| server::boot_two(&machine, processors, &brought, &dir));
     let day = servers.and_then(|mut servers| {
         steps(&mut servers)?;
         ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");

@@ -32,7 +32,7 @@ pub fn set_up(browser: &Browser, name: &str) -> Result<()> {
     run(&mut bash, name, "set_up")
 }
 
-/// Runs the script `tools/xtask/apps/NAME.sh`, whose application is called NAME.
+/// Runs the script `tools/acceptance/apps/NAME.sh`, whose application is called NAME.
 pub fn check(name: &str) -> Result<()> {
     let mut city = City::kept()?;
     install(&city, name)?;
@@ -55,7 +55,7 @@ pub fn check(name: &str) -> Result<()> {
 }
 
 fn script(name: &str) -> std::path::PathBuf {
-    cargo::root().join(format!("tools/xtask/apps/{name}.sh"))
+    cargo::root().join(format!("tools/acceptance/apps/{name}.sh"))
 }
 
 fn on(city: &City, server: &str, name: &str, phase: &str) -> Result<()> {

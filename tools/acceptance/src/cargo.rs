@@ -8,9 +8,11 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+use crate::packages::{self, Step};
+
 /// The workspace's root: two folders above this crate.
 pub fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tools/xtask/ lies in the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("tools/acceptance/ lies in the workspace")
 }
 
 /// A cargo command in the root.
@@ -106,4 +108,24 @@ pub fn target_dir() -> Result<PathBuf> {
     let metadata = metadata()?;
     let dir = metadata["target_directory"].as_str().context("cargo metadata names no target directory")?;
     Ok(PathBuf::from(dir))
+}
+
+/// Builds one program alone: with another it would share the features of their dependencies.
+pub fn build_alone(profile: &str, binary: &str, selection: &[&str]) -> Result<PathBuf> {
+    packages::install(&[Step::Build])?;
+    run(cargo(&["build", "--locked", "--profile", profile, "--bin", binary]).args(selection))?;
+    Ok(target_dir()?.join(profile).join(binary))
+}
+
+/// Builds `scpd` and `scpctl` as they are shipped.
+pub fn build_release() -> Result<Binaries> {
+    Ok(Binaries {
+        scpd: build_release_scpd()?,
+        scpctl: build_alone("release", "scpctl", &["--package", "scp-cli"])?,
+    })
+}
+
+/// Builds `scpd` as it is shipped.
+pub fn build_release_scpd() -> Result<PathBuf> {
+    build_alone("release", "scpd", &["--package", "scp-node"])
 }

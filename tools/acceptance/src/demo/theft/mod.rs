@@ -68,7 +68,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 
 /// Runs a function of `steps.sh`, and returns its output.
 fn step(city: &City, server: &str, words: &[&str]) -> Result<String> {
-    let script = cargo::root().join("tools/xtask/src/demo/theft/steps.sh");
+    let script = cargo::root().join("tools/acceptance/src/demo/theft/steps.sh");
     let mut command = city.command(server, &["bash", &script.to_string_lossy()])?;
     let done = command.args(words).stdin(Stdio::null()).output()?;
     let errors = String::from_utf8_lossy(&done.stderr);

@@ -1,21 +1,15 @@
 //! `cargo xtask bench`: runs the benchmarks, which are discovered rather than listed.
 
-mod app;
-mod db;
-mod db_proxy;
-mod idle;
-mod patroni;
-
 use std::{ffi::OsStr, path::PathBuf, process::Stdio};
 
 use anyhow::{Context, Result, bail};
-use serde_json::{Value, json};
-
-use crate::{
+use scp_acceptance::{
+    bench::WITH_SERVERS,
     cargo::{self, cargo},
     packages::{self, Step},
-    progress, release,
+    progress,
 };
+use serde_json::{Value, json};
 
 /// Runs every bench target of the workspace, or the one of that name, one after the other so that none
 /// disturbs another. Each prints its measures as JSON objects, one a line, `{"name": …, "value": …, "unit": …}`, and is free to
@@ -53,23 +47,12 @@ pub fn bench(name: Option<&str>, as_json: bool) -> Result<()> {
     Ok(())
 }
 
-type Measure = fn() -> Result<Vec<Value>>;
-
-/// The benchmarks that run whole servers, as the demo does.
-const WITH_SERVERS: [(&str, Measure); 3] =
-    [("app", app::measure), ("db", db::measure), ("idle", idle::measure)];
-
 /// The benchmarks that run the node's binary.
 const WITH_SCPD: [&str; 3] = ["kv", "memory", "router"];
 
 /// The node to measure: another one, or as it is shipped.
 fn scpd() -> Result<PathBuf> {
-    std::env::var_os("SCP_BENCH_SCPD").map_or_else(release::scpd, |scpd| Ok(scpd.into()))
-}
-
-/// The binaries of `cargo xtask release`, or those in `SCP_BINARIES`.
-fn release_binaries() -> Result<cargo::Binaries> {
-    std::env::var_os("SCP_BINARIES").map_or_else(release::build, |dir| cargo::binaries_in(dir.as_ref()))
+    std::env::var_os("SCP_BENCH_SCPD").map_or_else(cargo::build_release_scpd, |scpd| Ok(scpd.into()))
 }
 
 /// What a benchmark needs beside the workspace: its peer.

@@ -451,3 +451,32 @@ pub fn on(server: &str, words: &[String]) -> Result<()> {
         false => bail!("`{}` on {server} ended with {status}", words.join(" ")),
     }
 }
+
+/// Ends every kept city.
+pub fn end_all() -> Result<()> {
+    while City::kept().is_ok() {
+        end()?;
+    }
+    Ok(())
+}
+
+/// How much of each answer is shown.
+const STORY_LINES_MAX: usize = 12;
+
+/// The commands of the README's five-minute story, in order, on the city that the demo kept.
+pub fn story(commands: &[String]) -> Result<()> {
+    let city = City::kept()?;
+    if commands.is_empty() {
+        bail!("README.md has no block that begins with ```sh story");
+    }
+    for line in commands {
+        progress!("$ {line}");
+        let mut command = city.command("n1", &["bash", "-c", line])?;
+        let said =
+            scp_servers::output(&mut command).with_context(|| format!("the story stops at: {line}"))?;
+        for line in said.lines().take(STORY_LINES_MAX) {
+            eprintln!("    {line}");
+        }
+    }
+    Ok(())
+}

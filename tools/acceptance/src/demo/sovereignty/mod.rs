@@ -62,7 +62,7 @@ pub fn servers() -> Options {
 }
 
 fn source(file: &str) -> PathBuf {
-    cargo::root().join("tools/xtask/src/demo/sovereignty").join(file)
+    cargo::root().join("tools/acceptance/src/demo/sovereignty").join(file)
 }
 
 struct Demo<'a> {

@@ -63,7 +63,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 
 /// Runs a function of `steps.sh` with that bash, and returns its output.
 fn run_step(mut bash: Command, words: &[&str]) -> Result<String> {
-    bash.arg(cargo::root().join("tools/xtask/src/demo/debian13/steps.sh")).args(words);
+    bash.arg(cargo::root().join("tools/acceptance/src/demo/debian13/steps.sh")).args(words);
     let done = bash.env("MIRROR", mirror::URL).stdin(Stdio::null()).output()?;
     let errors = String::from_utf8_lossy(&done.stderr);
     ensure!(done.status.success(), "{} failed:\n{errors}", words.join(" "));

@@ -1,0 +1,102 @@
+//! The steps of `cargo xtask test` and `cargo xtask nightly`.
+
+use anyhow::Result;
+use scp_acceptance::{
+    args::{Demo, Part},
+    cargo, debian,
+    demo::{
+        self,
+        interruptions::{self, Extent},
+    },
+    guest, openapi, openstack,
+    packages::{self, Step},
+    tunnels,
+};
+
+use super::{
+    runner::{Counts, ONE_PASSED},
+    suites,
+};
+use crate::{fuzz, package, verify};
+
+/// Fuzzing here is a smoke test: the long runs are `cargo xtask fuzz --seconds 3600`.
+const FUZZ_SECONDS: u64 = 5;
+
+pub type TestStep = (&'static str, fn() -> Result<Counts>);
+
+/// In this order: what fails fast first, the demo and what needs its city last.
+pub const STEPS: &[TestStep] = &[
+    ("verify", || verify::sources().map(|()| ONE_PASSED)),
+    ("tests", suites::tests),
+    ("lints", || verify::lints::check().map(|()| ONE_PASSED)),
+    ("openapi", || openapi::check().map(|()| ONE_PASSED)),
+    ("chaos", || crate::chaos::smoke().map(|()| ONE_PASSED)),
+    ("interruptions", || interruptions::check(Extent::Sample).map(|()| ONE_PASSED)),
+    ("cities", || demo_part(Part::Cities)),
+    ("apps", || with_apps(&["wordpress"])),
+    ("openstack", || openstack::client().map(|()| ONE_PASSED)),
+    ("demo", || demo::demo(Demo { keep: true, ..Demo::default() }).map(|()| ONE_PASSED)),
+    ("story", || demo::story(&verify::story(&cargo::read("README.md")?)).map(|()| ONE_PASSED)),
+    ("console", || demo::browser::check().map(|()| ONE_PASSED)),
+];
+
+/// These steps use both cores, and run first.
+pub const ALONE: [&str; 3] = ["verify", "tests", "lints"];
+
+/// These keep no city, and run beside the remaining steps: a city mostly waits, and two cores carry two of them.
+pub const BESIDE: [&str; 5] = ["openapi", "chaos", "interruptions", "cities", "openstack"];
+
+/// What a stronger test covers on most days, so that `cargo xtask nightly` is soon enough.
+pub const NIGHTLY: &[TestStep] = &[
+    ("doctests", suites::doc_tests),
+    ("dependencies", || crate::dependencies::check().map(|()| ONE_PASSED)),
+    ("slow-tables", suites::slow_tables),
+    ("residency", suites::residency),
+    ("two-cities", suites::two_cities),
+    ("seeds", suites::seeds),
+    ("fuzz", || fuzz::fuzz(FUZZ_SECONDS).map(|()| ONE_PASSED)),
+    ("guest", || guest::check().map(|()| ONE_PASSED)),
+    ("debian", || debian::first_day(&package::for_emulation()?).map(|()| ONE_PASSED)),
+    ("debian-storage", || debian::storage(&package::for_emulation()?).map(|()| ONE_PASSED)),
+    ("kvm", || debian::guests_under_kvm(&package::for_emulation()?).map(|()| ONE_PASSED)),
+    ("tunnels", || tunnels::check().map(|()| ONE_PASSED)),
+    ("simulated-chaos", || crate::chaos::simulated().map(|()| ONE_PASSED)),
+    ("long-chaos", || crate::chaos::long().map(|()| ONE_PASSED)),
+    ("all-interruptions", || interruptions::check(Extent::All).map(|()| ONE_PASSED)),
+    ("more-apps", || {
+        packages::install(&[Step::Debian]).and_then(|()| with_apps(&["tomcat", "wagtail", "legacy-php"]))
+    }),
+    ("slow-drivers", suites::slow_drivers),
+    ("tempest", || openstack::tempest().map(|()| ONE_PASSED)),
+    ("openstack-tools", || openstack::tools().map(|()| ONE_PASSED)),
+    ("openstack-list", || openstack::list().map(|()| ONE_PASSED)),
+    ("openstack-cloud-init", || openstack::cloud_init().map(|()| ONE_PASSED)),
+    ("whole-demo", || demo_part(Part::All)),
+    ("pilots", || demo_part(Part::Pilots)),
+    ("storage", || demo_part(Part::Storage)),
+    ("migrate", || demo_part(Part::Migrate)),
+    ("import", || demo_part(Part::Import)),
+    ("sovereignty", || demo_part(Part::Sovereignty)),
+    ("theft", || demo_part(Part::Theft)),
+    ("debian13", || demo_part(Part::Debian13)),
+    ("debian13-tests", || debian::system::test_on_debian_13().map(|()| ONE_PASSED)),
+    ("whole-console", || demo_part(Part::Console)),
+    ("hardship", || demo_part(Part::Hardship)),
+    ("legacy", || demo_part(Part::Legacy)),
+    ("restart", || demo_part(Part::Restart)),
+    ("shutdown", || demo_part(Part::Shutdown)),
+];
+
+/// It needs no root and no servers. The step `tests` includes it.
+pub const QUICK: TestStep = ("quick", suites::quick);
+
+fn demo_part(part: Part) -> Result<Counts> {
+    demo::demo(Demo { part, ..Demo::default() }).map(|()| ONE_PASSED)
+}
+
+/// `demo app`, and then third-party applications on its city.
+fn with_apps(names: &[&str]) -> Result<Counts> {
+    let played = demo::demo(Demo { part: Part::App, keep: true, ..Demo::default() });
+    let checked = played.and_then(|()| names.iter().try_for_each(|name| demo::app::third_party::check(name)));
+    demo::end_all().and(checked).map(|()| Counts { passed: 1 + names.len(), failed: 0 })
+}

@@ -2,30 +2,25 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
+    ops::{Deref, DerefMut},
+    path::PathBuf,
     process::Command,
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Context, Result};
 use scp_client::{
     client::{Client, ClientError, Result as ClientResult},
     input::recovery_code::{RecoveryCode, key_text},
     local::{LocalInit, LocalJoin},
     v1::{self, Consistency, JoinTokenCreate},
 };
-use scp_servers::{Options, Server, Servers, wait_until};
+pub use scp_servers::{DATA_DIR, SOCKET, SOON};
+use scp_servers::{Options, wait_until};
 use tokio::runtime::Runtime;
 
 use crate::{clocks::Clocks, delay::Delay, release::Programs, run, scenario::Scenario};
 
-/// Where `scpd` listens for root on each server, as it does by default.
-pub const SOCKET: &str = "/run/scp/scpd.sock";
-pub const DATA_DIR: &str = "/var/lib/scp";
-/// Generous; what is waited for takes seconds on an idle machine.
-pub const SOON: Duration = Duration::from_secs(90);
 /// A node that does not answer a question about itself within this time is stuck.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const API_PORT: u16 = 8443;
@@ -42,9 +37,9 @@ pub struct Access {
     pub password: String,
 }
 
-/// Servers with `scpd` on them.
-pub struct City {
-    pub servers: Servers,
+/// A city with what a scenario adds: typed requests, its members, two releases, and the state of its faults.
+pub struct Testbed {
+    city: scp_servers::City,
     pub runtime: Runtime,
     pub programs: Programs,
     disk_mib: Option<u64>,
@@ -53,8 +48,6 @@ pub struct City {
     accelerator: &'static str,
     /// Only in scenarios that move them: every look at the time costs a read of a file.
     pub clocks: Option<Clocks>,
-    /// Pid of each server's `scpd`, as long as we have not seen it end.
-    pids: BTreeMap<String, u32>,
     /// Servers of the city and their node ids.
     pub members: BTreeMap<String, String>,
     pub access: Access,
@@ -62,24 +55,42 @@ pub struct City {
     pub delays: BTreeMap<String, Delay>,
 }
 
-impl City {
+/// The former name of [`Testbed`].
+pub type City = Testbed;
+
+impl Deref for Testbed {
+    type Target = scp_servers::City;
+
+    fn deref(&self) -> &Self::Target {
+        &self.city
+    }
+}
+
+impl DerefMut for Testbed {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.city
+    }
+}
+
+impl Testbed {
     /// Builds the servers and founds the city on the first ones.
     pub fn build(scenario: &Scenario, options: &run::Options) -> Result<Self> {
         let plan = &scenario.city;
-        let servers =
-            Servers::build(&Options { count: plan.nodes + plan.spare, libvirt: plan.runs_anything() })?;
-        let programs = Programs::copy(&servers.run.dir, scenario, options)?;
+        let city = scp_servers::City::new(&Options {
+            count: plan.nodes + plan.spare,
+            libvirt: plan.runs_anything(),
+        })?;
+        let programs = Programs::copy(&city.servers.run.dir, scenario, options)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let clocks = scenario.moves_clocks().then(|| Clocks::new(&servers.run.dir));
+        let clocks = scenario.moves_clocks().then(|| Clocks::new(&city.servers.run.dir));
         let mut city = Self {
-            servers,
+            city,
             runtime: runtime.context("the async runtime cannot be made")?,
             programs,
             disk_mib: plan.disk_mib,
             is_encrypted: plan.encrypted,
             accelerator: if plan.runs_anything() { "tcg" } else { "none" },
             clocks,
-            pids: BTreeMap::new(),
             members: BTreeMap::new(),
             access: Access::default(),
             delays: BTreeMap::new(),
@@ -102,6 +113,11 @@ impl City {
         Ok(city)
     }
 
+    /// Takes the servers down.
+    pub fn end(self) -> Result<()> {
+        self.city.servers.end()
+    }
+
     /// Clients have an address of their own on the servers' bridge.
     fn join_the_network(&self) -> Result<()> {
         let network = format!("scp-{}-net", self.servers.run.id);
@@ -112,11 +128,6 @@ impl City {
     /// The network namespace that clients are in.
     pub fn network(&self) -> PathBuf {
         PathBuf::from(format!("/run/netns/scp-{}-net", self.servers.run.id))
-    }
-
-    pub fn server(&self, name: &str) -> Result<&Server> {
-        let found = self.servers.servers.iter().find(|server| server.name == name);
-        found.with_context(|| format!("there is no server {name}"))
     }
 
     /// Where clients reach a server.
@@ -166,33 +177,20 @@ impl City {
 
     /// Waits until `scpd` answers its root.
     pub fn wait_for_scpd(&self, name: &str) -> Result<()> {
-        let answered = wait_until(SOON, || {
-            let answers = self.ask_local(name);
-            (answers || !self.is_alive(name)).then_some(answers)
-        });
-        if answered != Some(true) {
-            bail!("scpd does not come up on {name}. The end of its log:\n{}", self.log_end(name));
-        }
-        Ok(())
+        self.wait_for_start(name, || self.ask_local(name))
     }
 
     /// Starts `scpd` and waits for nothing.
     pub fn spawn_scpd(&mut self, name: &str) -> Result<()> {
-        let scpd = self.programs.of(name).to_owned();
-        let accelerator = self.accelerator;
-        let server = self.servers.get(name)?;
-        let zone = format!("z{}", name.trim_start_matches('n'));
-        let mut command = server.command(&scpd)?;
-        command.args(["--data-dir", DATA_DIR, "--listen", &server.address, "--socket", SOCKET]);
-        command.args(["--name", name, "--zone", &zone, "--accelerator", accelerator]);
+        let server = self.server(name)?;
+        let mut command = server.command(self.programs.of(name))?;
+        command.args(server.scpd_flags()).args(["--accelerator", self.accelerator]);
         // Each request is in the history already.
-        command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn").env("NO_COLOR", "1");
+        command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn");
         if let Some(clocks) = &self.clocks {
             clocks.govern(name, &mut command)?;
         }
-        let pid = server.spawn("scpd", &mut command)?;
-        self.pids.insert(name.into(), pid);
-        Ok(())
+        self.city.spawn(name, &mut command)
     }
 
     /// From now on these servers' clocks are so many seconds ahead; of all members, the clients' too.
@@ -202,31 +200,6 @@ impl City {
             clocks.of_clients().shift(seconds);
         }
         targets.iter().try_for_each(|name| clocks.shift(name, seconds))
-    }
-
-    /// Whether its `scpd` runs, or is paused.
-    pub fn is_alive(&self, name: &str) -> bool {
-        // A zombie's exe leads nowhere.
-        self.pids.get(name).is_some_and(|pid| Path::new(&format!("/proc/{pid}/exe")).exists())
-    }
-
-    /// Pid of its `scpd`.
-    pub fn pid(&self, name: &str) -> Result<u32> {
-        let pid = self.pids.get(name).copied().filter(|_| self.is_alive(name));
-        pid.with_context(|| format!("scpd does not run on {name}"))
-    }
-
-    /// Sends its `scpd` a signal.
-    pub fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        let pid =
-            i32::try_from(self.pid(name)?).ok().and_then(Pid::from_raw).context("a pid is a positive i32")?;
-        kill_process(pid, signal).with_context(|| format!("scpd on {name} cannot be signalled"))
-    }
-
-    /// Waits until its `scpd` has ended, and holds no file any more: the next one needs its lock.
-    pub fn wait_for_end(&self, name: &str) -> Result<()> {
-        let ended = wait_until(SOON, || self.pids.get(name).is_none_or(|pid| has_ended(*pid)).then_some(()));
-        ended.with_context(|| format!("scpd on {name} does not end"))
     }
 
     /// Its own local socket; connected to by path, so the network does not matter.
@@ -357,30 +330,10 @@ impl City {
         (most - least > APPLIED_APART_MAX).then(|| format!("applied indexes are {applied:?}"))
     }
 
-    /// A server's `scpd.log`.
-    pub fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.servers.run.dir.join(name).join("scpd.log")).unwrap_or_default()
-    }
-
-    /// The last lines of a server's `scpd.log`.
-    pub fn log_end(&self, name: &str) -> String {
-        let text = self.log(name);
-        let lines: Vec<_> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
-    }
-
     /// Why a server's `scpd` ended last, if it said so.
     pub fn last_error(&self, name: &str) -> Option<String> {
         last_error(&self.log(name))
     }
-}
-
-/// Whether nothing is left of a process but its exit status, of all its threads.
-fn has_ended(pid: u32) -> bool {
-    let Ok(status) = fs::read_to_string(format!("/proc/{pid}/status")) else { return true };
-    let field =
-        |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
-    field("State:").starts_with('Z') && matches!(field("Threads:"), "" | "0" | "1")
 }
 
 /// The last error and its causes, in one line.

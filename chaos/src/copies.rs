@@ -11,21 +11,21 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 use scp_servers::{pause, wait_until};
 
-use crate::city::{City, DATA_DIR, SOON};
+use crate::city::{DATA_DIR, SOON, Testbed};
 
 /// So long the city is looked at while too few are there who know everything.
 const WITHOUT_LEADER: Duration = Duration::from_secs(4);
 
 /// A server's data directory on its disk.
-pub(crate) fn data(city: &City, name: &str) -> Result<PathBuf> {
+pub(crate) fn data(city: &Testbed, name: &str) -> Result<PathBuf> {
     Ok(city.server(name)?.disks().join(DATA_DIR.trim_start_matches('/')))
 }
 
-pub(crate) fn backup(city: &City, name: &str) -> Result<PathBuf> {
+pub(crate) fn backup(city: &Testbed, name: &str) -> Result<PathBuf> {
     Ok(city.server(name)?.disks().join("backup"))
 }
 
-fn stop(city: &City, name: &str) -> Result<()> {
+fn stop(city: &Testbed, name: &str) -> Result<()> {
     if city.is_alive(name) {
         city.signal(name, Signal::TERM)?;
     }
@@ -35,23 +35,19 @@ fn stop(city: &City, name: &str) -> Result<()> {
 /// Makes `to` hold what `from` holds, and nothing else.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| format!("{} cannot be made", to.display()))?;
-    for entry in fs::read_dir(to).context("the copy's place cannot be listed")?.flatten() {
-        let path = entry.path();
-        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-        removed.with_context(|| format!("{} cannot be removed", path.display()))?;
-    }
+    crate::operator::empty(to)?;
     scp_servers::run(Command::new("cp").arg("-a").arg(from.join(".")).arg(to))
 }
 
 /// Backs up a server's data directory while its `scpd` is stopped for a moment.
-pub fn save(city: &mut City, name: &str) -> Result<()> {
+pub fn save(city: &mut Testbed, name: &str) -> Result<()> {
     stop(city, name)?;
     copy(&data(city, name)?, &backup(city, name)?)?;
     city.spawn_scpd(name)
 }
 
 /// Puts the backup back.
-pub fn put_back(city: &mut City, name: &str) -> Result<()> {
+pub fn put_back(city: &mut Testbed, name: &str) -> Result<()> {
     stop(city, name)?;
     copy(&backup(city, name)?, &data(city, name)?)?;
     city.spawn_scpd(name)
@@ -59,7 +55,7 @@ pub fn put_back(city: &mut City, name: &str) -> Result<()> {
 
 /// The worst moment for it: of the two others, the one that was off since the backup comes back, and the one that knows
 /// everything goes. Nobody may lead until it is there again.
-pub fn put_back_without(city: &mut City, name: &str, behind: &str, complete: &str) -> Result<()> {
+pub fn put_back_without(city: &mut Testbed, name: &str, behind: &str, complete: &str) -> Result<()> {
     city.signal(complete, Signal::KILL)?;
     city.wait_for_end(complete)?;
     put_back(city, name)?;
@@ -78,7 +74,7 @@ pub fn put_back_without(city: &mut City, name: &str, behind: &str, complete: &st
 }
 
 /// Starts a copy of a node on another server, which must refuse to take part; every member names both.
-pub fn clone(city: &mut City, of: &str, on: &str) -> Result<String> {
+pub fn clone(city: &mut Testbed, of: &str, on: &str) -> Result<String> {
     save(city, of)?;
     stop(city, on)?;
     city.wait_for_scpd(of)?;
@@ -99,10 +95,8 @@ pub fn clone(city: &mut City, of: &str, on: &str) -> Result<String> {
 }
 
 /// Makes the server what it was: one without a city.
-pub fn end_clone(city: &mut City, on: &str) -> Result<()> {
-    let empty = city.server(on)?.disks().join("empty");
-    fs::create_dir_all(&empty).context("an empty directory cannot be made")?;
-    copy(&empty, &data(city, on)?)?;
+pub fn end_clone(city: &mut Testbed, on: &str) -> Result<()> {
+    crate::operator::empty(&data(city, on)?)?;
     city.spawn_scpd(on)?;
     city.wait_for_scpd(on)
 }

@@ -21,7 +21,7 @@ use serde::Deserialize;
 
 pub use self::{aside::find_alone, session::Session};
 use crate::{
-    city::{City, SOON},
+    city::{SOON, Testbed},
     history::{Micros, seconds},
 };
 
@@ -59,7 +59,7 @@ impl Database {
         self.session(node.connect_database(&self.id, None).await?).await
     }
 
-    pub fn execute(&self, city: &City, statement: &str) -> Result<()> {
+    pub fn execute(&self, city: &Testbed, statement: &str) -> Result<()> {
         let node = city.local(city.members.keys().next().context("there is no city")?)?;
         city.runtime.block_on(self.numbers(&node, statement)).map(drop)
     }
@@ -70,7 +70,7 @@ impl Database {
 }
 
 /// Has the city make it, with a member on each of three nodes.
-pub fn supply(city: &City, engine: Engine) -> Result<Database> {
+pub fn supply(city: &Testbed, engine: Engine) -> Result<Database> {
     let asked = city.members.keys().next().context("there is no city")?;
     let password = PASSWORD.clone();
     let order = v1::DatabaseCreate {
@@ -104,7 +104,7 @@ pub fn supply(city: &City, engine: Engine) -> Result<Database> {
 }
 
 /// Commits a row that no check counts, through the proxy of this server.
-pub fn commit_through(city: &City, server: &str) -> Result<()> {
+pub fn commit_through(city: &Testbed, server: &str) -> Result<()> {
     let found = find(city, server).context("nobody knows the database")?;
     let engine = if found.engine == "postgres" { Engine::Postgres } else { Engine::Mysql };
     let (database, node) =
@@ -112,14 +112,14 @@ pub fn commit_through(city: &City, server: &str) -> Result<()> {
     city.runtime.block_on(database.numbers(&node, "INSERT INTO visits VALUES (0)")).map(drop)
 }
 
-fn find(city: &City, asked: &str) -> Option<v1::Database> {
+fn find(city: &Testbed, asked: &str) -> Option<v1::Database> {
     let found =
         city.ask(asked, |client| async move { client.get_resource::<v1::Database>(NAME, None).await });
     found.ok().map(|database| database.spec)
 }
 
 /// Whether both replicas follow the primary and have everything.
-pub fn whole(city: &City) -> Result<()> {
+pub fn whole(city: &Testbed) -> Result<()> {
     let members =
         city.members.keys().find_map(|name| find(city, name)).context("nobody knows the database")?.members;
     let level = members.iter().filter(|member| member.confirmed && member.phase == "following").count();
@@ -135,7 +135,7 @@ pub fn logs(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The server that takes its writes.
-pub fn primary(city: &City) -> Option<String> {
+pub fn primary(city: &Testbed) -> Option<String> {
     let mut alive = city.members.keys().filter(|name| city.is_alive(name));
     alive.find_map(|name| find(city, name)?.primary).map(|node| node.name)
 }
@@ -163,7 +163,7 @@ pub fn old_answers(answers: &[Row], told: &[Row]) -> Option<String> {
 }
 
 /// Rows that are lost or there twice; or why nobody can tell.
-pub fn verdict(city: &City, database: &Database, told: &[Row]) -> Vec<String> {
+pub fn verdict(city: &Testbed, database: &Database, told: &[Row]) -> Vec<String> {
     let mut trouble = None;
     let read = wait_until(SOON, || {
         let read = city.members.keys().next().context("there is no city").and_then(|asked| {

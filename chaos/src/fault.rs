@@ -20,7 +20,7 @@ use scp_client::v1::QuotaSet;
 use scp_servers::{Part, pause, wait_until};
 
 use crate::{
-    city::{CLIENTS, CLIENTS_ADDRESS, City, DATA_DIR},
+    city::{CLIENTS, CLIENTS_ADDRESS, DATA_DIR, Testbed},
     copies,
     delay::{Delay, Late},
     disk, operator,
@@ -30,7 +30,12 @@ use crate::{
 };
 
 /// Does it to each of the targets; says what is worth telling.
-pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]) -> Result<Option<String>> {
+pub fn inject(
+    city: &mut Testbed,
+    step: &Step,
+    targets: &[String],
+    peers: &[String],
+) -> Result<Option<String>> {
     if step.fault == Fault::Corrupt {
         let file = step.file.as_deref().context("a scenario that was checked names the file")?;
         let notes: Result<Vec<_>> = targets.iter().map(|name| corrupt(city, name, file)).collect();
@@ -57,7 +62,12 @@ pub fn inject(city: &mut City, step: &Step, targets: &[String], peers: &[String]
 }
 
 /// Faults that are done to one server after the other.
-fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String]) -> Result<Option<String>> {
+fn inject_each(
+    city: &mut Testbed,
+    step: &Step,
+    targets: &[String],
+    peers: &[String],
+) -> Result<Option<String>> {
     for name in targets {
         match step.fault {
             Fault::Kill => city.signal(name, Signal::KILL)?,
@@ -68,7 +78,7 @@ fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String
                     city.signal(name, Signal::KILL)?;
                     pause(Duration::from_millis(step.scpd_first_ms));
                 }
-                city.servers.get(name)?.kill_everything()?;
+                city.power_off(name)?;
             }
             Fault::PutBack => {
                 copies::save(city, name)?;
@@ -115,7 +125,7 @@ fn inject_each(city: &mut City, step: &Step, targets: &[String], peers: &[String
     Ok(step.process.clone())
 }
 
-fn signal(city: &City, name: &str, part: Part, signal: Signal) -> Result<()> {
+fn signal(city: &Testbed, name: &str, part: Part, signal: Signal) -> Result<()> {
     match city.server(name)?.signal(part, signal)? {
         0 => bail!("no such process runs on {name}"),
         _ => Ok(()),
@@ -123,7 +133,7 @@ fn signal(city: &City, name: &str, part: Part, signal: Signal) -> Result<()> {
 }
 
 /// Makes it undone: the servers are as they were, whatever the city makes of it. Says what is worth telling.
-pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Option<String>> {
+pub fn take_back(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<Option<String>> {
     let tell = |name: &String| match step.fault {
         Fault::FillDisk => Some(takes_changes(city, name)),
         Fault::Downgrade => Some(release::describe_downgrade(city, name)),
@@ -179,7 +189,7 @@ pub fn take_back(city: &mut City, step: &Step, targets: &[String]) -> Result<Opt
 }
 
 /// All begin before the first is waited for: a majority comes up together or not at all.
-fn start_again(city: &mut City, step: &Step, targets: &[String]) -> Result<()> {
+fn start_again(city: &mut Testbed, step: &Step, targets: &[String]) -> Result<()> {
     for name in targets {
         match step.fault {
             Fault::Kill | Fault::Terminate => city.spawn_scpd(name)?,
@@ -217,13 +227,13 @@ fn start_again(city: &mut City, step: &Step, targets: &[String]) -> Result<()> {
 }
 
 /// In a city of three: the other two, always in the same order.
-fn two_others(city: &City, name: &str) -> Option<(String, String)> {
+fn two_others(city: &Testbed, name: &str) -> Option<(String, String)> {
     let mut others = city.members.keys().filter(|other| *other != name).cloned();
     others.next().zip(others.next())
 }
 
 /// What a server's limit is called.
-fn group(city: &City, name: &str) -> String {
+fn group(city: &Testbed, name: &str) -> String {
     format!("scp-{}-{name}", city.servers.run.id)
 }
 
@@ -231,7 +241,7 @@ fn table(fault: Fault) -> String {
     format!("chaos_{}", fault.word())
 }
 
-fn nft(city: &City, name: &str, commands: &str) -> Result<()> {
+fn nft(city: &Testbed, name: &str, commands: &str) -> Result<()> {
     scp_servers::run(city.server(name)?.command("nft")?.arg(commands))
 }
 
@@ -255,11 +265,11 @@ fn rules(step: &Step, addresses: &[&str]) -> String {
     commands
 }
 
-fn filter(city: &City, step: &Step, name: &str, peers: &[String]) -> Result<()> {
+fn filter(city: &Testbed, step: &Step, name: &str, peers: &[String]) -> Result<()> {
     nft(city, name, &rules(step, &others(city, name, peers)?))
 }
 
-fn hold(city: &mut City, step: &Step, name: &str, peers: &[String]) -> Result<()> {
+fn hold(city: &mut Testbed, step: &Step, name: &str, peers: &[String]) -> Result<()> {
     let millis = step.delay_ms.context("a scenario that was checked says how late")?;
     let late = Late { by: Duration::from_millis(millis), jitter: Duration::from_millis(step.jitter_ms) };
     let delay = Delay::begin(city.server(name)?, late, step.way, &others(city, name, peers)?)?;
@@ -268,7 +278,7 @@ fn hold(city: &mut City, step: &Step, name: &str, peers: &[String]) -> Result<()
 }
 
 /// Where the other ends of the server's links to `peers` are.
-fn others<'a>(city: &'a City, name: &str, peers: &[String]) -> Result<Vec<&'a str>> {
+fn others<'a>(city: &'a Testbed, name: &str, peers: &[String]) -> Result<Vec<&'a str>> {
     if peers == [CLIENTS] {
         return Ok(vec![CLIENTS_ADDRESS]);
     }
@@ -281,12 +291,12 @@ fn others<'a>(city: &'a City, name: &str, peers: &[String]) -> Result<Vec<&'a st
     Ok(addresses)
 }
 
-fn filler(city: &City, name: &str) -> Result<PathBuf> {
+fn filler(city: &Testbed, name: &str) -> Result<PathBuf> {
     city.server(name)?.path(&format!("{DATA_DIR}/chaos-filler"))
 }
 
 /// What a node says to a change that changes nothing: whether it takes any.
-fn takes_changes(city: &City, name: &str) -> String {
+fn takes_changes(city: &Testbed, name: &str) -> String {
     let answer = city.ask(name, |client| async move {
         client.with_deadline(Duration::from_millis(500)).set_quota("default", &QuotaSet::default()).await
     });
@@ -297,7 +307,7 @@ fn takes_changes(city: &City, name: &str) -> String {
 }
 
 /// It lies in memory, so a large one is made smaller first.
-fn fill_disk(city: &City, name: &str) -> Result<()> {
+fn fill_disk(city: &Testbed, name: &str) -> Result<()> {
     let disk = rustix::fs::statvfs(city.server(name)?.path(DATA_DIR)?)?;
     let used_mib = ((disk.f_blocks - disk.f_bfree) * disk.f_frsize) >> 20;
     city.resize_disk(name, used_mib + 128)?;
@@ -322,7 +332,7 @@ fn fill(path: &Path) -> Result<()> {
 const REFUSES_WITHIN: Duration = Duration::from_secs(20);
 
 /// Stops `scpd`, flips a byte in the middle of what the file holds, starts it again, says what it made of it.
-fn corrupt(city: &mut City, name: &str, file: &str) -> Result<String> {
+fn corrupt(city: &mut Testbed, name: &str, file: &str) -> Result<String> {
     city.signal(name, Signal::KILL)?;
     city.wait_for_end(name)?;
     let dir = city.server(name)?.path(DATA_DIR)?;
@@ -365,7 +375,7 @@ fn flip(path: &Path) -> Result<u64> {
 
 /// What an operator does with a node that refuses its damaged data: takes it out of the city, empties the
 /// data directory, and joins as a new node. One that runs is left alone.
-fn replace(city: &mut City, name: &str) -> Result<()> {
+fn replace(city: &mut Testbed, name: &str) -> Result<()> {
     if city.is_alive(name) {
         return Ok(());
     }

@@ -10,10 +10,10 @@ use scp_client::{
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::city::{City, SOON};
+use crate::city::{SOON, Testbed};
 
 /// All lists but departments and quotas, which are judged one by one.
-pub fn lists(city: &City, name: &str) -> Result<BTreeMap<&'static str, String>> {
+pub fn lists(city: &Testbed, name: &str) -> Result<BTreeMap<&'static str, String>> {
     let lists = city.ask(name, |client| async move {
         let client = client.with_consistency(Consistency::Stale).with_deadline(SOON);
         ask(&client).await

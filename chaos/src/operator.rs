@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use scp_client::local::LocalLocate;
 use scp_servers::{pause, wait_until};
 
-use crate::city::{City, DATA_DIR, MESH_PORT, SOON};
+use crate::city::{DATA_DIR, MESH_PORT, SOON, Testbed};
 
 /// Another address of the same network, which no other server has.
 fn elsewhere(address: &str) -> Option<String> {
@@ -17,7 +17,7 @@ fn elsewhere(address: &str) -> Option<String> {
 }
 
 /// All servers stop, get other addresses and start; then each but the first is told where that one is.
-pub fn renumber(city: &mut City, servers: &[String]) -> Result<()> {
+pub fn renumber(city: &mut Testbed, servers: &[String]) -> Result<()> {
     for name in servers {
         city.signal(name, Signal::TERM)?;
     }
@@ -47,7 +47,7 @@ const BETWEEN_LOSSES: Duration = Duration::from_secs(2);
 
 /// Servers are lost with their disks, one after the other, until too few are left to agree. One that is left goes on alone, and
 /// new servers take the places of the lost ones.
-pub fn lose(city: &mut City, servers: &[String]) -> Result<()> {
+pub fn lose(city: &mut Testbed, servers: &[String]) -> Result<()> {
     let mut lost = Vec::new();
     for name in servers {
         city.signal(name, Signal::KILL)?;
@@ -80,7 +80,7 @@ pub fn empty(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-impl City {
+impl Testbed {
     /// Removes a node that is lost, as soon as the city knows that it is down.
     pub fn remove_lost(&self, by: &str, id: &str) -> Result<()> {
         let mut last = None;

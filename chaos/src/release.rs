@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use scp_servers::{Part, pause, wait_until};
 
 use crate::{
-    city::{City, SOON},
+    city::{SOON, Testbed},
     history::{Micros, seconds},
     run::Options,
     scenario::Scenario,
@@ -78,7 +78,7 @@ impl Programs {
 }
 
 /// Ends `scpd` in order, and starts the other release's in its place, as an administrator does it.
-pub fn replace(city: &mut City, name: &str, release: Release) -> Result<()> {
+pub fn replace(city: &mut Testbed, name: &str, release: Release) -> Result<()> {
     if city.is_alive(name) {
         city.signal(name, Signal::TERM)?;
     }
@@ -95,7 +95,7 @@ pub fn replace(city: &mut City, name: &str, release: Release) -> Result<()> {
 }
 
 /// What a server does that runs the released program again, in a city that knows today's.
-pub fn describe_downgrade(city: &City, name: &str) -> String {
+pub fn describe_downgrade(city: &Testbed, name: &str) -> String {
     if !city.is_alive(name) {
         let why = city.last_error(name).unwrap_or_else(|| "no reason is told".into());
         return format!("the released program does not run on {name} any more: {why}");
@@ -144,13 +144,13 @@ pub fn moves(
 
 /// Installs the same program as a new file, as an upgrade does, and restarts `scpd` on these servers. The processes that outlive it
 /// have to be replaced, heads in order.
-pub fn reinstall(city: &mut City, servers: &[String]) -> Result<String> {
-    let processes = |city: &City| {
+pub fn reinstall(city: &mut Testbed, servers: &[String]) -> Result<String> {
+    let processes = |city: &Testbed| {
         let parts = [Part::Head, Part::Gate, Part::Proxy];
         let of_each = city.servers.servers.iter().flat_map(|server| parts.map(|part| server.pids_of(part)));
         of_each.flatten().flatten().collect::<BTreeSet<u32>>()
     };
-    let forced = |city: &City| {
+    let forced = |city: &Testbed| {
         servers.iter().map(|name| city.log(name).matches("not closed in order").count()).sum::<usize>()
     };
     let (old, forced_before) = (processes(city), forced(city));

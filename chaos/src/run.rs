@@ -24,7 +24,7 @@ use scp_model::Timestamp;
 use scp_servers::{pause, records::RecordWatch, wait_until};
 
 use crate::{
-    city::{City, SOON},
+    city::{SOON, Testbed},
     database::{self, Database, Row},
     fault,
     history::{Clock, History, Micros, What, seconds},
@@ -69,7 +69,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let clock = Clock::start();
     let wall_ms = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?;
     let mut run = Run {
-        city: City::build(&scenario, options)?,
+        city: Testbed::build(&scenario, options)?,
         clock,
         wall_ms: u64::try_from(wall_ms.as_millis()).context("the clock is far in the future")?,
         random: StdRng::seed_from_u64(options.seed),
@@ -89,11 +89,9 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
     let (history, holdings) = match played {
         Ok(seen) => seen,
         Err(error) => {
-            for server in &run.city.servers.servers {
-                eprintln!("--- the end of scpd.log on {}\n{}", server.name, run.city.log_end(&server.name));
-            }
+            run.city.print_logs();
             let kept = keep(&run.city, &scenario.name, options)?;
-            run.city.servers.end()?;
+            run.city.end()?;
             return Err(error.context(format!("logs are kept in {}", kept.display())));
         }
     };
@@ -113,7 +111,7 @@ pub fn play(path: &Path, options: &Options) -> Result<Played> {
         fs::write(dir.join("run.html"), page(&record)).context("the page cannot be written")?;
         report.kept = Some(dir);
     }
-    run.city.servers.end()?;
+    run.city.end()?;
     Ok(Played { report, record })
 }
 
@@ -127,7 +125,7 @@ fn save(history: &History, dir: &Path) -> Result<PathBuf> {
 }
 
 /// Saves each server's log, and says in which directory: beside the history it explains a failure.
-fn keep(city: &City, scenario: &str, options: &Options) -> Result<PathBuf> {
+fn keep(city: &Testbed, scenario: &str, options: &Options) -> Result<PathBuf> {
     let dir = options.out.join(format!("{scenario}-{}", options.seed));
     fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
     for server in &city.servers.servers {
@@ -142,7 +140,7 @@ fn keep(city: &City, scenario: &str, options: &Options) -> Result<PathBuf> {
 }
 
 struct Run {
-    city: City,
+    city: Testbed,
     clock: Clock,
     /// Milliseconds since 1970 when the run's clock began: the servers share this machine's clock.
     wall_ms: u64,

@@ -28,7 +28,7 @@ use scp_client::{
 use scp_servers::{VmProcess, pause, records::RECORDER, vm_processes, wait_until};
 
 use crate::{
-    city::{City, SOON},
+    city::{SOON, Testbed},
     history::{Clock, Micros},
     scenario::{CityPlan, Step},
 };
@@ -40,7 +40,7 @@ const IMAGE: &str = "guest";
 const FLAVOR: &str = "tiny";
 
 /// Has the city take in the image and run so many VMs of it: v1, v2, …
-pub fn supply(city: &City, guest: &Path, plan: &CityPlan) -> Result<()> {
+pub fn supply(city: &Testbed, guest: &Path, plan: &CityPlan) -> Result<()> {
     let asked = city.members.keys().next().context("there is no city")?.clone();
     let about = ImageUpload { name: IMAGE.into(), visibility: Visibility::Public, ..ImageUpload::default() };
     let order = Upload { id: Client::new_image_id(), about, file: guest.to_owned() };
@@ -66,7 +66,7 @@ pub fn supply(city: &City, guest: &Path, plan: &CityPlan) -> Result<()> {
 }
 
 /// Stops the VMs of a server and starts them again. The disk of each is a volume then, whichever release made it.
-pub fn restart(city: &City, server: &str) -> Result<()> {
+pub fn restart(city: &Testbed, server: &str) -> Result<()> {
     let all = places(city, server)?;
     let ours = all.into_iter().filter(|(_, (_, node))| node.as_deref() == Some(server)).map(|(id, _)| id);
     let ours: Vec<String> = ours.collect();
@@ -96,14 +96,14 @@ pub fn restart(city: &City, server: &str) -> Result<()> {
 }
 
 /// Each VM's phase and the server that the city says it is on, by id.
-fn places(city: &City, asked: &str) -> Result<BTreeMap<String, (VmPhase, Option<String>)>> {
+fn places(city: &Testbed, asked: &str) -> Result<BTreeMap<String, (VmPhase, Option<String>)>> {
     let vms = city.ask(asked, |client| async move { client.list_vms(ListQuery::default()).await })?;
     let place = |vm: scp_client::v1::Vm| (vm.id, (vm.phase, vm.node.map(|node| node.name)));
     Ok(vms.items.into_iter().map(place).collect())
 }
 
 /// The server that the first VM is on.
-pub fn node(city: &City) -> Option<String> {
+pub fn node(city: &Testbed) -> Option<String> {
     let mut asked = city.members.keys().filter(|name| city.is_alive(name));
     let vm =
         asked.find_map(|name| city.ask(name, |client| async move { client.get_vm("v1", None).await }).ok());
@@ -111,7 +111,7 @@ pub fn node(city: &City) -> Option<String> {
 }
 
 /// Waits until every VM runs exactly once, where the city says. What is wrong otherwise.
-pub fn verdict(city: &City) -> Option<String> {
+pub fn verdict(city: &Testbed) -> Option<String> {
     let mut trouble = None;
     let well = wait_until(SOON, || {
         trouble = misplaced(city).unwrap_or_else(|error| Some(format!("{error:#}")));
@@ -123,7 +123,7 @@ pub fn verdict(city: &City) -> Option<String> {
     well.is_none().then_some(trouble).flatten()
 }
 
-fn misplaced(city: &City) -> Result<Option<String>> {
+fn misplaced(city: &Testbed) -> Result<Option<String>> {
     let asked = city.members.keys().next().context("there is no city")?;
     let processes = ours(city, vm_processes()?);
     for (id, (phase, node)) in places(city, asked)? {
@@ -154,7 +154,7 @@ pub fn late(step: &Step, restarted: Option<Micros>) -> Option<String> {
 }
 
 /// Those on the city's servers, with the server's name.
-fn ours(city: &City, processes: Vec<VmProcess>) -> Vec<(VmProcess, String)> {
+fn ours(city: &Testbed, processes: Vec<VmProcess>) -> Vec<(VmProcess, String)> {
     let servers = &city.servers.servers;
     let on =
         |process: &VmProcess| servers.iter().find(|server| server.namespace_inode() == process.namespace);
@@ -180,7 +180,7 @@ type Span = (Micros, Micros);
 const UNSEEN_MAX: Micros = 150_000;
 
 /// Ids and names of all VMs; none if nobody answers.
-pub fn names(city: &City) -> Vec<(String, String)> {
+pub fn names(city: &Testbed) -> Vec<(String, String)> {
     let ask =
         |name: &String| city.ask(name, |client| async move { client.list_vms(ListQuery::default()).await });
     let vms = city.members.keys().find_map(|name| ask(name).ok());
@@ -256,7 +256,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 }
 
 impl VmWatch {
-    pub fn start(city: &City, clock: Clock) -> Self {
+    pub fn start(city: &Testbed, clock: Clock) -> Self {
         let servers: BTreeSet<u64> =
             city.servers.servers.iter().map(scp_servers::Server::namespace_inode).collect();
         let (seen, stop) = (Arc::<Mutex<Seen>>::default(), Arc::new(AtomicBool::new(false)));

@@ -4,16 +4,16 @@ use anyhow::{Context, Result, ensure};
 use scp_client::v1::{Resource, Volume};
 use scp_servers::records::{AREA, Damage, RecordWatch, read_copy};
 
-use crate::{city::City, vms};
+use crate::{city::Testbed, vms};
 
-fn find(city: &City) -> Result<Resource<Volume>> {
+fn find(city: &Testbed) -> Result<Resource<Volume>> {
     let ask =
         |name: &String| city.ask(name, |client| async move { client.get_resource("v1", None).await }).ok();
     city.members.keys().find_map(ask).context("nobody knows the VM's disk")
 }
 
 /// Follows the guest from its first record on.
-pub fn watch(city: &City) -> Result<RecordWatch> {
+pub fn watch(city: &Testbed) -> Result<RecordWatch> {
     let vm = find(city)?.spec.vm.context("the disk belongs to no VM")?;
     let records = RecordWatch::start(&city.servers, &vm.id)?;
     records.wait_for(1)?;
@@ -21,13 +21,13 @@ pub fn watch(city: &City) -> Result<RecordWatch> {
 }
 
 /// A server with a copy, other than the VM's.
-pub fn copy_node(city: &City) -> Option<String> {
+pub fn copy_node(city: &Testbed) -> Option<String> {
     let home = vms::node(city)?;
     find(city).ok()?.spec.replicas.into_iter().map(|copy| copy.node.name).find(|name| *name != home)
 }
 
 /// The volume, if all its copies are current.
-pub fn whole(city: &City) -> Result<Resource<Volume>> {
+pub fn whole(city: &Testbed) -> Result<Resource<Volume>> {
     let volume = find(city)?;
     let current = volume.spec.replicas.iter().filter(|copy| copy.in_sync && copy.up).count();
     ensure!(
@@ -38,7 +38,7 @@ pub fn whole(city: &City) -> Result<Resource<Volume>> {
 }
 
 /// What is wrong with each copy.
-pub fn verdict(city: &City, records: &RecordWatch) -> Result<Vec<String>> {
+pub fn verdict(city: &Testbed, records: &RecordWatch) -> Result<Vec<String>> {
     let (acknowledged, mut wrong) = (records.acknowledged(), Vec::new());
     let volume = whole(city)?;
     for server in volume.spec.replicas.iter().map(|copy| &copy.node.name) {

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use scp_client::{client::Client, v1::Consistency};
 
 use crate::{
-    city::City,
+    city::Testbed,
     history::{Clock, Micros},
 };
 
@@ -72,7 +72,7 @@ impl Watch {
     }
 
     /// The servers whose sockets are to be asked from now on: they change whenever a server is switched on.
-    pub fn follow(&self, city: &City) {
+    pub fn follow(&self, city: &Testbed) {
         let door =
             |name: &String| Some((name.clone(), city.server(name).ok()?.path(crate::city::SOCKET).ok()?));
         *lock(&self.shared.doors) = city.members.keys().filter_map(door).collect();

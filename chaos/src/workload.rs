@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::{
-    city::{Access, City, describe_error},
+    city::{Access, Testbed, describe_error},
     database::{Database, Row},
     history::{Clock, History, Micros, Request, What},
     scenario::Load,
@@ -95,7 +95,7 @@ pub struct Workload {
 
 impl Workload {
     /// Starts them in that network namespace, with no node to ask yet.
-    pub fn start(load: &Load, city: &City, clock: Clock, database: Option<Database>) -> Result<Self> {
+    pub fn start(load: &Load, city: &Testbed, clock: Clock, database: Option<Database>) -> Result<Self> {
         let shared = Arc::new(Shared {
             load: load.clone(),
             clock,

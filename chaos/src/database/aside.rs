@@ -6,20 +6,20 @@ use scp_model::Timestamp;
 use scp_servers::{pause, wait_until};
 
 use super::{Database, LOOK_EVERY, NAME};
-use crate::city::{City, SOON};
+use crate::city::{SOON, Testbed};
 
 /// MariaDB knows whole seconds.
 const ROUNDED_MS: u64 = 1000;
 const RESTORED: &str = "alone";
 
-fn show(city: &City, asked: &str, name: &str) -> Option<v1::Database> {
+fn show(city: &Testbed, asked: &str, name: &str) -> Option<v1::Database> {
     let found =
         city.ask(asked, |client| async move { client.get_resource::<v1::Database>(name, None).await });
     found.ok().map(|database| database.spec)
 }
 
 /// Whether a row that was written then is in the database, or in what was set aside of it.
-pub fn find_alone(city: &City, database: &Database, row: i64, at: Timestamp) -> Result<bool> {
+pub fn find_alone(city: &Testbed, database: &Database, row: i64, at: Timestamp) -> Result<bool> {
     let asked = city.members.keys().next().context("there is no city")?;
     let node = city.local(asked)?;
     let statement = format!("SELECT n FROM numbers WHERE n = {row}");

@@ -12,7 +12,7 @@ use scp_servers::{pause, wait_until};
 
 use super::{fill, nft};
 use crate::{
-    city::{City, MESH_PORT, SOON},
+    city::{MESH_PORT, SOON, Testbed},
     database,
 };
 
@@ -20,13 +20,13 @@ use crate::{
 pub const DATABASES: &str = "/run/scp/databases";
 
 /// The primary's server loses power while one replica lags. That one would win a tie, and must not take over.
-pub fn lose_primary_with_lag(city: &mut City, primary: &str, lag: Duration) -> Result<String> {
+pub fn lose_primary_with_lag(city: &mut Testbed, primary: &str, lag: Duration) -> Result<String> {
     let replicas = city.members.iter().filter(|(name, _)| *name != primary);
     let behind = replicas.max_by_key(|(_, id)| *id).context("there is no replica")?.0.clone();
     while_lagging(city, &behind, lag, |city| {
         // The workload's writer may be connected through the lagging node, and then commits nothing meanwhile.
         database::commit_through(city, primary)?;
-        city.servers.get(primary)?.kill_everything().map(drop)
+        city.power_off(primary)
     })?;
     let next = wait_until(SOON, || database::primary(city).filter(|next| next != primary));
     let next = next.context("nobody takes over")?;
@@ -36,10 +36,10 @@ pub fn lose_primary_with_lag(city: &mut City, primary: &str, lag: Duration) -> R
 
 /// Injects a fault when the member on `behind` has received nothing for `lag`.
 pub fn while_lagging(
-    city: &mut City,
+    city: &mut Testbed,
     behind: &str,
     lag: Duration,
-    fault: impl FnOnce(&mut City) -> Result<()>,
+    fault: impl FnOnce(&mut Testbed) -> Result<()>,
 ) -> Result<()> {
     let rules = format!(
         "add table inet lag; add chain inet lag input {{ type filter hook input priority 0; }}; \
@@ -52,14 +52,14 @@ pub fn while_lagging(
 }
 
 /// Takes all space that members have.
-pub fn fill_all(city: &City, name: &str) -> Result<()> {
+pub fn fill_all(city: &Testbed, name: &str) -> Result<()> {
     let disks = disks(city, name)?;
     ensure!(!disks.is_empty(), "no member of a database is on {name}");
     disks.iter().try_for_each(|filler| fill(filler))
 }
 
 /// Gives it back.
-pub fn empty_all(city: &City, name: &str) -> Result<()> {
+pub fn empty_all(city: &Testbed, name: &str) -> Result<()> {
     for filler in disks(city, name)? {
         match fs::remove_file(&filler) {
             // A member that was replaced meanwhile has a new disk.
@@ -79,7 +79,7 @@ fn is_mounted(dir: &Path) -> bool {
 }
 
 /// What takes the space, one file for each member.
-fn disks(city: &City, name: &str) -> Result<Vec<PathBuf>> {
+fn disks(city: &Testbed, name: &str) -> Result<Vec<PathBuf>> {
     let databases = city.server(name)?.path(DATABASES)?;
     let entries = fs::read_dir(&databases).context("the server has no databases")?;
     let mounted = entries.flatten().map(|entry| entry.path().join("data"));

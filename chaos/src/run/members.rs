@@ -33,7 +33,7 @@ impl Run {
         }
         databases::while_lagging(&mut self.city, &behind, LAG, |city| {
             off.iter().try_for_each(|name| city.server(name)?.set_cable(false))?;
-            off.iter().try_for_each(|name| city.servers.get(name)?.kill_everything().map(drop))
+            off.iter().try_for_each(|name| city.power_off(name))
         })?;
         match damage {
             Damage::Restore => copies::copy(&backup, &stored)?,

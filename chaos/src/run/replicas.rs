@@ -93,7 +93,7 @@ impl Run {
         // Both at one instant, so that neither replica becomes stale.
         let off = if step.without_others { vec![name, &other] } else { vec![name] };
         off.iter().try_for_each(|name| self.city.server(name)?.set_cable(false))?;
-        off.iter().try_for_each(|name| self.city.servers.get(name)?.kill_everything().map(drop))?;
+        off.iter().try_for_each(|name| self.city.power_off(name))?;
         self.damage_files(damage, name, &volume.id)?;
         self.city.switch_on(name)?;
         if step.without_others {
@@ -104,7 +104,7 @@ impl Run {
         self.calm().context("the damaged replica is not resynced")?;
         self.judge_records()?;
         self.talk(&format!("power_cut {other}, which has the other replica"));
-        self.city.servers.get(&other)?.kill_everything()?;
+        self.city.power_off(&other)?;
         self.records()?.wait_for(10)?;
         self.city.switch_on(&other)?;
         Ok(format!("{damage:?}, then {other} was lost"))

@@ -6,7 +6,7 @@ use scp_servers::wait_until;
 
 use super::Run;
 use crate::{
-    city::{CLIENTS, City, SOON},
+    city::{CLIENTS, SOON, Testbed},
     database,
     scenario::Target,
     vms, volume,
@@ -19,7 +19,7 @@ impl Run {
 
     pub(super) fn choose(&mut self, target: &Target) -> Result<Vec<String>> {
         let members: Vec<_> = self.city.members.keys().cloned().collect();
-        let led = |city: &City| {
+        let led = |city: &Testbed| {
             let leader = wait_until(SOON, || city.leader());
             leader.context("nobody leads the city")
         };

@@ -5,7 +5,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use scp_servers::{Options, Server, Servers, now};
+use scp_servers::{City, Options, Server, now};
 
 pub const HERE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/inputs");
 /// For one command. On two loaded cores an emulated guest takes over a minute to boot.
@@ -91,19 +91,18 @@ impl Row<'_> {
 /// Plays tables after each other on new servers, and tells all rows that differ.
 /// Rows get more time with the `$SIZE_MIB` of data that the tables write.
 pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
-    let mut servers = Servers::build(options).unwrap();
-    for server in &mut servers.servers {
-        server.start().unwrap();
-    }
-    scp_servers::mirror::start(&servers).unwrap();
-    let folder = servers.run.dir.join("files");
+    // The rows start `scpd` and found their cities themselves.
+    let mut city = City::new(options).unwrap();
+    city.on_all(Server::start).unwrap();
+    scp_servers::mirror::start(&city.servers).unwrap();
+    let folder = city.servers.run.dir.join("files");
     scp_servers::run(Command::new("cp").arg("-r").arg(format!("{HERE}/files")).arg(&folder)).unwrap();
     let mut differing = 0;
     for name in tables {
         let table = std::fs::read_to_string(format!("{HERE}/{name}.txt")).unwrap();
         for row in rows(&table) {
             let began = now();
-            let output = row.run(servers.get(row.server).unwrap(), &folder, size_mib);
+            let output = row.run(city.server(row.server).unwrap(), &folder, size_mib);
             if std::env::var_os("SCP_TIMED_TABLES").is_some() {
                 let (seconds, out) = (began.elapsed().as_secs_f64(), String::from_utf8_lossy(&output.stdout));
                 eprint!("{seconds:7.1} s  {name}.txt:{}: {:.100}\n{out}", row.line, row.command);
@@ -114,6 +113,9 @@ pub fn play_with_data(options: &Options, tables: &[&str], size_mib: u64) {
                 assert_ne!(output.status.code(), Some(TIMED_OUT), "the rows after it would wait as long");
             }
         }
+    }
+    if differing > 0 {
+        city.print_logs();
     }
     assert_eq!(differing, 0, "so many rows differ");
 }

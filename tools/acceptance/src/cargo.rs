@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
+pub use scp_servers::Binaries;
 
 use crate::packages::{self, Step};
 
@@ -84,13 +85,6 @@ pub fn binaries_in(dir: &Path) -> Result<Binaries> {
         }
     }
     Ok(binaries)
-}
-
-/// What was built.
-#[derive(Debug, Clone)]
-pub struct Binaries {
-    pub scpd: PathBuf,
-    pub scpctl: PathBuf,
 }
 
 /// What `cargo metadata` says of the workspace's own packages.

@@ -15,13 +15,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{Options, Outsider, run};
+use scp_servers::{City, Options, Outsider, run};
 
 use crate::{
-    args::Power,
-    cargo,
-    demo::{self, City},
-    guest,
+    cargo, demo, guest,
     packages::{self, Step},
     progress, python,
 };
@@ -69,9 +66,9 @@ pub fn tools() -> Result<()> {
         bench.run("provision.py", &["apply"])?;
         let lost = fs::read_to_string(bench.dir.join("lost")).context("no server was chosen to fail")?;
         progress!("cutting the power of {lost}");
-        bench.city.power(&lost, Power::Off)?;
+        bench.city.power_off(&lost)?;
         bench.run("provision.py", &["recover"])?;
-        bench.city.power(&lost, Power::On)?;
+        bench.city.power_on(&lost)?;
         bench.run("provision.py", &["destroy"])?;
         bench.run("provision.py", &["ansible"])
     })
@@ -110,7 +107,7 @@ fn with_city(
     packages::install(&[Step::OpenStack])?;
     let (python, image) = (python::environment(environment, requirements)?, cloud_image()?);
     let options = Options { count: servers, ..Options::default() };
-    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &options)?;
+    let mut city = guest::city(&cargo::build_binaries()?, &options)?;
     demo::found_quietly(&mut city)?;
     // Some tests stop servers whose disks do not boot.
     city.scpctl("n1", &["settings", "set", "--shutdown-timeout", "30s"])?;
@@ -124,11 +121,7 @@ fn with_city(
         ("PYTHONPYCACHEPREFIX", guest::cache_dir()?.join("python-bytecode")),
     ];
     let client = city.servers.outsider("openstack", CLIENT)?;
-    let checked = check(&mut Bench { city: &mut city, client, python, dir, variables });
-    if checked.is_err() {
-        eprintln!("--- the end of scpd.log on n1\n{}", city.log_end("n1"));
-    }
-    city.servers.end().and(checked)
+    city.run(|city| check(&mut Bench { city, client, python, dir, variables }))
 }
 
 impl Bench<'_> {

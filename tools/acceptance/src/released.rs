@@ -6,10 +6,10 @@
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result};
+use scp_servers::Binaries;
 
 use crate::{
-    cargo::{self, Binaries},
-    guest,
+    cargo, guest,
     packages::{self, Step},
     progress,
 };

@@ -16,13 +16,17 @@ pub fn run(command: &mut Command) -> Result<()> {
 
 /// Runs to the end and gives what it wrote on stdout.
 pub fn output(command: &mut Command) -> Result<String> {
-    let shown = show(command);
+    output_of(&format!("`{}`", show(command)), command)
+}
+
+/// Like [`output`], but an error names the command as `shown`.
+pub fn output_of(shown: &str, command: &mut Command) -> Result<String> {
     let done = command
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("`{shown}` could not be started; is the program installed?"))?;
+        .with_context(|| format!("{shown} could not be started; is the program installed?"))?;
     if !done.status.success() {
-        bail!("`{shown}` failed ({}): {}", done.status, String::from_utf8_lossy(&done.stderr).trim());
+        bail!("{shown} failed ({}): {}", done.status, String::from_utf8_lossy(&done.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }

@@ -1,4 +1,5 @@
-//! Emulates several servers on one machine with Linux namespaces, for the demo, chaos and tests.
+//! Emulates several servers on one machine with Linux namespaces, for the demo, chaos and tests. [`City`] runs the platform
+//! on them.
 //!
 //! ```text
 //!   network namespace scp-RUN-net            10.77.0.0/24, MTU 1500
@@ -33,6 +34,7 @@
 //! - All servers share the processor, memory, clock and page cache: a power cut does not lose data that was written but not
 //!   synced, unless the server has [its own disk](Server::add_own_disk).
 
+mod city;
 mod clock;
 mod command;
 mod daemons;
@@ -47,12 +49,14 @@ mod server;
 mod servers;
 pub mod system;
 
-pub use clock::{now, pause, wait_until};
-pub use command::{output, run};
+pub use city::{Binaries, City, DATA_DIR, SOCKET, SOON};
+pub use clock::{now, pause, retry, wait_for, wait_until};
+pub use command::{output, output_of, run};
 pub use disk::drive;
 pub use outsider::{Outsider, inside};
 pub use parts::Part;
 pub use processes::{VmProcess, vm_processes};
 pub use run::{Run, runs_dir};
+pub use rustix::process::Signal;
 pub use server::Server;
 pub use servers::{Options, Servers};

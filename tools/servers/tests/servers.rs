@@ -37,7 +37,7 @@ fn a_power_cut_loses_run_and_keeps_the_disks() {
 
     assert_eq!(n1.kill_everything().expect("all die"), 2, "the anchor and the sleeper");
     assert!(!n1.is_on());
-    assert_eq!(n1.pids().expect("/proc is readable"), []);
+    assert_eq!(n1.pids().expect("/proc is readable"), [0_u32; 0]);
 
     n1.start().expect("switches on again");
     let seen =

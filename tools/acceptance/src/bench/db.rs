@@ -14,14 +14,14 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use scp_servers::{Options, now};
+use scp_servers::{City, Options, now};
 use serde_json::{Value, json};
 
 use super::{db_proxy, patroni::Patroni};
 use crate::{
     cargo,
     demo::{
-        City, begin_quietly,
+        begin_quietly,
         database::{ROWS, Shop, Writer, guest_beside},
     },
     guest,
@@ -46,11 +46,7 @@ pub fn measure() -> Result<Vec<Value>> {
     if has_part("patroni") {
         packages::install(&[Step::BesidePatroni])?;
     }
-    let binaries = cargo::build_binaries()?;
-    let mut city = City::build(&binaries, &guest::image()?, &Options { count: 6, libvirt: true })?;
-    let measured = parts(&mut city);
-    city.servers.end()?;
-    measured
+    guest::city(&cargo::build_binaries()?, &Options { count: 6, libvirt: true })?.run(parts)
 }
 
 fn parts(city: &mut City) -> Result<Vec<Value>> {
@@ -103,7 +99,7 @@ pub(super) fn median(mut values: Vec<f64>) -> f64 {
 fn lose_ours(city: &mut City, shop: &mut Shop) -> Result<f64> {
     let (_, witness) = guest_beside(city, shop.primary)?;
     let writer = Writer::start(city, shop, witness)?;
-    let took = time_to_next_row(&writer, || city.servers.get(shop.primary)?.kill_everything().map(drop))?;
+    let took = time_to_next_row(&writer, || city.power_off(shop.primary))?;
     writer.end()?;
     city.start(shop.primary)?;
     shop.wait_whole(city, witness)?;

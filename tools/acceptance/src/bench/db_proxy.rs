@@ -9,14 +9,12 @@
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
+use scp_servers::City;
 use serde_json::{Value, json};
 
 use super::db::median;
 use crate::{
-    demo::{
-        City,
-        database::{Shop, guest_beside},
-    },
+    demo::database::{Shop, guest_beside},
     progress,
 };
 
@@ -70,7 +68,7 @@ fn loads() -> [Load; 2] {
 }
 
 pub(super) fn measure(city: &City) -> Result<Vec<Value>> {
-    fs::write(city.share().join("connect.lua"), CONNECT).context("the workload cannot be written")?;
+    city.write("connect.lua", CONNECT)?;
     let mut measures = Vec::new();
     for load in loads() {
         let mut shop = Shop::create(city, load.engine)?;
@@ -143,7 +141,7 @@ impl Ways<'_> {
 
 /// The oldest process of that name on a server.
 fn process_on(city: &City, server: &str, name: &str) -> Option<u32> {
-    let server = city.servers.servers.iter().find(|it| it.name == server)?;
+    let server = city.server(server).ok()?;
     let has_name =
         |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == name);
     server.pids().ok()?.into_iter().filter(has_name).min()

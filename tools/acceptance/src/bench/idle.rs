@@ -9,12 +9,11 @@
 use std::{collections::BTreeMap, fs, time::Duration};
 
 use anyhow::{Result, ensure};
-use scp_servers::{Options, Server, now, pause};
+use scp_servers::{City, Options, Server, now, pause};
 use serde_json::{Value, json};
 
 use crate::{
-    demo::{self, City},
-    guest,
+    demo, guest,
     packages::{self, Step},
     progress,
 };
@@ -31,7 +30,7 @@ const TICKS_PER_S: f64 = 100.0;
 
 pub fn measure() -> Result<Vec<Value>> {
     packages::install(&[Step::Build, Step::Servers])?;
-    let mut city = City::build(&super::release_binaries()?, &guest::image()?, &Options::default())?;
+    let mut city = guest::city(&super::release_binaries()?, &Options::default())?;
     push_shops(&mut city)?;
     pause(SETTLE);
     progress!("measuring for {} s", WINDOW.as_secs());

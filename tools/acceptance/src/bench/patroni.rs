@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
-use scp_servers::wait_until;
+use scp_servers::{City, wait_until};
 
 use super::db::time_to_next_row;
-use crate::demo::{City, database::Writer};
+use crate::demo::database::Writer;
 
 const SERVERS: [&str; 3] = ["n4", "n5", "n6"];
 /// Where HAProxy listens.
@@ -153,7 +153,7 @@ listen primary
         let mut command = city.command(witness, &words)?;
         command.env("PGPASSWORD", PASSWORD);
         let writer = Writer::run(city, command, "postgres")?;
-        let took = time_to_next_row(&writer, || city.servers.get(primary)?.kill_everything().map(drop))?;
+        let took = time_to_next_row(&writer, || city.power_off(primary))?;
         writer.end()?;
         city.servers.get(primary)?.start()?;
         self.start_on(city, primary)?;

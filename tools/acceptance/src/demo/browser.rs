@@ -12,11 +12,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{Options, output};
+use scp_servers::{City, Options, output};
 use serde_json::{Value, json};
 
 use super::{
-    City, SERVERS, forward,
+    SERVERS, forward,
     network::FLOATING,
     timeline::{Measures, Timeline},
 };
@@ -51,7 +51,7 @@ pub fn open(city: &City) -> Result<Value> {
     let mut random = [0; 8];
     fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
     let password = format!("{:016x}", u64::from_le_bytes(random));
-    fs::write(city.share().join("demo.password"), &password)?;
+    city.write("demo.password", &password)?;
     city.scpctl("n1", &["user", "create", USER, "--city", "admin", "--password-file", "demo.password"])?;
     let client = city.servers.outsider("console", CLIENT)?;
     let port = forward::start(city, &client, forward::listen([0])?, &addresses(city, 8443))?;
@@ -85,9 +85,8 @@ pub fn check() -> Result<()> {
     if let Ok(mut city) = City::kept() {
         return drive(&mut city, "test").map(drop);
     }
-    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
-    let checked = prepare(&mut city).and_then(|()| drive(&mut city, "test"));
-    city.servers.end().and(checked).map(drop)
+    let city = guest::city(&cargo::build_binaries()?, &Options::default())?;
+    city.run(|city| prepare(city).and_then(|()| drive(city, "test"))).map(drop)
 }
 
 /// `demo import`, on servers that are still off.
@@ -173,8 +172,8 @@ fn drive(city: &mut City, mode: &str) -> Result<Value> {
 fn serve(city: &mut City, request: &Value) -> Result<String> {
     let server = request["server"].as_str().context("the request names no server")?;
     match (request["power"].as_str(), request["shell"].as_str()) {
-        (Some("off"), None) => city.power(server, args::Power::Off).map(|()| String::new()),
-        (Some("on"), None) => city.power(server, args::Power::On).map(|()| String::new()),
+        (Some("off"), None) => city.power_off(server).map(|()| String::new()),
+        (Some("on"), None) => city.power_on(server).map(|()| String::new()),
         (None, Some(line)) => output(&mut city.command(server, &["sh", "-ec", line])?),
         _ => bail!("the request is not understood: {request}"),
     }

@@ -14,14 +14,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{Options, now, wait_until};
+use scp_servers::{City, Options, SOON, now, wait_until};
 use serde_json::{Value, json};
 
-use super::{
-    City,
-    city::SOON,
-    timeline::{Timeline, seconds},
-};
+use super::timeline::{Timeline, seconds};
 use crate::progress;
 
 const AGUEDA: [&str; 2] = ["n1", "n2"];
@@ -118,9 +114,8 @@ fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Res
 }
 
 fn begin(city: &City, [first, second]: [&str; 2], name: &str, country: &str) -> Result<()> {
-    let made = city.ask(first, &["init", "--city", name, "--country", country])?;
-    let word = |field: &str| made[field].as_str().with_context(|| format!("init returned no {field}"));
-    city.scpctl(second, &["join", word("join_address")?, word("join_token")?]).map(drop)
+    city.init(first, name, country)?;
+    city.join(first, &[second])
 }
 
 /// Each administrator types one command after the other; the file goes by mail.
@@ -187,7 +182,8 @@ fn sign(city: &City, found: &mut Findings) -> Result<()> {
 
 /// No packet gets from one city to the other.
 fn cut(city: &mut City, found: &mut Findings) -> Result<()> {
-    let others: Vec<String> = AGUEDA.iter().map(|name| address(city, name)).collect::<Result<_>>()?;
+    let others: Vec<String> =
+        AGUEDA.iter().map(|name| Ok(city.server(name)?.address.clone())).collect::<Result<_>>()?;
     let rules = format!(
         "add table inet cut; add chain inet cut in {{ type filter hook input priority 0; }}; \
          add rule inet cut in ip saddr {{ {} }} drop",
@@ -202,11 +198,6 @@ fn cut(city: &mut City, found: &mut Findings) -> Result<()> {
     filter(city, "delete table inet cut")?;
     let back = wait_until(SOON, || city.scpctl("n1", &["--city", "manchester", "status"]).ok());
     back.context("manchester does not answer after the link was restored").map(drop)
-}
-
-fn address(city: &City, name: &str) -> Result<String> {
-    let server = city.servers.servers.iter().find(|server| server.name == name);
-    server.map(|server| server.address.clone()).with_context(|| format!("there is no server {name}"))
 }
 
 fn filter(city: &City, rules: &str) -> Result<()> {

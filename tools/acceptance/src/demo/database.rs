@@ -16,13 +16,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{now, pause, wait_until};
+use scp_servers::{City, SOON, Signal, now, pause, wait_until};
 use serde_json::Value;
 
 use super::{
-    City, SERVERS,
-    city::SOON,
-    node_of,
+    SERVERS, node_of,
     timeline::{DatabaseMeasures, Measures, Timeline, seconds},
 };
 
@@ -157,7 +155,7 @@ impl Writer {
 
     /// `command` is the client, of a database of that name.
     pub fn run(city: &City, mut command: std::process::Command, name: &str) -> Result<Self> {
-        fs::write(city.share().join("writer.sh"), WRITER).context("the writer cannot be written")?;
+        city.write("writer.sh", WRITER)?;
         let (told, stop) =
             (city.share().join(format!("rows-{name}")), city.share().join(format!("stop-{name}")));
         match fs::remove_file(&stop) {
@@ -238,7 +236,7 @@ pub(super) fn lose_primary(
     let next_run = writer.next_run();
     let killed_at =
         timeline.reached(format!("{engine}: {ROWS} rows; kill -9 for everything on {}", shop.primary));
-    city.servers.get(shop.primary)?.kill_everything()?;
+    city.power_off(shop.primary)?;
     let back = writer.until(next_run, 1, WRITTEN_WITHIN);
     measures.acked_rows = Some(rows(&writer.told).len() as u64);
     let back = back?;
@@ -278,7 +276,7 @@ fn play_engine(
 
 /// A city that cannot agree demotes nobody.
 fn serve_without_scpd(city: &mut City, shop: &Shop, witness: &str) -> Result<()> {
-    SERVERS.into_iter().try_for_each(|server| city.end_scpd(server, "KILL"))?;
+    SERVERS.into_iter().try_for_each(|server| city.end_scpd(server, Signal::KILL))?;
     // Longer than the primary's last lease from the city.
     pause(Duration::from_secs(3));
     shop.query(city, witness, "CREATE TABLE meanwhile (n bigint)")?;

@@ -14,9 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_servers::{Outsider, mirror};
-
-use super::City;
+use scp_servers::{City, Outsider, mirror};
 
 /// Browsers resolve names below `localhost` themselves.
 const SHOP_HOST: &str = "shop.localhost";
@@ -50,12 +48,7 @@ pub fn start(city: &City, from: &Outsider, listener: TcpListener, to: &[String])
 }
 
 fn xtask(city: &City, on: &Outsider) -> Result<Command> {
-    // A copy: the next build replaces this program.
-    let program = city.bin().join("xtask");
-    if !program.exists() {
-        std::fs::copy("/proc/self/exe", &program).context("this program cannot be copied")?;
-    }
-    let mut command = on.command(&program.to_string_lossy());
+    let mut command = on.command(&city.xtask()?);
     command.process_group(0).stdout(Stdio::null()).stderr(Stdio::null());
     Ok(command)
 }

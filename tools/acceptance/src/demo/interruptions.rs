@@ -13,15 +13,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use scp_servers::{
-    Options, Part, now, pause,
+    City, Options, Part, SOON, Signal, now, pause,
     records::{AREA, Damage, RECORDER, read_copy},
     run,
 };
 use serde_json::Value;
 
 use super::{
-    City, SERVERS,
-    city::SOON,
+    SERVERS,
     timeline::{Measures, Timeline},
     volume::Ledger,
 };
@@ -54,14 +53,7 @@ pub enum Extent {
 }
 
 pub fn check(extent: Extent) -> Result<()> {
-    let mut city = City::build(&cargo::build_binaries()?, &guest::image()?, &Options::default())?;
-    let played = play(&mut city, extent);
-    if played.is_err() {
-        for server in SERVERS {
-            eprintln!("--- the end of scpd.log on {server}\n{}", city.log_end(server));
-        }
-    }
-    city.servers.end().and(played)
+    guest::city(&cargo::build_binaries()?, &Options::default())?.run(|city| play(city, extent))
 }
 
 fn play(city: &mut City, extent: Extent) -> Result<()> {
@@ -97,14 +89,8 @@ fn play(city: &mut City, extent: Extent) -> Result<()> {
 }
 
 /// Tries until it works, for a while.
-fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let begun = now();
-    loop {
-        match attempt() {
-            Err(_) if begun.elapsed() < SOON => pause(Duration::from_millis(200)),
-            outcome => return outcome,
-        }
-    }
+fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    scp_servers::retry(SOON, Duration::from_millis(200), attempt)
 }
 
 struct Test<'a> {
@@ -191,7 +177,7 @@ impl Test<'_> {
         if part != Part::Scpd {
             return self.city.servers.get(server)?.kill(part).map(drop);
         }
-        self.city.end_scpd(server, "KILL")?;
+        self.city.end_scpd(server, Signal::KILL)?;
         self.city.start_scpd(server)
     }
 

@@ -17,7 +17,6 @@
 pub mod app;
 pub mod browser;
 mod cities;
-mod city;
 mod clients;
 pub mod database;
 mod debian13;
@@ -41,15 +40,13 @@ mod watch;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{Options, now, pause, wait_until};
+use scp_servers::{City, Options, SOON, now, pause, wait_until};
 use serde_json::Value;
 
-pub use city::City;
-use city::SOON;
-pub use network::FLOATING;
-use timeline::{Measures, Timeline, seconds};
-use watch::{EventWatch, ProcessWatch};
-
+use self::{
+    timeline::{Measures, Timeline, seconds},
+    watch::{EventWatch, ProcessWatch},
+};
 use crate::{
     args, cargo,
     console::Console,
@@ -57,6 +54,8 @@ use crate::{
     packages::{self, Step},
     progress,
 };
+
+pub use network::FLOATING;
 
 /// How long the VM's processes are watched after the lost server has come back: several times what
 /// starting a VM takes.
@@ -92,11 +91,10 @@ pub fn demo(options: args::Demo) -> Result<()> {
         bail!("--own-disks is for an empty city: cargo xtask demo city --own-disks --keep");
     }
     packages::install(&[Step::Build, Step::Servers])?;
-    let guest = guest::image()?;
     progress!("compiling scpd and scpctl");
     let binaries = cargo::build_binaries()?;
     if let Some((servers, play)) = separate(options.part) {
-        let mut city = City::build(&binaries, &guest, &servers)?;
+        let mut city = guest::city(&binaries, &servers)?;
         if options.own_disks {
             city.add_own_disks()?;
         }
@@ -105,7 +103,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
     }
     let mut timeline = Timeline::begin();
     let mut measures = Measures::default();
-    let mut city = City::build(&binaries, &guest, &Options::default())?;
+    let mut city = guest::city(&binaries, &Options::default())?;
     if options.own_disks {
         city.add_own_disks()?;
     }
@@ -134,9 +132,7 @@ pub fn demo(options: args::Demo) -> Result<()> {
     };
     if let Err(error) = &told {
         progress!("the demo stops here: {error:#}");
-        for server in SERVERS {
-            eprintln!("--- the end of scpd.log on {server}\n{}", city.log_end(server));
-        }
+        city.print_logs();
     }
     eprint!("{}", timeline.show(&measures));
     if options.json && told.is_ok() {
@@ -196,38 +192,18 @@ pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     let begun = now();
     city.start_all()?;
     timeline.reached("three servers are on, each with libvirtd and scpd");
-    let made = city.ask("n1", &["init", "--city", "agueda", "--country", "PT"])?;
+    let made = city.init("n1", "agueda", "PT")?;
     timeline.reached("scpctl init: a city of one node");
-    let word = |name: &str| {
-        made[name].as_str().map(String::from).with_context(|| format!("init returned no {name}"))
-    };
-    let (address, first) = (word("join_address")?, word("join_token")?);
-    let second = city.ask("n1", &["token", "create"])?;
-    let second = second["token"].as_str().context("token create returned no token")?.to_string();
-    // Both at once: joins do not wait for each other.
-    let joined: Vec<_> = std::thread::scope(|scope| {
-        let city = &*city;
-        let join = |server: &'static str, token: String| {
-            let address = address.clone();
-            scope.spawn(move || city.scpctl(server, &["join", &address, &token]))
-        };
-        let joins = [join("n2", first), join("n3", second)];
-        joins.into_iter().map(|join| join.join().expect("a join does not panic")).collect()
-    });
-    for joined in joined {
-        joined?;
-    }
+    let word = |name: &str| made[name].as_str().with_context(|| format!("init returned no {name}"));
+    // Joins do not wait for each other.
+    std::thread::scope(|scope| {
+        let third = scope.spawn(|| city.join("n1", &["n3"]));
+        city.scpctl("n2", &["join", word("join_address")?, word("join_token")?])?;
+        third.join().expect("a join does not panic")
+    })?;
     timeline.reached("scpctl join, on two servers concurrently");
-    let mut sentence = String::new();
-    let ready = wait_until(SOON, || {
-        let status = city.ask("n1", &["status"]).ok()?;
-        sentence = status["sentence"].as_str().unwrap_or_default().to_string();
-        (status["nodes_up"] == 3 && status["survives"].as_u64() >= Some(1)).then_some(())
-    });
-    if ready.is_none() {
-        bail!("the city does not become ready; it says: {sentence}");
-    }
-    let at = timeline.reached(format!("ready: {sentence}"));
+    let status = city.wait_until_ready(3)?;
+    let at = timeline.reached(format!("ready: {}", status["sentence"].as_str().unwrap_or_default()));
     measures.ready_s = Some(seconds(at - begun));
     Ok(())
 }
@@ -238,9 +214,8 @@ pub fn found_quietly(city: &mut City) -> Result<()> {
         return found(city, &mut Timeline::begin(), &mut Measures::default());
     }
     city.start_all()?;
-    city.scpctl("n1", &["init", "--city", "agueda", "--country", "PT"])?;
-    let is_ready = || (city.ask("n1", &["status"]).ok()?["nodes_up"] == 1).then_some(());
-    wait_until(SOON, is_ready).context("the city does not become ready")
+    city.init("n1", "agueda", "PT")?;
+    city.wait_until_ready(1).map(drop)
 }
 
 /// The same for a benchmark, with two guests; other servers stay off.
@@ -248,15 +223,9 @@ pub fn begin_quietly(city: &mut City) -> Result<()> {
     for server in SERVERS {
         city.start(server)?;
     }
-    let made = city.ask("n1", &["init", "--city", "agueda", "--country", "PT"])?;
-    let address = made["join_address"].as_str().context("init returned no address")?;
-    for server in &SERVERS[1..] {
-        let token = city.ask("n1", &["token", "create"])?;
-        let token = token["token"].as_str().context("token create returned no token")?;
-        city.scpctl(server, &["join", address, token])?;
-    }
-    let is_ready = || (city.ask("n1", &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
-    wait_until(SOON, is_ready).context("the city does not become ready")?;
+    city.init("n1", "agueda", "PT")?;
+    city.join("n1", &SERVERS[1..])?;
+    city.wait_until_ready(3)?;
     supply(city, &mut Timeline::begin())?;
     database::create_guests(city)
 }
@@ -266,10 +235,8 @@ pub fn supply(city: &City, timeline: &mut Timeline) -> Result<()> {
     city.scpctl("n1", &["image", "add", "guest.qcow2", "--name", "guest", "--public", "--wait"])?;
     city.scpctl("n1", &["keypair", "create", "me", "--generate", "me.key"])?;
     // The VM is to start anywhere at once: every node has its copy before anything is lost.
-    let held = wait_until(SOON, || {
-        let image = city.ask("n1", &["image", "show", "guest"]).ok()?;
-        (image["replicas_held"].as_u64() >= Some(3)).then_some(())
-    });
+    let held =
+        city.ask_until("n1", &["image", "show", "guest"], |it| it["replicas_held"].as_u64() >= Some(3));
     held.context("the image does not get to three nodes")?;
     timeline.reached("image on three nodes, keypair");
     Ok(())
@@ -384,11 +351,7 @@ fn bring_back(
 ) -> Result<()> {
     let on_at = timeline.reached(format!("{lost} is switched on again, with the disks it had"));
     city.start(lost)?;
-    let back = wait_until(SOON, || {
-        let node = city.ask(witness, &["node", "show", lost]).ok()?;
-        (node["phase"] == "up").then_some(())
-    });
-    back.with_context(|| format!("{lost} does not come back"))?;
+    city.wait_for_node(witness, lost, "up")?;
     let back = timeline.reached(format!("{lost} is back in the city"));
     measures.node_back_s = Some(seconds(back - on_at));
     pause(WATCH_AFTER);
@@ -427,7 +390,10 @@ pub fn end() -> Result<()> {
 
 /// Switches a server of the kept city off or on.
 pub fn power(server: &str, state: args::Power) -> Result<()> {
-    City::kept()?.power(server, state)
+    match state {
+        args::Power::Off => City::kept()?.power_off(server),
+        args::Power::On => City::kept()?.power_on(server),
+    }
 }
 
 /// Starts or ends a fault of a disk of the kept city.

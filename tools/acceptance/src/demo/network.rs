@@ -21,12 +21,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{Outsider, inside, now, pause, wait_until};
+use scp_servers::{City, Outsider, SOON, inside, now, pause, wait_until};
 
 use super::{
-    City, SERVERS,
-    city::SOON,
-    node_of,
+    SERVERS, node_of,
     timeline::{Measures, Timeline, seconds},
 };
 
@@ -79,7 +77,7 @@ fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
     }
     let key = city.ask("n1", &["keypair", "show", "me"])?;
     let key = key["public_key"].as_str().context("the keypair has no public key")?;
-    std::fs::write(city.share().join("me.pub"), key).context("the public key cannot be written")?;
+    city.write("me.pub", key)?;
     city.scpctl("n1", &["keypair", "create", "me", "--public-key", "me.pub", "--project", "rival"])?;
 
     let options = ["--image", "guest", "--flavor", "tiny", "--keypair", "me"];
@@ -275,7 +273,7 @@ fn lose_a_server(
     pause(Duration::from_secs(1));
     let killed_at =
         timeline.reached(format!("kill -9 for everything on {}, front's server", scene.front.node));
-    city.servers.get(scene.front.node)?.kill_everything()?;
+    city.power_off(scene.front.node)?;
     // What was sent to the dead server is not taken for an answer of the new one.
     let within = ReachWatch::of(router, SocketAddr::new(scene.front.inside, 22));
     let reached = ReachWatch::of(outside, front);

@@ -12,17 +12,14 @@ use std::{
     collections::BTreeMap,
     fs,
     os::unix::fs::PermissionsExt,
-    process::Command,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{pause, wait_until};
+use scp_servers::{City, SOON, Signal, pause, wait_until};
 
 use super::{
-    City, SERVERS,
-    city::SOON,
-    found, node_of, supply,
+    SERVERS, found, node_of, supply,
     timeline::{Measures, Timeline, seconds},
     watch::{ProcessWatch, Sightings},
 };
@@ -66,16 +63,16 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
 fn restart_scpd(city: &mut City, timeline: &mut Timeline) -> Result<Instant> {
     let began = timeline.reached("scpd is restarted on one server after the other, as by an update");
     for server in SERVERS {
-        city.end_scpd(server, "TERM")?;
+        city.end_scpd(server, Signal::TERM)?;
         city.start_scpd(server)?;
-        up(city, server)?;
+        city.wait_for_node(other(server), server, "up")?;
     }
     let home = home(city)?;
     timeline.reached(format!("scpd is killed on {home}, and started after {} s", WITHOUT_SCPD.as_secs()));
-    city.end_scpd(home, "KILL")?;
+    city.end_scpd(home, Signal::KILL)?;
     pause(WITHOUT_SCPD);
     city.start_scpd(home)?;
-    up(city, home)?;
+    city.wait_for_node(other(home), home, "up")?;
     // An order to start one of them elsewhere would be carried out by now.
     pause(super::WATCH_AFTER);
     Ok(began)
@@ -89,16 +86,6 @@ fn home(city: &City) -> Result<&'static str> {
 
 fn other(server: &str) -> &'static str {
     if server == SERVERS[0] { SERVERS[1] } else { SERVERS[0] }
-}
-
-fn phase(city: &City, server: &str) -> Option<String> {
-    let node = city.ask(other(server), &["node", "show", server]).ok()?;
-    node["phase"].as_str().map(str::to_owned)
-}
-
-fn up(city: &City, server: &str) -> Result<()> {
-    let up = wait_until(SOON, || (phase(city, server)? == "up").then_some(()));
-    up.with_context(|| format!("{server} does not come back"))
 }
 
 /// In place of systemd, of which the demo's servers have none: notes what is asked for where it is seen from outside.
@@ -127,22 +114,19 @@ fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) ->
     let ordered = city.servers.get(home)?.disks().join("var/lib/scp/ordered-reboot");
     wait_until(SOON, || ordered.exists().then_some(())).context("systemd is not asked for a restart")?;
     fs::remove_file(&ordered).context("the order cannot be removed")?;
-    city.servers.get(home)?.kill_everything()?;
+    city.power_off(home)?;
     pause(WITHOUT_SCPD);
     city.start(home)?;
     let ended = restart.wait().context("scpctl cannot be waited for")?;
     if !ended.success() {
         bail!("scpctl node restart ended with {ended}");
     }
-    let running = wait_until(SOON, || {
-        let vm = city.ask(other(home), &["vm", "show", VMS[0]]).ok()?;
-        (vm["phase"] == "running").then(|| node_of(&vm))
-    });
-    let on = running.with_context(|| format!("{} does not run again", VMS[0]))?;
+    let running = city.ask_until(other(home), &["vm", "show", VMS[0]], |vm| vm["phase"] == "running");
+    let on = node_of(&running.with_context(|| format!("{} does not run again", VMS[0]))?);
     if (on == home) != leaves_vms {
         bail!("{} runs on {on} after the restart of {home}", VMS[0]);
     }
-    if phase(city, home).as_deref() != Some("up") {
+    if city.ask(other(home), &["node", "show", home])?["phase"] != "up" {
         bail!("{home} takes no VMs after its restart");
     }
     // The server has kept its replicas. Until they have resynced, the VMs cannot survive the loss of another server.
@@ -163,9 +147,8 @@ fn lose_power(
     watches: &BTreeMap<&str, ProcessWatch>,
 ) -> Result<()> {
     let home = home(city)?;
-    city.end_scpd(home, "KILL")?;
-    wait_until(SOON, || (phase(city, home)? == "down").then_some(()))
-        .with_context(|| format!("{home} is not declared down"))?;
+    city.end_scpd(home, Signal::KILL)?;
+    city.wait_for_node(other(home), home, "down")?;
     timeline.reached(format!("scpd is killed on {home}; the city knows, and leaves the VMs there"));
     pause(WITHOUT_SCPD);
     let here: Vec<_> = watches.iter().filter(|(_, watch)| watch.seen().last_on(home)).collect();
@@ -173,7 +156,7 @@ fn lose_power(
         bail!("{} does not run on {home} any more, although only scpd is gone there", VMS[0]);
     }
     let killed = timeline.reached(format!("{home} loses power"));
-    city.servers.get(home)?.kill_everything()?;
+    city.power_off(home)?;
     let mut last = killed;
     for (name, watch) in here {
         let elsewhere = wait_until(SOON, || watch.seen().elsewhere(killed, home));
@@ -184,12 +167,4 @@ fn lose_power(
     measures.grace_death_s = Some(seconds(last - killed));
     pause(super::WATCH_AFTER);
     Ok(())
-}
-
-/// Sends `scpd` a signal, and waits until it has ended.
-pub fn end(pid: u32, signal: &str) -> Result<()> {
-    scp_servers::run(Command::new("kill").arg(format!("-{signal}")).arg(pid.to_string()))?;
-    // A zombie's exe leads nowhere.
-    let gone = || !std::path::Path::new(&format!("/proc/{pid}/exe")).exists();
-    wait_until(SOON, || gone().then_some(())).context("scpd does not end")
 }

@@ -1,10 +1,10 @@
 //! `cargo xtask mutants demo`: the demo's figures about volumes, databases and applications are measured, for each goes wrong with a seeded bug.
 
 use anyhow::{Result, ensure};
-use scp_servers::Options;
+use scp_servers::{City, Options};
 
 use super::{
-    City, database,
+    database,
     timeline::{Measures, Timeline},
     volume,
 };
@@ -49,14 +49,13 @@ pub fn check(names: &[String]) -> Result<()> {
         );
     }
     packages::install(&[Step::Build, Step::Servers])?;
-    let (binaries, guest) =
-        (cargo::build_binaries_with(&["--features", "scp-node/mutations"])?, guest::image()?);
+    let binaries = cargo::build_binaries_with(&["--features", "scp-node/mutations"])?;
     let mut unchanged = Vec::new();
     for (figure, bug) in
         FIGURES.into_iter().filter(|(figure, _)| names.is_empty() || names.iter().any(|it| it == figure))
     {
         progress!("=== {figure} with {bug}");
-        let mut city = City::build(&binaries, &guest, &Options::default())?;
+        let mut city = guest::city(&binaries, &Options::default())?;
         city.seed_bug(bug)?;
         let mut measures = Measures::default();
         if let Err(error) = measure(&mut city, figure, &mut measures) {

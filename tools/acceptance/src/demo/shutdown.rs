@@ -8,18 +8,16 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::wait_until;
+use scp_servers::{City, SOON, Signal, wait_until};
 
 use super::{
-    City, SERVERS,
+    SERVERS,
     app::Shop,
-    city::SOON,
     found, node_of,
     restart::replace_systemctl,
     supply,
     timeline::{Measures, Timeline},
 };
-use crate::args::Power;
 
 /// A guest that ignores its power button, and shuts down only through its agent.
 const AGENT_ONLY: &str = r"#!/bin/sh
@@ -32,7 +30,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     found(city, timeline, measures)?;
     replace_systemctl(city)?;
     supply(city, timeline)?;
-    fs::write(city.share().join("agent.sh"), AGENT_ONLY)?;
+    city.write("agent.sh", AGENT_ONLY)?;
     let create = "vm create web --image guest --flavor tiny --restart never --user-data agent.sh --wait";
     city.scpctl("n1", &create.split(' ').collect::<Vec<_>>())?;
     let shop = Shop::open(city, timeline, &mut Measures::default())?;
@@ -49,9 +47,9 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     timeline.reached("n2 and n3 shut down by themselves");
     for server in &SERVERS[1..] {
         fs::write(city.servers.get(server)?.path("/run/system-state")?, "stopping")?;
-        city.end_scpd(server, "TERM")?;
+        city.end_scpd(server, Signal::TERM)?;
         ensure_clean(city, server)?;
-        city.power(server, Power::Off)?;
+        city.power_off(server)?;
     }
     timeline.reached("scpctl shutdown --yes, without a quorum");
     let refusal = city
@@ -60,7 +58,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
         .context("dead servers confirmed")?;
     ensure!(refusal.to_string().contains("did not confirm"), "{refusal}");
     await_order(city, "n1")?;
-    city.power("n1", Power::Off)?;
+    city.power_off("n1")?;
     come_back(city, timeline, &shop)
 }
 
@@ -78,7 +76,7 @@ fn power_off(city: &mut City, servers: &[&str]) -> Result<()> {
     for server in servers {
         await_order(city, server)?;
         ensure_clean(city, server)?;
-        city.power(server, Power::Off)?;
+        city.power_off(server)?;
     }
     Ok(())
 }
@@ -87,7 +85,7 @@ fn power_off(city: &mut City, servers: &[&str]) -> Result<()> {
 fn ensure_clean(city: &mut City, server: &str) -> Result<()> {
     let guests = scp_servers::output(&mut city.command(server, &["virsh", "list", "--name"])?)?;
     ensure!(guests.trim().is_empty(), "{server} still runs {guests}");
-    let log = fs::read_to_string(city.servers.get(server)?.disks().join("scpd.log"))?;
+    let log = city.log(server);
     let (_, log) =
         log.rsplit_once("stage=Guests\n").with_context(|| format!("{server} has stopped nothing"))?;
     let troubles = ["a step of the shutdown", "is switched off", "not closed in order"];
@@ -98,7 +96,7 @@ fn ensure_clean(city: &mut City, server: &str) -> Result<()> {
 
 fn come_back(city: &mut City, timeline: &mut Timeline, shop: &Shop) -> Result<()> {
     let since = timeline.reached("all servers are off; power returns");
-    SERVERS.iter().try_for_each(|server| city.power(server, Power::On))?;
+    SERVERS.iter().try_for_each(|server| city.power_on(server))?;
     shop.works_after(since)?;
     wait_until(SOON, || city.scpctl("n1", &["vm", "stats", "web"]).ok()).context("the VM does not return")?;
     timeline.reached("the VM runs, and the shop has every acknowledged order and upload");

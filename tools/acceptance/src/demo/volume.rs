@@ -11,16 +11,14 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use scp_servers::{
-    Part, pause,
+    City, Part, SOON, Signal, pause,
     records::{AREA, RECORDER, RecordWatch, read_copy},
     wait_until,
 };
 use serde_json::Value;
 
 use super::{
-    City, SERVERS,
-    city::SOON,
-    node_of,
+    SERVERS, node_of,
     timeline::{Measures, Timeline, seconds},
     watch::ProcessWatch,
 };
@@ -39,7 +37,7 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn create(city: &City, script: &str) -> Result<Self> {
-        fs::write(city.share().join("recorder.sh"), script).context("the recorder cannot be written")?;
+        city.write("recorder.sh", script)?;
         let create = ["vm", "create", "ledger", "--image", "guest", "--flavor", "tiny", "--keypair", "me"];
         let vm = city.ask("n1", &[&create[..], &["--user-data", "recorder.sh", "--wait"]].concat())?;
         let id = vm["id"].as_str().context("vm create returned no id")?.to_owned();
@@ -95,7 +93,7 @@ fn lose_a_copy(
     let copy = server(both.iter().find(|name| *name != home).context("no copy is on another server")?)?;
     let killed_at =
         timeline.reached(format!("kill -9 for everything on {copy}, which has the other replica"));
-    city.servers.get(copy)?.kill_everything()?;
+    city.power_off(copy)?;
     records.wait_for(100)?;
     let gap = records.acknowledged().longest_pause(killed_at).context("no record was written")?;
     measures.replica_pause_s = Some(seconds(gap));
@@ -140,8 +138,7 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
 fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let folder = city.share().join("backups");
     fs::create_dir_all(&folder).context("the folder for backups cannot be made")?;
-    fs::write(city.share().join("passphrase"), "a passphrase for backups\n")
-        .context("the passphrase cannot be written")?;
+    city.write("passphrase", "a passphrase for backups\n")?;
     let ask = |words: &[&str]| city.ask(home, &[words, &["--wait"]].concat());
     let to = folder.to_str().context("the demo's directory has a strange name")?;
     ask(&["backup", "schedule", "extra", "--to", to, "--passphrase-file", "passphrase"])?;
@@ -192,7 +189,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
         city.servers.get(home)?.wake(part)?;
     }
     // scpd would end the guest at once. Without it, nothing but the copies' refusal stands in the way.
-    city.end_scpd(home, "KILL")?;
+    city.end_scpd(home, Signal::KILL)?;
     city.servers.get(home)?.set_frozen(false)?;
     timeline.reached(format!("{home} wakes, its old guest too"));
     pause(AWAKE);
@@ -200,8 +197,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
         bail!("the old head has ended, so nobody tried to write");
     }
     city.start_scpd(home)?;
-    let is_back = || (city.ask(home, &["node", "show", home]).ok()?["phase"] == "up").then_some(());
-    wait_until(SOON, is_back).with_context(|| format!("{home} does not come back"))
+    city.wait_for_node(home, home, "up")
 }
 
 /// What is on the disk, and what the guests were told.

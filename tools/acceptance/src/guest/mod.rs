@@ -33,6 +33,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use scp_servers::{Binaries, City, Options};
 
 use crate::{
     packages::{self, Step},
@@ -89,4 +90,11 @@ fn build(work: &Path) -> Result<PathBuf> {
     let initrd = work.join("initrd");
     initramfs::build(&root, &kernel, &initrd)?;
     disk::build(work, &kernel.image, &initrd)
+}
+
+/// Builds servers that have the programs, and the image as `guest.qcow2` in their share.
+pub fn city(binaries: &Binaries, options: &Options) -> Result<City> {
+    let (image, city) = (image()?, City::build(binaries, options)?);
+    fs::copy(image, city.share().join("guest.qcow2")).context("the guest image cannot be copied")?;
+    Ok(city)
 }

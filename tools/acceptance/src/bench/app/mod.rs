@@ -20,13 +20,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{Options, Outsider};
+use scp_servers::{City, Options, Outsider};
 use serde_json::{Value, json};
 
 use super::db::median;
 use crate::{
     demo::{
-        self, City,
+        self,
         app::{Browser, third_party, wordpress},
     },
     guest,
@@ -107,7 +107,7 @@ impl Selection {
 pub fn measure() -> Result<Vec<Value>> {
     let selection = Selection::parse(&std::env::var("SCP_BENCH_APP").unwrap_or_default())?;
     packages::install(&[Step::Build, Step::Runtimes, Step::Servers])?;
-    let mut city = City::build(&super::release_binaries()?, &guest::image()?, &Options::default())?;
+    let mut city = guest::city(&super::release_binaries()?, &Options::default())?;
     demo::found_quietly(&mut city)?;
     let client = city.servers.outsider("visitor", CLIENT)?;
     let plain = deploy(&city, &client, &selection)?;

@@ -14,10 +14,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{Outsider, now, pause};
+use scp_servers::{City, Outsider, now, pause};
 
 use super::text;
-use crate::demo::City;
 
 const ORDERING: usize = 2;
 const PACE: Duration = Duration::from_millis(100);

@@ -13,18 +13,18 @@ pub mod wordpress;
 use std::{fs, process::Command, time::Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{now, pause, wait_until};
+use scp_servers::{City, SOON, now, pause, wait_until};
 use serde_json::Value;
 
-pub use self::customers::Browser;
 use self::customers::Customers;
 use super::{
-    City, SERVERS,
-    city::SOON,
+    SERVERS,
     network::FLOATING,
     timeline::{Measures, Timeline, seconds},
 };
 use crate::cargo;
+
+pub use self::customers::Browser;
 
 const CLIENT: &str = "10.77.0.201";
 /// Before the server is killed, and after. Neither alone reaches the promise of 500.
@@ -48,7 +48,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     let server = shop.gather(city, timeline, |_| Ok(()))?;
     shop.prepare_for_loss()?;
     let killed_at = timeline.reached(format!("kill -9 for everything on {server}"));
-    city.servers.get(server)?.kill_everything()?;
+    city.power_off(server)?;
     shop.close(city, timeline, measures, server, killed_at)?;
     city.start(server)?;
     let is_back = || (city.ask(server, &["status"]).ok()?["nodes_up"] == 3).then_some(());
@@ -137,7 +137,7 @@ impl Shop {
         let words = [&words, flags].concat();
         let begun = timeline.reached(format!("scpctl {}", words.join(" ")));
         let app = city.ask("n1", &words)?;
-        fs::write(city.share().join("ca.pem"), city.scpctl("n1", &["app", "ca"])?)?;
+        city.write("ca.pem", city.scpctl("n1", &["app", "ca"])?)?;
         let client = city.servers.outsider("customer", CLIENT)?;
         let (host, address) = (text(&app["routes"][0]), text(&app["router_addresses"][0]));
         let browser = Browser { client, host, address, dir: city.share() };

@@ -4,9 +4,10 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
+use scp_servers::City;
 
 use super::{Browser, SERVERS, servers_of, text, until};
-use crate::{cargo, demo::City, packages, progress};
+use crate::{cargo, packages, progress};
 
 /// Fetches and pushes an application, and logs in. The directory NAME of the servers' share then has `cookies` and `ca.pem`.
 pub fn install(city: &City, name: &str) -> Result<()> {
@@ -44,7 +45,7 @@ pub fn check(name: &str) -> Result<()> {
     let survives = || (city.ask(witness, &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
     until(survives).context("the city would not survive the loss of a server")?;
     progress!("kill -9 for everything on {lost}");
-    city.servers.get(&lost)?.kill_everything()?;
+    city.power_off(&lost)?;
     let is_replaced = || servers_of(&city, witness, name).filter(|on| !on.contains(&lost));
     let checked = until(is_replaced).with_context(|| format!("{name} does not recover"));
     let checked = checked.and_then(|_| on(&city, witness, name, "after"));

@@ -6,16 +6,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    process::{Command, Stdio},
+    process::Command,
 };
 
 use anyhow::{Result, bail, ensure};
-use scp_servers::{Outsider, mirror};
+use scp_servers::{City, Outsider, Signal, mirror};
 
-use super::{City, SERVERS, timeline::Timeline};
+use super::{SERVERS, timeline::Timeline};
 use crate::{
-    args::{self, Power},
-    cargo,
+    args, cargo,
     debian::system,
     packages::{self, Step},
     progress,
@@ -64,10 +63,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 /// Runs a function of `steps.sh` with that bash, and returns its output.
 fn run_step(mut bash: Command, words: &[&str]) -> Result<String> {
     bash.arg(cargo::root().join("tools/acceptance/src/demo/debian13/steps.sh")).args(words);
-    let done = bash.env("MIRROR", mirror::URL).stdin(Stdio::null()).output()?;
-    let errors = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "{} failed:\n{errors}", words.join(" "));
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    scp_servers::output_of(&words.join(" "), bash.env("MIRROR", mirror::URL))
 }
 
 /// The longest time without an answer, from the lines `TIME_MS NUMBER` of the step `load`.
@@ -90,9 +86,7 @@ impl Demo<'_> {
     fn found(&mut self) -> Result<()> {
         self.city.start_all()?;
         self.step("n1", &["found"])?;
-        for server in &SERVERS[1..] {
-            self.step(server, &["join", self.step("n1", &["join_token"])?.trim()])?;
-        }
+        self.city.join("n1", &SERVERS[1..])?;
         self.step("n1", &["deploy"])?;
         self.timeline.reached("three applications, both engines and a VM run on Debian 12");
         Ok(())
@@ -154,9 +148,9 @@ impl Demo<'_> {
 
     fn upgrade_server(&mut self, server: &str) -> Result<()> {
         self.step(server, &["upgrade_debian", server])?;
-        self.city.end_scpd(server, "TERM")?;
-        self.city.power(server, Power::Off)?;
-        self.city.power(server, Power::On)?;
+        self.city.end_scpd(server, Signal::TERM)?;
+        self.city.power_off(server)?;
+        self.city.power_on(server)?;
         let version = self.step(server, &["return_to_service", server])?;
         self.timeline.reached(format!("{server} has restarted with Debian {}", version.trim()));
         Ok(())

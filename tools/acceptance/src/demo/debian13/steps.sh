@@ -36,8 +36,6 @@ found() {
     scpctl init --city agueda --country PT
     scpctl app settings --registry "debian=$MIRROR"
 }
-join_token() { json token create | jq -er .token; }
-join() { scpctl join 10.77.0.11 "$1"; }
 
 deploy() {
     eventually is_ready

@@ -10,12 +10,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{now, pause};
+use scp_servers::{City, now, pause};
 use serde_json::{Value, json};
 
 use super::{Hardship, RECOVERY_TIMEOUT, items, last_event, retry, services::VM};
 use crate::{
-    demo::{City, SERVERS, timeline::seconds},
+    demo::{SERVERS, timeline::seconds},
     progress,
 };
 
@@ -93,7 +93,7 @@ fn replicas_in_sync(city: &City, count: usize) -> Result<Value> {
 
 fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
     let (city, duration) = (&*demo.city, demo.selection.busy);
-    let server = city.servers.servers.iter().find(|it| it.name == target).expect("the target is a server");
+    let server = city.server(target)?;
     let counter = server.path("/sys/class/net/eth0/statistics/rx_bytes")?;
     let received = || anyhow::Ok(fs::read_to_string(&counter)?.trim().parse::<u64>()?);
     let mut load = Load::start(city)?;

@@ -24,7 +24,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{now, pause};
+use scp_servers::{City, now};
 use serde_json::{Value, json};
 
 use self::{
@@ -33,7 +33,7 @@ use self::{
     services::{APP, Client, DATABASE, Services, VM},
 };
 use super::{
-    City, SERVERS,
+    SERVERS,
     timeline::{Timeline, seconds},
 };
 use crate::{
@@ -233,14 +233,8 @@ pub(super) fn check_redundancy(city: &City, databases: &[&str]) -> Result<()> {
 }
 
 /// Returns the first success, or the last error.
-pub(super) fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let started = now();
-    loop {
-        match attempt() {
-            Err(_) if started.elapsed() < limit => pause(RETRY_INTERVAL),
-            outcome => return outcome,
-        }
-    }
+pub(super) fn retry<T>(limit: Duration, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    scp_servers::retry(limit, RETRY_INTERVAL, attempt)
 }
 
 /// The output of `scpctl status`, whatever its exit status.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use scp_servers::{now, pause, vm_processes};
+use scp_servers::{City, now, pause, vm_processes};
 
 use super::{
     history::{History, Sample},
@@ -14,7 +14,7 @@ use super::{
     status,
 };
 use crate::demo::{
-    City, SERVERS,
+    SERVERS,
     clients::{Pace, Running, Threads, Write},
 };
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{Server, now, pause, vm_processes, wait_until};
+use scp_servers::{Server, Signal, now, pause, vm_processes, wait_until};
 use serde_json::json;
 
 use super::{Hardship, RECOVERY_TIMEOUT, items, retry, services::Client, status};
@@ -84,7 +84,7 @@ fn kill_leader(demo: &mut Hardship) -> Result<f64> {
     let (leader, term) = demo.leader()?;
     let survivor = SERVERS.into_iter().find(|server| *server != leader).expect("there are three servers");
     let killed = now();
-    demo.city.end_scpd(leader, "KILL")?;
+    demo.city.end_scpd(leader, Signal::KILL)?;
     let written = retry(Duration::from_secs(60), || demo.write_to_api(survivor));
     let took = seconds(killed.elapsed());
     demo.city.start_scpd(leader)?;

@@ -2,18 +2,17 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     io::{self, Write},
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
 
 use anyhow::{Result, ensure};
+use scp_servers::City;
 
 use super::text;
 use crate::{
     demo::{
-        City,
         app::{
             Browser, third_party,
             wordpress::{self, WordPress},
@@ -73,7 +72,7 @@ impl Services {
     /// Creates all services with their default settings.
     pub fn create(city: &City) -> Result<Self> {
         city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
-        fs::write(city.share().join("ledger.sh"), include_str!("guest.sh"))?;
+        city.write("ledger.sh", include_str!("guest.sh"))?;
         let create =
             ["vm", "create", VM, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--public"];
         let vm = city.ask(

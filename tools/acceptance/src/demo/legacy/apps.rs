@@ -8,10 +8,11 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use scp_servers::City;
 
 use crate::{
     demo::{
-        City, FLOATING,
+        FLOATING,
         app::{
             Browser, third_party,
             wordpress::{self, WordPress, intact_uploads, upload},

@@ -23,14 +23,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{now, wait_until};
+use scp_servers::{City, SOON, now, wait_until};
 use serde_json::{Value, json};
 
 use self::apps::{App, Apps, Client, Kind};
 use super::{
-    City, SERVERS,
+    SERVERS,
     app::servers_of,
-    city::SOON,
     clients::{Pace, Running, Threads, Write, Writes},
     hardship::{
         check_redundancy, diagnose, last_event, retry,

@@ -9,14 +9,13 @@ mod client;
 
 use std::{
     collections::BTreeMap,
-    fs,
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use scp_servers::{
-    now, pause,
+    City, SOON, now, pause,
     records::{AREA, RECORDER, RecordWatch, read_copy},
     wait_until,
 };
@@ -24,8 +23,7 @@ use serde_json::Value;
 
 use self::client::Probe;
 use super::{
-    City, SERVERS,
-    city::SOON,
+    SERVERS,
     network::FLOATING,
     node_of,
     timeline::{Measures, Timeline},
@@ -102,7 +100,7 @@ fn set_up(city: &City) -> Result<Scene> {
     let listener = client.inside(|| TcpListener::bind((CLIENT, 9000)))??;
     listener.set_nonblocking(true)?;
     let script = format!("{RECORDER}{}", include_str!("guest.sh").replace("CLIENT", CLIENT));
-    fs::write(city.share().join("mover.sh"), script).context("the guest's script cannot be written")?;
+    city.write("mover.sh", script)?;
     city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING, "--reaches-servers"])?;
     let create = ["vm", "create", VM, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--public"];
     let options = ["--allow", "tcp:7", "--allow", "icmp", "--user-data", "mover.sh", "--wait"];
@@ -220,7 +218,7 @@ fn interrupt(city: &mut City, timeline: &mut Timeline, scene: &Scene, failure: F
     ));
     match failure {
         Failure::DestinationHangs => city.servers.get(victim)?.set_frozen(false)?,
-        Failure::SourceDies | Failure::DestinationDies => city.power(victim, args::Power::On)?,
+        Failure::SourceDies | Failure::DestinationDies => city.power_on(victim)?,
     }
     whole(city)?;
     wait_until(SOON, || (count(city)? == 1).then_some(())).context("the VM still has two processes")

@@ -8,10 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{now, pause, wait_until};
+use scp_servers::{City, now, pause, wait_until};
 
 use super::{catalog::Migration, site::Site};
-use crate::demo::{City, SERVERS, timeline::Timeline};
+use crate::demo::{SERVERS, timeline::Timeline};
 
 /// For each example, before the server is killed and again after.
 const WRITES_EACH_SIDE: usize = 20;
@@ -136,7 +136,7 @@ fn kill_under_load(
         await_writes(sites, &counts)?;
         await_redundancy(city)?;
         let killed_at = timeline.reached(format!("kill -9 for everything on {server}"));
-        city.servers.get(server)?.kill_everything()?;
+        city.power_off(server)?;
         await_writes(sites, &counts).map(|()| killed_at)
     };
     let (killed_at, ledgers): (Result<Instant>, Vec<Ledger>) = std::thread::scope(|scope| {

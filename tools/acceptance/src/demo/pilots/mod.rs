@@ -15,7 +15,7 @@ mod site;
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{Options, Outsider, run};
+use scp_servers::{City, Options, Outsider, run};
 use serde_json::json;
 
 use self::{
@@ -23,7 +23,6 @@ use self::{
     site::Site,
 };
 use super::{
-    City,
     app::Browser,
     network::FLOATING,
     timeline::{Measures, Timeline},
@@ -174,7 +173,7 @@ fn deploy_all(city: &City, screenshots: &Path, timeline: &mut Timeline) -> Resul
 
 fn deploy(city: &City, pilot: &'static Pilot, visitor: &Outsider) -> Result<Site> {
     cargo::run(city.command("n1", &["env", "-C", pilot.name, "./deploy.sh"])?.envs(VM_SETTINGS))?;
-    fs::write(city.share().join("ca.pem"), city.scpctl("n1", &["app", "ca"])?)?;
+    city.write("ca.pem", city.scpctl("n1", &["app", "ca"])?)?;
     let noun = if pilot.migration == Migration::Paas { "app" } else { "lb" };
     let shown = city.ask("n1", &[noun, "show", pilot.name, "--project", pilot.project])?;
     let host = shown["routes"][0].as_str().and_then(|route| route.split('/').next());

@@ -3,10 +3,10 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{pause, wait_until};
+use scp_servers::{City, SOON, pause, wait_until};
 
 use super::site::Site;
-use crate::demo::{City, app::Browser, city::SOON};
+use crate::demo::app::Browser;
 
 /// The fourth server, which does not join the first city.
 const SERVER: &str = "n4";

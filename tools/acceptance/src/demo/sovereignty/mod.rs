@@ -15,18 +15,17 @@ mod search;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    process::Stdio,
 };
 
-use anyhow::{Result, bail, ensure};
-use scp_servers::Options;
+use anyhow::{Result, bail};
+use scp_servers::{City, Options};
 use serde_json::{Value, json};
 
 use self::{
     risks::Risks,
     search::{Hit, Searcher, items, text},
 };
-use super::{City, timeline::Timeline};
+use super::timeline::Timeline;
 use crate::{
     args, cargo,
     packages::{self, Step},
@@ -108,12 +107,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 impl Demo<'_> {
     /// Runs a function of `steps.sh`, and returns its output.
     fn step(&self, site: &Site, words: &[&str]) -> Result<String> {
-        let script = source("steps.sh");
-        let mut command = self.city.command(site.servers[0], &["bash", &script.to_string_lossy()])?;
-        let done = command.args(words).stdin(Stdio::null()).output()?;
-        let errors = String::from_utf8_lossy(&done.stderr);
-        ensure!(done.status.success(), "{} in {} failed:\n{errors}", words.join(" "), site.name);
-        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+        self.city.step(site.servers[0], &source("steps.sh"), words)
     }
 
     fn run(&self, site: &Site, step: &str) -> Result<()> {

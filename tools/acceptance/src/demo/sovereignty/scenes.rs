@@ -3,15 +3,11 @@
 use std::{collections::BTreeSet, fs};
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::wait_until;
 use serde_json::Value;
 
-use super::{
-    ABROAD, AGUEDA, Demo, MANCHESTER,
-    search::{Hit, text},
-};
+use super::{ABROAD, AGUEDA, Demo, MANCHESTER, search::Hit};
 use crate::{
-    demo::{self, city::SOON, storage, timeline::Measures, volume},
+    demo::{self, storage, timeline::Measures, volume},
     progress,
 };
 
@@ -75,15 +71,13 @@ impl Demo<'_> {
     }
 
     fn found(&mut self) -> Result<()> {
-        fs::write(self.city.share().join("suffix"), &self.city.servers.run.id)?;
+        self.city.write("suffix", &self.city.servers.run.id)?;
         self.city.set_flags(ABROAD, "--country GB")?;
         self.city.start_all()?;
         self.run(&AGUEDA, "found_agueda")?;
         self.run(&MANCHESTER, "found_manchester")?;
-        AGUEDA.servers[1..].iter().try_for_each(|server| self.join(server))?;
-        let is_ready = |status: &Value| status["nodes_up"] == 4 && status["survives"].as_u64() >= Some(1);
-        wait_until(SOON, || self.city.ask("n1", &["status"]).ok().filter(is_ready))
-            .context("the city does not become ready")?;
+        self.city.join("n1", &AGUEDA.servers[1..])?;
+        self.city.wait_until_ready(4)?;
         self.run(&AGUEDA, "people")?;
         self.timeline.reached("two cities; the project health may keep personal data only in the EEA");
         demo::supply(self.city, &mut self.timeline)
@@ -219,7 +213,7 @@ impl Demo<'_> {
         self.run(&MANCHESTER, "hand_over")?;
         ["n1", "n2"].into_iter().try_for_each(|server| self.city.start(server))?;
         self.run(&AGUEDA, "init_from_backup")?;
-        self.join("n2")?;
+        self.city.join("n1", &["n2"])?;
         for (site, step) in
             [(&AGUEDA, "invite"), (&MANCHESTER, "accept"), (&AGUEDA, "ratify"), (&MANCHESTER, "host_vault")]
         {
@@ -232,12 +226,6 @@ impl Demo<'_> {
         self.compare_with_where("the new city", partner)?;
         let home = self.certificate(&AGUEDA, "erase")?;
         self.compare_with_certificates(&home, partner)
-    }
-
-    fn join(&mut self, server: &str) -> Result<()> {
-        let (address, token) =
-            (self.city.servers.get("n1")?.address.clone(), self.city.ask("n1", &["token", "create"])?);
-        self.city.scpctl(server, &["join", &address, text(&token["token"])]).map(drop)
     }
 
     /// The history of `scpctl where` has every place in which any search has found a marker.

@@ -7,9 +7,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use scp_servers::City;
 use serde_json::{Value, json};
 
-use super::{City, Site, source};
+use super::{Site, source};
 
 /// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
 /// the name of the place. Nothing accounts for any other file.

@@ -10,9 +10,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{Outsider, now, run, wait_until};
+use scp_servers::{City, Outsider, SOON, now, run, wait_until};
 
-use super::{City, Figures, SERVERS, SOON, Timeline, text, two_replicas};
+use super::{Figures, SERVERS, Timeline, text, two_replicas};
 use crate::demo::{network::FLOATING, timeline::seconds};
 
 const VOLUME: &str = "ledger";
@@ -103,7 +103,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
         writer.send(record)?;
         if record == RECORDS_EACH_SIDE {
             timeline.reached(format!("kill -9 for everything on {home}, with a write in flight"));
-            city.servers.get(&home)?.kill_everything()?;
+            city.power_off(&home)?;
         }
         writer.await_acknowledgement(record)?;
         pause = pause.max(now() - sent_at);

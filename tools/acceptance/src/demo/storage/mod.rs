@@ -14,12 +14,11 @@ mod scrub;
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
-use scp_servers::wait_until;
+use scp_servers::{City, SOON, wait_until};
 use serde_json::Value;
 
 use super::{
-    City, SERVERS,
-    city::SOON,
+    SERVERS,
     timeline::{Measures, Timeline},
 };
 use crate::{args, progress};

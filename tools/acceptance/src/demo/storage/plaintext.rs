@@ -3,13 +3,10 @@
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{now, wait_until};
+use scp_servers::{City, SOON, now, wait_until};
 
-use super::{
-    City, ENCRYPTED, Figures, SERVERS, SOON, Timeline, UNENCRYPTED, device_of, in_guest, text, two_replicas,
-};
+use super::{ENCRYPTED, Figures, SERVERS, Timeline, UNENCRYPTED, device_of, in_guest, text, two_replicas};
 use crate::{
-    args::Power,
     demo::{database::Shop, timeline::seconds},
     progress,
 };
@@ -36,7 +33,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
 
     let is_split = || city.ask("n1", &["encryption", "show"]).ok().filter(|it| it["threshold"] == 2);
     wait_until(SOON, is_split).context("the city's secret is not split among the servers")?;
-    SERVERS.iter().try_for_each(|server| city.power(server, Power::Off))?;
+    SERVERS.iter().try_for_each(|server| city.power_off(server))?;
     let mut files = Vec::new();
     for server in SERVERS {
         files.extend(files_with(city.servers.get(server)?.disks(), &marker)?);
@@ -53,7 +50,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     ));
 
     let on_at = now();
-    SERVERS.iter().try_for_each(|server| city.power(server, Power::On))?;
+    SERVERS.iter().try_for_each(|server| city.power_on(server))?;
     let read =
         format!("dd if={} bs=1M skip={MARKER_AT} count=1 | head -n 1 | grep -a .", device_of(&encrypted)?);
     ensure!(in_guest(city, &read)? == marker, "the encrypted volume has lost the marker");

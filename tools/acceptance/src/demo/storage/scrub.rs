@@ -7,8 +7,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use scp_servers::City;
 
-use super::{City, ENCRYPTED, Figures, Timeline, device_of, in_guest, replicas, text, two_replicas};
+use super::{ENCRYPTED, Figures, Timeline, device_of, in_guest, replicas, text, two_replicas};
 
 /// Where a replica's file has the first byte of its volume.
 const DATA_OFFSET: u64 = 65 << 20;

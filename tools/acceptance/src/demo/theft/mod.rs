@@ -11,17 +11,15 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    process::Stdio,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{Options, pause};
+use scp_servers::{City, Options, pause};
 
-use super::{City, SERVERS, timeline::Timeline};
+use super::{SERVERS, timeline::Timeline};
 use crate::{
-    args::{self, Power},
-    cargo, guest,
+    args, cargo, guest,
     packages::{self, Step},
     progress, released,
 };
@@ -68,20 +66,13 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
 
 /// Runs a function of `steps.sh`, and returns its output.
 fn step(city: &City, server: &str, words: &[&str]) -> Result<String> {
-    let script = cargo::root().join("tools/acceptance/src/demo/theft/steps.sh");
-    let mut command = city.command(server, &["bash", &script.to_string_lossy()])?;
-    let done = command.args(words).stdin(Stdio::null()).output()?;
-    let errors = String::from_utf8_lossy(&done.stderr);
-    ensure!(done.status.success(), "{} on {server} failed:\n{errors}", words.join(" "));
-    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    city.step(server, &cargo::root().join("tools/acceptance/src/demo/theft/steps.sh"), words)
 }
 
 fn found_and_plant(city: &mut City) -> Result<()> {
     city.start_all()?;
     step(city, "n1", &["found"])?;
-    for server in &SERVERS[1..] {
-        step(city, server, &["join", step(city, "n1", &["join_token"])?.trim()])?;
-    }
+    city.join("n1", &SERVERS[1..])?;
     step(city, "n1", &["plant"]).map(drop)
 }
 
@@ -92,25 +83,21 @@ fn sign_treaty(city: &City) -> Result<()> {
 }
 
 /// The lines that a step prints on each of the city's servers.
-fn on_each(city: &City, words: impl Fn(&str) -> Vec<String>) -> Result<Vec<String>> {
+fn on_each(run: impl Fn(&str) -> Result<String>) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for server in SERVERS {
-        let words = words(server);
-        let printed = step(city, server, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
-        lines.extend(printed.lines().map(str::to_owned));
+        lines.extend(run(server)?.lines().map(str::to_owned));
     }
     Ok(lines)
 }
 
 fn readable(city: &City) -> Result<Vec<String>> {
-    on_each(city, |_| vec!["readable".into()])
+    on_each(|server| step(city, server, &["readable"]))
 }
 
 /// `KIND FILE` for each secret in the clear. Any of the servers could be the stolen one, so the disks of all are searched.
 fn plaintext(city: &City) -> Result<Vec<String>> {
-    let disks =
-        |name: &str| city.servers.servers.iter().find(|it| it.name == name).map(|it| it.disks().display());
-    on_each(city, |server| vec!["search".into(), disks(server).map(|it| it.to_string()).unwrap_or_default()])
+    on_each(|server| step(city, server, &["search", &city.server(server)?.disks().to_string_lossy()]))
 }
 
 fn kind_of(hit: &str) -> &str {
@@ -118,11 +105,9 @@ fn kind_of(hit: &str) -> &str {
 }
 
 fn search_release(figures: &mut Figures) -> Result<()> {
-    let mut city =
-        City::build(&released::binaries(released::NEWEST)?, &guest::image()?, &Options::default())?;
-    let searched = found_and_plant(&mut city).and_then(|()| Ok((readable(&city)?, plaintext(&city)?)));
-    city.servers.end()?;
-    let (readable, hits) = searched?;
+    let city = guest::city(&released::binaries(released::NEWEST)?, &Options::default())?;
+    let (readable, hits) =
+        city.run(|city| found_and_plant(city).and_then(|()| Ok((readable(city)?, plaintext(city)?))))?;
     let kinds: BTreeSet<&str> =
         hits.iter().map(|hit| kind_of(hit)).filter(|it| !LISTED.contains(it)).collect();
     figures.insert("released_readable_by_nobody", readable.len());
@@ -148,7 +133,7 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     for probe in [&["by_mesh"][..], &["by_gateway"], &["by_scpctl", "old.pem"]] {
         step(city, STOLEN, probe).context("a probe fails before the theft")?;
     }
-    city.power(STOLEN, Power::Off)?;
+    city.power_off(STOLEN)?;
     step(city, "n1", &["recovered"])?;
     timeline.reached(format!("{STOLEN} is stolen, and the city has failed over"));
     replace_under_load(city, figures)?;
@@ -156,9 +141,9 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     timeline.reached("the keys are replaced, a client has the new CA, and an earlier document verifies");
     figures.insert("stolen_identity_accepted", probe(city)?);
     timeline.reached(format!("{STOLEN} was switched on again, and has tried its identity"));
-    city.power(STOLEN, Power::Off)?;
-    SERVERS[..2].iter().try_for_each(|server| city.power(server, Power::Off))?;
-    SERVERS[..2].iter().try_for_each(|server| city.power(server, Power::On))?;
+    city.power_off(STOLEN)?;
+    SERVERS[..2].iter().try_for_each(|server| city.power_off(server))?;
+    SERVERS[..2].iter().try_for_each(|server| city.power_on(server))?;
     step(city, "n1", &["recovered"])?;
     step(city, "n1", &["secrets_open"])?;
     timeline.reached("after a power cut, the remaining servers open the secrets");
@@ -171,7 +156,7 @@ fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
         pause(MARGIN);
         let replaced = step(city, "n1", &["replace_keys"]);
         pause(MARGIN);
-        fs::write(city.share().join("stop"), "")?;
+        city.write("stop", "")?;
         replaced.and(load.join().expect("a step does not panic"))
     })?;
     let failed = requests.lines().filter(|line| !line.starts_with("ok ")).count();
@@ -184,7 +169,7 @@ fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
 
 /// Switches the stolen server on, and counts who accepts it.
 fn probe(city: &mut City) -> Result<usize> {
-    city.power(STOLEN, Power::On)?;
+    city.power_on(STOLEN)?;
     let accepts =
         |probe: &[&str]| step(city, STOLEN, probe).inspect(|_| progress!("accepted {probe:?}")).is_ok();
     let by_city = [accepts(&["by_mesh"]), accepts(&["by_gateway"]), accepts(&["by_scpctl", "new.pem"])];

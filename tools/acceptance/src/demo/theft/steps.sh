@@ -43,8 +43,6 @@ found() {
     scpctl context show --ca >old.pem
 }
 found_partner() { scpctl init --city braga --country PT; }
-join_token() { json token create | jq -er .token; }
-join() { scpctl join 10.77.0.11 "$1"; }
 is_ready() { json status | jq -e '.survives >= 1'; }
 
 invite() { rm -f treaty.txt treaty.signed.txt && scpctl federate invite braga --controller Águeda --until 2099-12-31 --allow status --file treaty.txt; }

@@ -2,13 +2,15 @@
 
 use std::{
     io::{Read, Write},
-    process::{Child, ChildStdin, Command, Stdio},
-    sync::{Arc, Mutex, PoisonError},
+    process::{ChildStdin, Command, Stdio},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
 use scp_servers::wait_until;
+
+use crate::background::{KillOnDrop, lock};
 
 /// A guest under emulation boots in seconds on an idle machine.
 const BOOT_WITHIN: Duration = Duration::from_secs(120);
@@ -20,7 +22,7 @@ const ESCAPE: u8 = 0x1d;
 /// An open console.
 #[derive(Debug)]
 pub struct Console {
-    child: Child,
+    child: KillOnDrop,
     keys: ChildStdin,
     shown: Arc<Mutex<Vec<u8>>>,
     /// How much of what was shown has been waited for.
@@ -41,10 +43,10 @@ impl Console {
         std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(count @ 1..) = stdout.read(&mut buffer) {
-                screen.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&buffer[..count]);
+                lock(&screen).extend_from_slice(&buffer[..count]);
             }
         });
-        Ok(Self { child, keys, shown, seen: 0, patience: 1 })
+        Ok(Self { child: KillOnDrop(child), keys, shown, seen: 0, patience: 1 })
     }
 
     /// For a guest that is much slower than ours.
@@ -53,7 +55,7 @@ impl Console {
     }
 
     fn text(&self) -> String {
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let shown = lock(&self.shown);
         String::from_utf8_lossy(&shown[self.seen.min(shown.len())..]).into_owned()
     }
 
@@ -105,7 +107,7 @@ impl Console {
         let from = self.seen;
         self.type_line("systemctl reboot")?;
         self.log_in_after_boot()?;
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let shown = lock(&self.shown);
         Ok(String::from_utf8_lossy(shown.get(from..).unwrap_or_default()).into_owned())
     }
 
@@ -123,7 +125,7 @@ impl Console {
         self.expect(ANSWER_WITHIN, &["scp-begin"])?;
         let from = self.seen;
         self.expect(ANSWER_WITHIN, &["scp-end"])?;
-        let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let shown = lock(&self.shown);
         let text = String::from_utf8_lossy(&shown[from..self.seen]);
         Ok(text.trim_end_matches("scp-end").trim().replace('\r', ""))
     }
@@ -136,20 +138,12 @@ impl Console {
 
     /// Waits for the end of what relays it, and sees that it is a good one.
     pub fn ends(mut self) -> Result<()> {
-        let ended = wait_until(ANSWER_WITHIN * self.patience, || self.child.try_wait().ok().flatten());
+        let ended = wait_until(ANSWER_WITHIN * self.patience, || self.child.0.try_wait().ok().flatten());
         match ended {
             Some(status) if status.success() => Ok(()),
             Some(status) => bail!("the console ended with {status}"),
             None => bail!("the console does not end"),
         }
-    }
-}
-
-impl Drop for Console {
-    fn drop(&mut self) {
-        // Ours, by its handle; gone already is as good.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

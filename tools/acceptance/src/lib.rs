@@ -14,6 +14,7 @@ pub mod openstack;
 pub mod tunnels;
 
 // The programs, images and tools that they need.
+mod background;
 pub mod cargo;
 mod console;
 pub mod guest;

@@ -13,7 +13,8 @@ use scp_servers::{City, Options, Server, now, pause};
 use serde_json::{Value, json};
 
 use crate::{
-    demo, guest,
+    demo::{self, common::create_public_network},
+    guest,
     packages::{self, Step},
     progress,
 };
@@ -71,7 +72,7 @@ pub fn measure() -> Result<Vec<Value>> {
 
 fn push_shops(city: &mut City) -> Result<()> {
     demo::found_quietly(city)?;
-    city.scpctl("n1", &["external-network", "create", "public", "--range", demo::FLOATING])?;
+    create_public_network(city)?;
     demo::app::pack(city, "shop", |page| page)?;
     for number in 1..=SHOPS {
         let name = format!("shop-{number}");

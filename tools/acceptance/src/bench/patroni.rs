@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
-use scp_servers::{City, wait_until};
+use scp_servers::{City, output_of, wait_until};
 
 use super::db::time_to_next_row;
 use crate::demo::database::Writer;
@@ -126,9 +126,7 @@ listen primary
     fn query(&self, city: &City, server: &str, statement: &str) -> Result<String> {
         let words = ["psql", "-qAt", "-h", "127.0.0.1", "-p", PORT, "-U", "postgres", "-c", statement];
         let mut command = city.command(server, &words)?;
-        let done = command.env("PGPASSWORD", PASSWORD).output().context("psql cannot be started")?;
-        let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-        done.status.success().then(|| String::from_utf8_lossy(&done.stdout).trim().to_owned()).context(said)
+        Ok(output_of("psql", command.env("PGPASSWORD", PASSWORD))?.trim().to_owned())
     }
 
     fn wait_whole(&self, city: &City) -> Result<()> {

@@ -64,18 +64,12 @@ fn play(
 ) -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
     let machine = disk::machine(debs)?;
-    let dir = guest::cache_dir()?.join(format!("debian-{}", std::process::id()));
-    fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
-    let servers =
-        bring(debs, supply, &dir).and_then(|brought| server::boot_two(&machine, processors, &brought, &dir));
-    let day = servers.and_then(|mut servers| {
+    guest::in_scratch_dir("debian", |dir| {
+        let mut servers = server::boot_two(&machine, processors, &bring(debs, supply, dir)?, dir)?;
         steps(&mut servers)?;
         ensure!(!servers.iter().any(|server| server.has_failed), "a step failed: see above");
         Ok(())
-    });
-    let removed = fs::remove_dir_all(&dir);
-    day?;
-    removed.context("the directory of the day cannot be removed")
+    })
 }
 
 /// A disk with the packages, and what else the administrator brings along.

@@ -16,9 +16,11 @@ use scp_servers::{City, Options, output};
 use serde_json::{Value, json};
 
 use super::{
-    SERVERS, forward,
-    network::FLOATING,
-    timeline::{Measures, Timeline},
+    SERVERS,
+    common::create_public_network,
+    figures::{Figures, Goal, Goals, ZERO, verdict},
+    forward,
+    timeline::Timeline,
 };
 use crate::{
     args, cargo, guest,
@@ -33,9 +35,11 @@ const VISITOR: &str = "10.77.0.204";
 const ROUTER_PORTS: std::ops::Range<u16> = 9443..9543;
 /// In the run's directory: the console's URL and login.
 const LOGIN_FILE: &str = "console.json";
-/// Figures of `demo console`, and the most that each may be.
-const PROMISES: [(&str, f64); 3] =
-    [("console_axe_violations", 0.0), ("console_first_load_kib", 300.0), ("console_list_10000_ms", 500.0)];
+const GOALS: Goals = &[
+    ("console_axe_violations", ZERO),
+    ("console_first_load_kib", Goal::AtMost(300.0)),
+    ("console_list_10000_ms", Goal::AtMost(500.0)),
+];
 
 fn addresses(city: &City, port: u16) -> Vec<String> {
     let ours = city.servers.servers.iter().filter(|server| SERVERS.contains(&server.name.as_str()));
@@ -98,41 +102,25 @@ pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
     drive(city, "import").map(drop)
 }
 
-/// Three for the city, and one for its partner.
-pub fn servers() -> Options {
-    Options { count: 4, ..Options::default() }
-}
-
 /// `demo console`, on servers that are still off.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     packages::install(&[Step::Browser])?;
     prepare(city)?;
-    let figures = drive(city, "demo")?;
-    for (name, value) in figures.as_object().into_iter().flatten() {
-        eprintln!("  {name:<30} {value}");
-    }
-    if options.json {
-        println!("{figures:#}");
-    }
+    let mut figures = Figures::new(GOALS);
+    figures.values = drive(city, "demo")?;
+    figures.print(options);
     if options.keep {
         invite(&open(city)?);
     }
-    let broken = broken(&figures);
-    ensure!(broken.is_empty(), "a promise is broken: {}", broken.join("; "));
-    Ok(())
-}
-
-fn broken(figures: &Value) -> Vec<String> {
-    let broken = PROMISES.iter().filter(|(name, most)| figures[name].as_f64().is_none_or(|it| it > *most));
-    broken.map(|(name, most)| format!("{name} is {} instead of at most {most}", figures[name])).collect()
+    verdict(&figures.broken())
 }
 
 /// What the tour's city has too.
 fn prepare(city: &mut City) -> Result<()> {
     let mut timeline = Timeline::begin();
-    super::found(city, &mut timeline, &mut Measures::default())?;
+    super::found(city, &mut timeline)?;
     super::supply(city, &mut timeline)?;
-    city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+    create_public_network(city)?;
     open_applications(city)
 }
 
@@ -176,22 +164,5 @@ fn serve(city: &mut City, request: &Value) -> Result<String> {
         (Some("on"), None) => city.power_on(server).map(|()| String::new()),
         (None, Some(line)) => output(&mut city.command(server, &["sh", "-ec", line])?),
         _ => bail!("the request is not understood: {request}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_figure_that_is_missing_or_too_high_breaks_its_promise() {
-        let figures = json!({ "console_axe_violations": 0, "console_first_load_kib": 301 });
-        assert_eq!(
-            broken(&figures),
-            [
-                "console_first_load_kib is 301 instead of at most 300",
-                "console_list_10000_ms is null instead of at most 500"
-            ]
-        );
     }
 }

@@ -7,108 +7,56 @@
 //! ```
 //! Each result comes from the output or exit status of `scpctl`, never from an assumption.
 
-use std::{
-    fs,
-    path::PathBuf,
-    time::{Duration, Instant},
+use std::{fs, path::PathBuf, time::Instant};
+
+use anyhow::{Context, Result, ensure};
+use scp_servers::{City, SOON, now, wait_until};
+
+use super::{
+    common::items,
+    figures::{Figures, Goal, Goals},
+    timeline::{Timeline, seconds},
 };
-
-use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{City, Options, SOON, now, wait_until};
-use serde_json::{Value, json};
-
-use super::timeline::{Timeline, seconds};
-use crate::progress;
+use crate::{args, progress};
 
 const AGUEDA: [&str; 2] = ["n1", "n2"];
 const MANCHESTER: [&str; 2] = ["n3", "n4"];
-/// A suspended treaty ends everything under it within this.
-const SUSPENDED_WITHIN: Duration = Duration::from_secs(5);
+const GOALS: Goals = &[
+    // Cities that answered one query.
+    ("cities", Goal::Exactly(2)),
+    ("refused_by_policy", Goal::True),
+    ("where_verified", Goal::True),
+    ("tamper_found", Goal::True),
+    // Cities that accepted a change while they did not reach each other.
+    ("writable_while_cut", Goal::Exactly(2)),
+    // From suspending the treaty in one city to the first refusal in the other.
+    ("suspended_s", Goal::AtMost(5.0)),
+];
 
-/// What was seen; none: it did not come to it.
-#[derive(Debug, Default)]
-struct Findings {
-    /// Cities that answered one question.
-    cities: Option<usize>,
-    refused_by_policy: Option<bool>,
-    where_verified: Option<bool>,
-    tamper_found: Option<bool>,
-    /// Cities that took a change while they did not reach each other.
-    writable_while_cut: Option<usize>,
-    /// From suspending the treaty in one city to the first refusal in the other.
-    suspended_s: Option<f64>,
+pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
+    let mut figures = Figures::new(GOALS);
+    let played = scenes(city, &mut Timeline::begin(), &mut figures);
+    figures.report(played, options)
 }
 
-impl Findings {
-    fn json(&self) -> Value {
-        json!({
-            "cities": self.cities,
-            "refused_by_policy": self.refused_by_policy,
-            "where_verified": self.where_verified,
-            "tamper_found": self.tamper_found,
-            "writable_while_cut": self.writable_while_cut,
-            "suspended_s": self.suspended_s,
-        })
-    }
-
-    fn broken(&self) -> Vec<&'static str> {
-        let promises = [
-            ("both cities answer", self.cities == Some(2)),
-            ("what a policy forbids is refused", self.refused_by_policy == Some(true)),
-            ("a signed answer is checked without its city", self.where_verified == Some(true)),
-            ("a changed byte of the audit log is found", self.tamper_found == Some(true)),
-            ("both cities are writable while the link is cut", self.writable_while_cut == Some(2)),
-            (
-                "a treaty is suspended within 5 s",
-                self.suspended_s.is_some_and(|took| took <= SUSPENDED_WITHIN.as_secs_f64()),
-            ),
-        ];
-        promises.into_iter().filter(|(_, is_kept)| !is_kept).map(|(promise, _)| promise).collect()
-    }
-}
-
-/// The servers' software and image are there; plays everything and tells it.
-pub fn play(city: &mut City, json: bool) -> Result<()> {
-    let mut timeline = Timeline::begin();
-    let mut found = Findings::default();
-    let played = scenes(city, &mut timeline, &mut found);
-    let told = found.json();
-    for (name, value) in told.as_object().into_iter().flatten() {
-        eprintln!("  {name:<20} {value}");
-    }
-    if json && played.is_ok() {
-        println!("{told:#}");
-    }
-    played?;
-    match found.broken()[..] {
-        [] => Ok(()),
-        ref broken => bail!("a promise is broken: {}", broken.join("; ")),
-    }
-}
-
-/// What `demo cities` builds: no VM runs in it.
-pub fn servers() -> Options {
-    Options { count: AGUEDA.len() + MANCHESTER.len(), libvirt: false }
-}
-
-fn scenes(city: &mut City, timeline: &mut Timeline, found: &mut Findings) -> Result<()> {
+fn scenes(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
     city.start_all()?;
     begin(city, AGUEDA, "agueda", "PT")?;
     begin(city, MANCHESTER, "manchester", "GB")?;
     timeline.reached("two cities of two servers each");
     agree(city)?;
     timeline.reached("a treaty, signed by both");
-    ask(city, found)?;
+    ask(city, figures)?;
     timeline.reached("one query, answered by both cities");
-    copy_an_image(city, found)?;
+    copy_an_image(city, figures)?;
     timeline.reached("personal data was refused by its policy, and allowed by another one");
-    sign(city, found)?;
+    sign(city, figures)?;
     timeline.reached("where the data is: signed in one city, checked in the other");
-    cut(city, found)?;
+    cut(city, figures)?;
     timeline.reached("the link was cut and restored");
-    suspend(city, found)?;
+    suspend(city, figures)?;
     timeline.reached("the treaty was suspended");
-    tamper(city, found)?;
+    tamper(city, figures)?;
     timeline.reached("one byte of the audit log was changed");
     Ok(())
 }
@@ -130,21 +78,17 @@ fn agree(city: &City) -> Result<()> {
 }
 
 /// From a server that signed nothing.
-fn ask(city: &City, found: &mut Findings) -> Result<()> {
+fn ask(city: &City, figures: &mut Figures) -> Result<()> {
     let answers = wait_until(SOON, || city.ask("n2", &["--all-cities", "status"]).ok());
     let answers = answers.context("the cities do not both answer")?;
-    let mut names: Vec<&str> = answers
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|answer| answer["answer"]["city"].as_str())
-        .collect();
+    let mut names: Vec<&str> =
+        items(&answers).filter_map(|answer| answer["answer"]["city"].as_str()).collect();
     names.dedup();
-    found.cities = Some(names.len());
+    figures.set("cities", names.len());
     Ok(())
 }
 
-fn copy_an_image(city: &City, found: &mut Findings) -> Result<()> {
+fn copy_an_image(city: &City, figures: &mut Figures) -> Result<()> {
     for words in [
         &["project", "create", "citizens"][..],
         &["project", "policy", "citizens", "--class", "personal", "--clause", "personal:eea"],
@@ -158,7 +102,7 @@ fn copy_an_image(city: &City, found: &mut Findings) -> Result<()> {
     let pull = || city.scpctl("n4", &["image", "pull", "agueda:register"]);
     let refused = pull().err().map(|error| error.to_string()).unwrap_or_default();
     progress!("manchester receives: {}", refused.lines().next().unwrap_or("nothing"));
-    found.refused_by_policy = Some(refused.contains("clause 1"));
+    figures.set("refused_by_policy", refused.contains("clause 1"));
     city.scpctl("n1", &["project", "policy", "citizens", "--clause", "personal:eea,adequacy"])?;
     // The other server hears of it a moment later.
     let pulled = wait_until(SOON, || pull().ok());
@@ -166,7 +110,7 @@ fn copy_an_image(city: &City, found: &mut Findings) -> Result<()> {
 }
 
 /// The other city has the authority's certificate from before, and asks nobody.
-fn sign(city: &City, found: &mut Findings) -> Result<()> {
+fn sign(city: &City, figures: &mut Figures) -> Result<()> {
     city.scpctl("n1", &["where", "--signed", "where.txt"])?;
     let authority = city.scpctl("n1", &["context", "show", "--ca"])?;
     let share = city.share();
@@ -176,12 +120,12 @@ fn sign(city: &City, found: &mut Findings) -> Result<()> {
     ensure!(changed != text, "the signed text names no country");
     fs::write(share.join("changed.txt"), changed).context("the changed text cannot be written")?;
     let holds = |file: &str| city.scpctl("n3", &["verify", file, "--ca", "agueda.pem"]).is_ok();
-    found.where_verified = Some(holds("where.txt") && !holds("changed.txt"));
+    figures.set("where_verified", holds("where.txt") && !holds("changed.txt"));
     Ok(())
 }
 
 /// No packet gets from one city to the other.
-fn cut(city: &mut City, found: &mut Findings) -> Result<()> {
+fn cut(city: &mut City, figures: &mut Figures) -> Result<()> {
     let others: Vec<String> =
         AGUEDA.iter().map(|name| Ok(city.server(name)?.address.clone())).collect::<Result<_>>()?;
     let rules = format!(
@@ -194,9 +138,9 @@ fn cut(city: &mut City, found: &mut Findings) -> Result<()> {
     let silent = silent.context("manchester answers though the link is cut")?.to_string();
     ensure!(silent.contains("manchester"), "the silent city is not named: {silent}");
     let writes = |server: &&str| city.scpctl(server, &["department", "create", "meanwhile"]).is_ok();
-    found.writable_while_cut = Some(["n1", "n3"].iter().filter(|server| writes(server)).count());
+    figures.set("writable_while_cut", ["n1", "n3"].iter().filter(|server| writes(server)).count());
     filter(city, "delete table inet cut")?;
-    let back = wait_until(SOON, || city.scpctl("n1", &["--city", "manchester", "status"]).ok());
+    let back = city.scpctl_soon("n1", &["--city", "manchester", "status"]);
     back.context("manchester does not answer after the link was restored").map(drop)
 }
 
@@ -204,17 +148,17 @@ fn filter(city: &City, rules: &str) -> Result<()> {
     MANCHESTER.iter().try_for_each(|server| scp_servers::run(&mut city.command(server, &["nft", rules])?))
 }
 
-fn suspend(city: &City, found: &mut Findings) -> Result<()> {
+fn suspend(city: &City, figures: &mut Figures) -> Result<()> {
     let since: Instant = now();
     city.scpctl("n3", &["federate", "suspend", "agueda"])?;
     let refused = wait_until(SOON, || city.scpctl("n2", &["--city", "manchester", "status"]).err());
     refused.context("manchester answers though it suspended the treaty")?;
-    found.suspended_s = Some(seconds(since.elapsed()));
+    figures.set("suspended_s", seconds(since.elapsed()));
     Ok(())
 }
 
 /// Somebody with access to the disk changes what was done.
-fn tamper(city: &City, found: &mut Findings) -> Result<()> {
+fn tamper(city: &City, figures: &mut Figures) -> Result<()> {
     let verify = || city.scpctl("n2", &["audit", "verify"]);
     verify().context("the audit log is said to be changed, and was not")?;
     let file = largest(&city.servers.run.dir.join("n2/var/lib/scp/audit"))?;
@@ -222,7 +166,7 @@ fn tamper(city: &City, found: &mut Findings) -> Result<()> {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&file, bytes).with_context(|| format!("{} cannot be written", file.display()))?;
-    found.tamper_found = Some(verify().is_err());
+    figures.set("tamper_found", verify().is_err());
     Ok(())
 }
 
@@ -230,33 +174,4 @@ fn largest(dir: &std::path::Path) -> Result<PathBuf> {
     let files = fs::read_dir(dir).with_context(|| format!("{} cannot be read", dir.display()))?;
     let files = files.flatten().filter_map(|file| Some((file.metadata().ok()?.len(), file.path())));
     files.max().map(|(_, path)| path).context("there is no audit log")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_finding_that_is_not_as_promised_is_told() {
-        let good = || Findings {
-            cities: Some(2),
-            refused_by_policy: Some(true),
-            where_verified: Some(true),
-            tamper_found: Some(true),
-            writable_while_cut: Some(2),
-            suspended_s: Some(0.3),
-        };
-        assert_eq!(good().broken(), [""; 0]);
-        assert_eq!(Findings::default().broken().len(), 6);
-        for bad in [
-            Findings { cities: Some(1), ..good() },
-            Findings { refused_by_policy: Some(false), ..good() },
-            Findings { where_verified: Some(false), ..good() },
-            Findings { tamper_found: Some(false), ..good() },
-            Findings { writable_while_cut: Some(1), ..good() },
-            Findings { suspended_s: Some(5.1), ..good() },
-        ] {
-            assert_eq!(bad.broken().len(), 1, "{bad:?}");
-        }
-    }
 }

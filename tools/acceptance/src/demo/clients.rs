@@ -9,6 +9,8 @@ use std::{
 use anyhow::Result;
 use scp_servers::{now, pause, wait_until};
 
+use super::common::longest_gap;
+
 /// Real clients have their own processors.
 const NICENESS: i32 = -10;
 
@@ -65,9 +67,7 @@ impl<C: Copy + Eq> Writes<C> {
 
     /// The longest time without an acknowledgement between two moments.
     pub fn longest_gap(&self, client: C, from: Instant, to: Instant) -> Duration {
-        let within = self.acknowledged(client).map(|write| write.ended).filter(|at| (from..to).contains(at));
-        let times: Vec<Instant> = [from].into_iter().chain(within).chain([to]).collect();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
+        longest_gap(self.acknowledged(client).map(|write| write.ended), from, to)
     }
 }
 

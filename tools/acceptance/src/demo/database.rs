@@ -15,13 +15,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
-use scp_servers::{City, SOON, Signal, now, pause, wait_until};
+use anyhow::{Context, Result};
+use scp_servers::{City, SOON, Signal, now, output_of, pause, wait_for, wait_until};
 use serde_json::Value;
 
 use super::{
-    SERVERS, node_of,
-    timeline::{DatabaseMeasures, Measures, Timeline, seconds},
+    SERVERS,
+    common::{create_guest, create_public_network, items, server_of, ssh, string},
+    node_of,
+    timeline::{Timeline, seconds},
 };
 
 const WRITER: &str = include_str!("writer.sh");
@@ -29,9 +31,9 @@ const WRITER: &str = include_str!("writer.sh");
 pub const ROWS: usize = 600;
 const WRITTEN_WITHIN: Duration = Duration::from_secs(90);
 
-pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    play_engine(city, timeline, "postgres", &mut measures.postgres)?;
-    play_engine(city, timeline, "mysql", &mut measures.mysql)
+pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    play_engine(city, timeline, "postgres")?;
+    play_engine(city, timeline, "mysql")
 }
 
 /// A database as a client sees it.
@@ -58,15 +60,12 @@ impl Shop {
     /// The one that was asked for, or restored, with what was told of it.
     fn known(city: &City, engine: &'static str, inner: &str, made: &Value) -> Result<Self> {
         let name = made["name"].as_str().context("a database has no name")?.to_owned();
-        let word =
-            |value: &Value| value.as_str().map(str::to_owned).context("db create did not return all fields");
-        let primary = server(&made["primary"])?;
-        let (address, password) = (word(&made["addresses"][0])?, word(&made["password"])?);
+        let primary = server_of(&made["primary"])?;
+        let (address, password) = (string(&made["addresses"][0])?.into(), string(&made["password"])?.into());
         let (port, inner) = (made["port"].to_string(), inner.to_owned());
         let shop = Self { name, inner, engine, address, port, password, primary };
         let authority = city.scpctl("n1", &["db", "ca", &shop.name])?;
-        fs::write(city.share().join(shop.authority()), authority)
-            .context("the certificate cannot be kept")?;
+        city.write(&shop.authority(), authority)?;
         Ok(shop)
     }
 
@@ -82,10 +81,9 @@ impl Shop {
         // Each network has a router of its own there.
         let is_ours = |router: &&str| {
             let asked = city.command(server, &["ip", "netns", "exec", router, "ip", "-oneline", "address"]);
-            let said = asked.ok().and_then(|mut asked| asked.output().ok());
-            said.is_some_and(|it| {
-                String::from_utf8_lossy(&it.stdout).contains(&format!(" {}/", self.address))
-            })
+            asked
+                .and_then(|mut it| scp_servers::output(&mut it))
+                .is_ok_and(|it| it.contains(&format!(" {}/", self.address)))
         };
         let routers = list.lines().filter_map(|line| line.split(' ').next());
         let find = || routers.clone().filter(|it| it.starts_with("scp-router")).find(is_ours);
@@ -114,30 +112,19 @@ impl Shop {
             }
             _ => vec!["psql", "-qAt", "-h", address, "-p", port, "-U", name, inner, "-c", statement],
         };
-        let done = self.client(city, server, &words)?.output().context("the client cannot be started")?;
-        match done.status.success() {
-            true => Ok(String::from_utf8_lossy(&done.stdout).into_owned()),
-            false => bail!("{statement:?} failed: {}", String::from_utf8_lossy(&done.stderr).trim()),
-        }
+        output_of(&format!("{statement:?}"), &mut self.client(city, server, &words)?)
     }
-}
 
-impl Shop {
     /// Waits until both replicas have everything, and takes note of who is the primary now.
     pub fn wait_whole(&mut self, city: &City, witness: &str) -> Result<()> {
         let whole = wait_until(SOON, || {
             let shown = city.ask(witness, &["db", "show", &self.name]).ok()?;
             let confirmed = shown["members"].as_array()?.iter().filter(|it| it["confirmed"] == true).count();
-            (confirmed == 2).then(|| server(&shown["primary"]).ok())?
+            (confirmed == 2).then(|| server_of(&shown["primary"]).ok())?
         });
         self.primary = whole.with_context(|| format!("the member on {} does not come back", self.primary))?;
         Ok(())
     }
-}
-
-fn server(node: &Value) -> Result<&'static str> {
-    let name = node["name"].as_str().unwrap_or_default();
-    SERVERS.into_iter().find(|server| *server == name).with_context(|| format!("{name:?} is no server"))
 }
 
 /// The client, until it is dropped.
@@ -220,13 +207,12 @@ pub(super) fn lose_primary(
     city: &mut City,
     timeline: &mut Timeline,
     engine: &'static str,
-    measures: &mut DatabaseMeasures,
 ) -> Result<(Shop, &'static str, Vec<u64>)> {
     let begun = now();
     let shop = Shop::create(city, engine)?;
     let at =
         timeline.reached(format!("{engine}: a database with three members, its primary on {}", shop.primary));
-    measures.create_s = Some(seconds(at - begun));
+    timeline.measure(&figure(engine, "create_s"), seconds(at - begun));
     let (guest, witness) = guest_beside(city, shop.primary)?;
     greet(city, &shop, &guest)?;
     timeline.reached(format!("{engine}: VM {guest} reaches it by its name"));
@@ -238,29 +224,24 @@ pub(super) fn lose_primary(
         timeline.reached(format!("{engine}: {ROWS} rows; kill -9 for everything on {}", shop.primary));
     city.power_off(shop.primary)?;
     let back = writer.until(next_run, 1, WRITTEN_WITHIN);
-    measures.acked_rows = Some(rows(&writer.told).len() as u64);
+    timeline.measure(&figure(engine, "acked_rows"), rows(&writer.told).len() as u64);
     let back = back?;
-    measures.failover_s = Some(seconds(back - killed_at));
+    timeline.measure(&figure(engine, "failover_s"), seconds(back - killed_at));
     timeline.reached_at(back, format!("{engine}: the first row after that is committed"));
     writer.until(next_run, ROWS, WRITTEN_WITHIN)?;
     let told = writer.end()?;
-    audit(city, &shop, witness, told.clone(), measures)?;
-    timeline.reached(format!("{engine}: {} rows were committed", measures.acked_rows.unwrap_or_default()));
+    audit(city, &shop, witness, &told)?.record(timeline, engine);
+    timeline.reached(format!("{engine}: {} rows were committed", told.len()));
     Ok((shop, witness, told))
 }
 
-fn play_engine(
-    city: &mut City,
-    timeline: &mut Timeline,
-    engine: &'static str,
-    measures: &mut DatabaseMeasures,
-) -> Result<()> {
-    let (shop, witness, told) = lose_primary(city, timeline, engine, measures)?;
+fn play_engine(city: &mut City, timeline: &mut Timeline, engine: &'static str) -> Result<()> {
+    let (shop, witness, told) = lose_primary(city, timeline, engine)?;
     city.start(shop.primary)?;
     shop.clone().wait_whole(city, witness)?;
     timeline.reached(format!("{engine}: {} is back, and follows the new primary", shop.primary));
     city.scpctl(witness, &["db", "restart", &shop.name, "--wait"])?;
-    audit(city, &shop, witness, told.clone(), measures)?;
+    audit(city, &shop, witness, &told)?.record(timeline, engine);
     timeline.reached(format!("{engine}: its engines were restarted, and it has the same rows"));
     if engine == "postgres" {
         greet_from_outside(city, &shop, witness)?;
@@ -268,7 +249,7 @@ fn play_engine(
         serve_without_scpd(city, &shop, witness)?;
         timeline.reached(format!("{engine}: it takes writes while scpd runs on no server"));
     }
-    measures.unrestored_rows = Some(undo_mistake(city, &shop, witness, told)?);
+    timeline.measure(&figure(engine, "unrestored_rows"), undo_mistake(city, &shop, witness, told)?);
     timeline.reached(format!("{engine}: a dropped table is back after point-in-time recovery"));
     city.scpctl(witness, &["db", "delete", &shop.name, "--yes", "--purge"])?;
     Ok(())
@@ -295,7 +276,7 @@ fn greet_from_outside(city: &City, shop: &Shop, server: &str) -> Result<()> {
         pause(Duration::from_millis(200));
         Ok(client.output().context("psql cannot be started")?.status.success())
     };
-    let becomes = |wanted: bool| wait_until(SOON, || is_reached().is_ok_and(|it| it == wanted).then_some(()));
+    let becomes = |wanted: bool| wait_for(SOON, || is_reached().is_ok_and(|it| it == wanted));
     becomes(true).with_context(|| format!("{address} does not lead to {}", shop.name))?;
     city.scpctl(server, &["db", "private", &shop.name])?;
     becomes(false).with_context(|| format!("{} is private, and reached from outside", shop.name))
@@ -314,16 +295,15 @@ fn undo_mistake(city: &City, shop: &Shop, witness: &'static str, told: Vec<u64>)
     let new = format!("{}-before", shop.name);
     let restore = ["db", "restore", &shop.name, "--to", &before, "--as", &new, "--wait"];
     let restored = Shop::known(city, shop.engine, &shop.inner, &city.ask(witness, &restore)?)?;
-    let mut seen = DatabaseMeasures::default();
-    audit(city, &restored, witness, told, &mut seen)?;
+    let lost = audit(city, &restored, witness, &told)?.lost;
     city.scpctl(witness, &["db", "delete", &new, "--yes", "--purge"])?;
-    seen.lost_rows.context("nobody looked")
+    Ok(lost as u64)
 }
 
 /// A VM that runs, and its server, which is not that one.
 pub fn guest_beside(city: &City, other: &str) -> Result<(String, &'static str)> {
     let vms = city.ask("n1", &["vm", "list"])?;
-    let found = vms.as_array().into_iter().flatten().find_map(|vm| {
+    let found = items(&vms).find_map(|vm| {
         let node = SERVERS.into_iter().find(|server| *server == node_of(vm))?;
         (vm["phase"] == "running" && node != other).then(|| Some((vm["name"].as_str()?.to_owned(), node)))?
     });
@@ -339,45 +319,52 @@ fn greet(city: &City, shop: &Shop, guest: &str) -> Result<()> {
             (format!("{encrypt} | nc {}.db {} | head -c 1", shop.name, shop.port), "S")
         }
     };
-    let login = ["vm", "ssh", "-i", "me.key", &format!("root@{guest}"), &ask];
-    let said = wait_until(SOON, || city.scpctl("n1", &login).ok().filter(|said| said.contains(answer)));
+    let said = wait_until(SOON, || ssh(city, guest, &ask).ok().filter(|said| said.contains(answer)));
     said.map(drop).with_context(|| format!("VM {guest} does not reach {}.db", shop.name))
 }
 
 /// What the client was told of, beside what is there.
-fn audit(
-    city: &City,
-    shop: &Shop,
-    witness: &str,
-    told: Vec<u64>,
-    measures: &mut DatabaseMeasures,
-) -> Result<()> {
+fn audit(city: &City, shop: &Shop, witness: &str, told: &[u64]) -> Result<Rows> {
     let mut there: BTreeMap<u64, u64> = BTreeMap::new();
     for row in shop.query(city, witness, "SELECT n FROM numbers")?.lines() {
         *there.entry(row.parse().context("a row is no number")?).or_default() += 1;
     }
-    measures.acked_rows = Some(told.len() as u64);
-    measures.lost_rows = Some(told.iter().filter(|row| !there.contains_key(row)).count() as u64);
-    measures.doubled_rows = Some(there.values().filter(|count| **count > 1).count() as u64);
-    Ok(())
+    let lost = told.iter().filter(|row| !there.contains_key(row)).count();
+    Ok(Rows { acked: told.len(), lost, doubled: there.values().filter(|count| **count > 1).count() })
+}
+
+struct Rows {
+    acked: usize,
+    lost: usize,
+    doubled: usize,
+}
+
+impl Rows {
+    fn record(&self, timeline: &mut Timeline, engine: &str) {
+        timeline.measure(&figure(engine, "acked_rows"), self.acked);
+        timeline.measure(&figure(engine, "lost_rows"), self.lost);
+        timeline.measure(&figure(engine, "doubled_rows"), self.doubled);
+    }
+}
+
+fn figure(engine: &str, name: &str) -> String {
+    format!("{}_{name}", if engine == "postgres" { "pg" } else { engine })
 }
 
 /// The city, and nothing but this part of the demo.
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    super::found(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    super::found(city, timeline)?;
     super::supply(city, timeline)?;
-    city.scpctl("n1", &["external-network", "create", "public", "--range", super::network::FLOATING])?;
+    create_public_network(city)?;
     create_guests(city)?;
-    play(city, timeline, measures)
+    play(city, timeline)
 }
 
 /// Behind their routers clients come in.
 pub fn create_guests(city: &City) -> Result<()> {
     for name in ["front", "back"] {
         // Of one group: one of them is on another server than the primary.
-        let options =
-            ["--image", "guest", "--flavor", "tiny", "--keypair", "me", "--anti-affinity", "demo", "--wait"];
-        city.scpctl("n1", &[&["vm", "create", name][..], &options].concat())?;
+        create_guest(city, name, &["--anti-affinity", "demo"])?;
     }
     Ok(())
 }

@@ -19,11 +19,7 @@ use scp_servers::{
 };
 use serde_json::Value;
 
-use super::{
-    SERVERS,
-    timeline::{Measures, Timeline},
-    volume::Ledger,
-};
+use super::{SERVERS, common::is_current, timeline::Timeline, volume::Ledger};
 use crate::{cargo, guest, progress};
 
 const PARTS: [Part; 4] = [Part::Scpd, Part::Head, Part::Copy, Part::Gate];
@@ -58,7 +54,7 @@ pub fn check(extent: Extent) -> Result<()> {
 
 fn play(city: &mut City, extent: Extent) -> Result<()> {
     let timeline = &mut Timeline::begin();
-    super::found(city, timeline, &mut Measures::default())?;
+    super::found(city, timeline)?;
     super::supply(city, timeline)?;
     // At full speed it would take a processor, and run out of room.
     let ledger = Ledger::create(city, &RECORDER.replace("at=$((at + 1))", "sleep 0.1; at=$((at + 1))"))?;
@@ -208,7 +204,7 @@ impl Test<'_> {
     fn whole(&self, name: &str) -> Result<(String, Value)> {
         let volume: Value = serde_json::from_str(&self.volume(&format!("show {name}"))?)?;
         let copies = volume["replicas"].as_array().context("a volume has copies")?;
-        let are_current = copies.iter().all(|copy| copy["in_sync"] == true && copy["up"] == true);
+        let are_current = copies.iter().all(is_current);
         ensure!(are_current && volume["wanted_replicas"] == copies.len(), "it is not whole: {volume}");
         Ok((volume["id"].as_str().context("a volume has an id")?.to_owned(), volume))
     }

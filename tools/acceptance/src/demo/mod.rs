@@ -18,8 +18,10 @@ pub mod app;
 pub mod browser;
 mod cities;
 mod clients;
+pub(crate) mod common;
 pub mod database;
 mod debian13;
+mod figures;
 pub mod forward;
 mod hardship;
 pub mod interruptions;
@@ -39,23 +41,24 @@ mod watch;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use scp_servers::{City, Options, SOON, now, pause, wait_until};
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{City, Options, SOON, now, pause, wait_for, wait_until};
 use serde_json::Value;
 
 use self::{
-    timeline::{Measures, Timeline, seconds},
+    common::{home_of, other_than},
+    figures::verdict,
+    timeline::{Timeline, seconds},
     watch::{EventWatch, ProcessWatch},
 };
 use crate::{
-    args, cargo,
+    args::{self, Part},
+    cargo,
     console::Console,
     guest,
     packages::{self, Step},
     progress,
 };
-
-pub use network::FLOATING;
 
 /// How long the VM's processes are watched after the lost server has come back: several times what
 /// starting a VM takes.
@@ -63,80 +66,85 @@ const WATCH_AFTER: Duration = Duration::from_secs(8);
 
 const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
 
-/// A part with servers and figures of its own.
-type Play = fn(&mut City, args::Demo) -> Result<()>;
+enum Play {
+    /// The part has the tour's timeline and figures.
+    Tour(fn(&mut City, &mut Timeline) -> Result<()>),
+    /// The part reports its own figures.
+    Separate(fn(&mut City, args::Demo) -> Result<()>),
+}
 
-/// None: the part uses the tour's servers and figures.
-fn separate(part: args::Part) -> Option<(Options, Play)> {
+fn scenario(part: Part) -> Play {
     match part {
-        args::Part::Cities => Some((cities::servers(), |city, options| cities::play(city, options.json))),
-        args::Part::Pilots => Some((pilots::servers(), pilots::play)),
-        args::Part::Server => Some((Options { count: 1, libvirt: true }, |city, _| found_quietly(city))),
-        args::Part::Console => Some((browser::servers(), browser::play)),
-        args::Part::Storage => Some((Options::default(), storage::play)),
-        args::Part::Migrate => Some((Options::default(), migrate::play)),
-        args::Part::Sovereignty => Some((sovereignty::servers(), sovereignty::play)),
-        args::Part::Theft => Some((theft::servers(), theft::play)),
-        args::Part::Debian13 => Some((Options::default(), debian13::play)),
-        args::Part::Import => Some((Options::default(), browser::import)),
-        args::Part::Hardship => Some((Options::default(), hardship::play)),
-        args::Part::Legacy => Some((Options::default(), legacy::play)),
-        _ => None,
+        Part::Tour => Play::Tour(tour),
+        Part::All => Play::Tour(play),
+        Part::City => Play::Tour(found),
+        Part::App => Play::Tour(app::alone),
+        Part::Network => Play::Tour(network::alone),
+        Part::Volume => Play::Tour(volume::alone),
+        Part::Shutdown => Play::Tour(shutdown::alone),
+        Part::Restart => Play::Tour(restart::alone),
+        Part::Database => Play::Tour(database::alone),
+        Part::Server => Play::Separate(|city, _| found_quietly(city)),
+        Part::Cities => Play::Separate(cities::play),
+        Part::Pilots => Play::Separate(pilots::play),
+        Part::Console => Play::Separate(browser::play),
+        Part::Import => Play::Separate(browser::import),
+        Part::Storage => Play::Separate(storage::play),
+        Part::Migrate => Play::Separate(migrate::play),
+        Part::Sovereignty => Play::Separate(sovereignty::play),
+        Part::Theft => Play::Separate(theft::play),
+        Part::Debian13 => Play::Separate(debian13::play),
+        Part::Hardship => Play::Separate(hardship::play),
+        Part::Legacy => Play::Separate(legacy::play),
     }
+}
+
+fn servers(part: Part) -> Options {
+    let count = match part {
+        Part::Server => 1,
+        // These have a partner city.
+        Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
+        Part::Sovereignty => 5,
+        _ => SERVERS.len(),
+    };
+    Options { count, libvirt: part != Part::Cities }
 }
 
 /// The whole demo.
 pub fn demo(options: args::Demo) -> Result<()> {
-    if options.own_disks && !matches!(options.part, args::Part::City | args::Part::Server) {
+    if options.own_disks && !matches!(options.part, Part::City | Part::Server) {
         bail!("--own-disks is for an empty city: cargo xtask demo city --own-disks --keep");
     }
     packages::install(&[Step::Build, Step::Servers])?;
     progress!("compiling scpd and scpctl");
-    let binaries = cargo::build_binaries()?;
-    if let Some((servers, play)) = separate(options.part) {
-        let mut city = guest::city(&binaries, &servers)?;
-        if options.own_disks {
-            city.add_own_disks()?;
-        }
-        let played = play(&mut city, options);
-        return if options.keep { keep(city).and(played) } else { city.servers.end().and(played) };
-    }
-    let mut timeline = Timeline::begin();
-    let mut measures = Measures::default();
-    let mut city = guest::city(&binaries, &Options::default())?;
+    let mut city = guest::city(&cargo::build_binaries()?, &servers(options.part))?;
     if options.own_disks {
         city.add_own_disks()?;
     }
-    let told = match options.part {
-        args::Part::All
-        | args::Part::Cities
-        | args::Part::Pilots
-        | args::Part::Console
-        | args::Part::Storage
-        | args::Part::Migrate
-        | args::Part::Sovereignty
-        | args::Part::Theft
-        | args::Part::Debian13
-        | args::Part::Import
-        | args::Part::Hardship
-        | args::Part::Legacy
-        | args::Part::Server => play(&mut city, &mut timeline, &mut measures),
-        args::Part::City => found(&mut city, &mut timeline, &mut measures),
-        args::Part::Tour => tour(&mut city, &mut timeline, &mut measures),
-        args::Part::App => app::alone(&mut city, &mut timeline, &mut measures),
-        args::Part::Network => network::alone(&mut city, &mut timeline, &mut measures),
-        args::Part::Volume => volume::alone(&mut city, &mut timeline, &mut measures),
-        args::Part::Shutdown => shutdown::alone(&mut city, &mut timeline, &mut measures),
-        args::Part::Restart => restart::alone(&mut city, &mut timeline, &mut measures),
-        args::Part::Database => database::alone(&mut city, &mut timeline, &mut measures),
-    };
+    match scenario(options.part) {
+        Play::Tour(play) => with_timeline(city, play, options),
+        Play::Separate(play) if options.keep => {
+            let played = play(&mut city, options).inspect_err(|_| city.print_logs());
+            keep(city).and(played)
+        }
+        Play::Separate(play) => city.run(|city| play(city, options)),
+    }
+}
+
+fn with_timeline(
+    mut city: City,
+    play: fn(&mut City, &mut Timeline) -> Result<()>,
+    options: args::Demo,
+) -> Result<()> {
+    let mut timeline = Timeline::begin();
+    let told = play(&mut city, &mut timeline);
     if let Err(error) = &told {
         progress!("the demo stops here: {error:#}");
         city.print_logs();
     }
-    eprint!("{}", timeline.show(&measures));
+    eprint!("{}", timeline.show());
     if options.json && told.is_ok() {
-        println!("{:#}", timeline.json(&measures));
+        println!("{:#}", timeline.json());
     }
     if options.keep {
         if told.is_ok() { keep_and_invite(city, options.part)? } else { keep(city)? }
@@ -145,15 +153,13 @@ pub fn demo(options: args::Demo) -> Result<()> {
         progress!("everything is cleaned up");
     }
     told?;
-    match measures.broken()[..] {
-        [] => Ok(()),
-        ref broken => bail!("a promise is broken: {}", broken.join("; ")),
-    }
+    timeline.figures.excuse_missing();
+    verdict(&timeline.figures.broken())
 }
 
 /// Connects the city with this machine, and prints where a browser finds it.
-fn keep_and_invite(city: City, part: args::Part) -> Result<()> {
-    let has_shop = part == args::Part::Tour;
+fn keep_and_invite(city: City, part: Part) -> Result<()> {
+    let has_shop = part == Part::Tour;
     let url = has_shop.then(|| browser::open_applications(&city).and_then(|()| forward::to_shop(&city)));
     let login = forward::to_mirror(&city).and_then(|()| browser::open(&city));
     keep(city)?;
@@ -162,33 +168,33 @@ fn keep_and_invite(city: City, part: args::Part) -> Result<()> {
     Ok(())
 }
 
-fn tour(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    found(city, timeline, measures)?;
+fn tour(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    found(city, timeline)?;
     supply(city, timeline)?;
-    let mut shop = app::Shop::open(city, timeline, measures)?;
+    let mut shop = app::Shop::open(city, timeline)?;
     let mut vm = String::new();
-    shop.gather(city, timeline, |timeline| create(city, timeline, measures).map(|id| vm = id))?;
+    shop.gather(city, timeline, |timeline| create(city, timeline).map(|id| vm = id))?;
     look_inside(city, timeline)?;
     migrate::there_and_back(city, timeline, "web")?;
     compare_lists(city, timeline)?;
     shop.prepare_for_loss()?;
-    lose_a_server(city, timeline, measures, &vm, Some(shop))
+    lose_a_server(city, timeline, &vm, Some(shop))
 }
 
-fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    found(city, timeline, measures)?;
+fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    found(city, timeline)?;
     supply(city, timeline)?;
-    let vm = create(city, timeline, measures)?;
+    let vm = create(city, timeline)?;
     look_inside(city, timeline)?;
     compare_lists(city, timeline)?;
-    lose_a_server(city, timeline, measures, &vm, None)?;
-    network::play(city, timeline, measures)?;
-    volume::play(city, timeline, measures)?;
-    database::play(city, timeline, measures)
+    lose_a_server(city, timeline, &vm, None)?;
+    network::play(city, timeline)?;
+    volume::play(city, timeline)?;
+    database::play(city, timeline)
 }
 
 /// A city of three servers, as its operators would make it.
-pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+pub fn found(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let begun = now();
     city.start_all()?;
     timeline.reached("three servers are on, each with libvirtd and scpd");
@@ -204,14 +210,14 @@ pub fn found(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     timeline.reached("scpctl join, on two servers concurrently");
     let status = city.wait_until_ready(3)?;
     let at = timeline.reached(format!("ready: {}", status["sentence"].as_str().unwrap_or_default()));
-    measures.ready_s = Some(seconds(at - begun));
+    timeline.measure("ready_s", seconds(at - begun));
     Ok(())
 }
 
 /// The same without figures, for three servers or for one.
 pub fn found_quietly(city: &mut City) -> Result<()> {
     if city.servers.servers.len() > 1 {
-        return found(city, &mut Timeline::begin(), &mut Measures::default());
+        return found(city, &mut Timeline::begin());
     }
     city.start_all()?;
     city.init("n1", "agueda", "PT")?;
@@ -243,12 +249,12 @@ pub fn supply(city: &City, timeline: &mut Timeline) -> Result<()> {
 }
 
 /// A running VM; gives its id.
-fn create(city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<String> {
+fn create(city: &City, timeline: &mut Timeline) -> Result<String> {
     let begun = now();
     let words = ["vm", "create", "web", "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--wait"];
     let vm = city.ask("n2", &words)?;
     let at = timeline.reached(format!("VM web runs on {}", node_of(&vm)));
-    measures.vm_active_s = Some(seconds(at - begun));
+    timeline.measure("vm_active_s", seconds(at - begun));
     let id = vm["id"].as_str().context("vm create returned no id")?.to_string();
     let runs_on = city.servers_of(&scp_servers::vm_processes()?, &id);
     if runs_on != [node_of(&vm)] {
@@ -267,9 +273,7 @@ fn look_inside(city: &City, timeline: &mut Timeline) -> Result<()> {
     console.log_in()?;
     timeline.reached("logged in on the VM's serial console");
     let said = console.run("hostname; uname -r")?;
-    if !said.starts_with("web") {
-        bail!("the guest should say that it is called web; it says: {said}");
-    }
+    ensure!(said.starts_with("web"), "the guest should say that it is called web; it says: {said}");
     timeline.reached(format!("the guest prints: {}", said.split_whitespace().collect::<Vec<_>>().join(", ")));
     console.leave()
 }
@@ -288,24 +292,16 @@ fn compare_lists(city: &City, timeline: &mut Timeline) -> Result<()> {
 }
 
 /// Kills the VM's server, waits for the VM elsewhere, brings the server back.
-fn lose_a_server(
-    city: &mut City,
-    timeline: &mut Timeline,
-    measures: &mut Measures,
-    vm: &str,
-    shop: Option<app::Shop>,
-) -> Result<()> {
-    let lost = node_of(&city.ask("n1", &["vm", "show", "web"])?);
-    let lost = SERVERS.into_iter().find(|server| *server == lost).context("the VM is on no server")?;
-    let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+fn lose_a_server(city: &mut City, timeline: &mut Timeline, vm: &str, shop: Option<app::Shop>) -> Result<()> {
+    let lost = home_of(city, "web")?;
+    let witness = other_than(lost);
     let node = city.ask(witness, &["node", "show", lost])?;
     let node = node["id"].as_str().context("node show returned no id")?.to_string();
     let events = ["scpctl", "events", "--follow", "--last", "1", "--output", "json"];
     let events = EventWatch::start(&mut city.command(witness, &events)?)?;
-    wait_until(SOON, || (events.count() > 0).then_some(())).context("no event can be followed")?;
+    wait_for(SOON, || events.count() > 0).context("no event can be followed")?;
     let processes = ProcessWatch::start(vm, city.servers.names());
-    wait_until(SOON, || (processes.seen().first.len() == 1).then_some(()))
-        .context("the VM is not seen to run")?;
+    wait_for(SOON, || processes.seen().first.len() == 1).context("the VM is not seen to run")?;
 
     let killed_at = timeline.reached(format!("kill -9 for everything on {lost}"));
     let killed = city.servers.get(lost)?.kill_everything()?;
@@ -315,21 +311,19 @@ fn lose_a_server(
     let dead =
         dead.with_context(|| format!("{lost} is not declared dead; events: {:?}", events.kinds(killed_at)))?;
     timeline.reached_at(dead, format!("{lost} is declared dead"));
-    measures.declared_dead_s = Some(seconds(dead - killed_at));
-    let elsewhere = wait_until(SOON, || {
-        processes.seen().first.values().find(|(at, server)| *at > killed_at && server != lost).cloned()
-    });
+    timeline.measure("declared_dead_s", seconds(dead - killed_at));
+    let elsewhere = wait_until(SOON, || processes.seen().elsewhere(killed_at, lost));
     let (restarted, server) = elsewhere.context("the VM is not started elsewhere")?;
     timeline.reached_at(restarted, format!("the VM's process is on {server}"));
-    measures.vm_restarted_s = Some(seconds(restarted - killed_at));
+    timeline.measure("vm_restarted_s", seconds(restarted - killed_at));
     guest_is_up(city, witness)?;
     let up = timeline.reached("the guest is up again, its console answers");
-    measures.guest_up_s = Some(seconds(up - killed_at));
-    shop.map_or(Ok(()), |shop| shop.close(city, timeline, measures, lost, killed_at))?;
+    timeline.measure("guest_up_s", seconds(up - killed_at));
+    shop.map_or(Ok(()), |shop| shop.close(city, timeline, lost, killed_at))?;
 
-    bring_back(city, timeline, measures, lost, witness)?;
+    bring_back(city, timeline, lost, witness)?;
     let seen = processes.end();
-    measures.double_runs = Some(seen.double_runs);
+    timeline.measure("double_runs", seen.double_runs);
     timeline.reached(format!("{} checks of the process table: {} double runs", seen.looks, seen.double_runs));
     Ok(())
 }
@@ -345,7 +339,6 @@ fn guest_is_up(city: &City, witness: &str) -> Result<()> {
 fn bring_back(
     city: &mut City,
     timeline: &mut Timeline,
-    measures: &mut Measures,
     lost: &'static str,
     witness: &'static str,
 ) -> Result<()> {
@@ -353,7 +346,7 @@ fn bring_back(
     city.start(lost)?;
     city.wait_for_node(witness, lost, "up")?;
     let back = timeline.reached(format!("{lost} is back in the city"));
-    measures.node_back_s = Some(seconds(back - on_at));
+    timeline.measure("node_back_s", seconds(back - on_at));
     pause(WATCH_AFTER);
     let vm = city.ask(lost, &["vm", "show", "web"])?;
     if node_of(&vm) == lost || vm["phase"] != "running" {

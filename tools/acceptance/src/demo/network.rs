@@ -12,26 +12,22 @@ use std::{
     ffi::OsString,
     net::{IpAddr, SocketAddr, TcpStream},
     path::PathBuf,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread::JoinHandle,
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use scp_servers::{City, Outsider, SOON, inside, now, pause, wait_until};
 
 use super::{
-    SERVERS, node_of,
-    timeline::{Measures, Timeline, seconds},
+    SERVERS,
+    common::{FLOATING, server_of, ssh_within},
+    timeline::{Timeline, seconds},
 };
+use crate::background::{Loops, lock};
 
 /// Where the client is; `office` lets it in.
 const CLIENT: &str = "10.77.0.200";
-/// Of the servers' network, free on this machine.
-pub const FLOATING: &str = "10.77.0.128/28";
 /// A connection that is not open by then is taken for refused.
 const OPEN_WITHIN: Duration = Duration::from_millis(250);
 /// Pause between two tries.
@@ -56,11 +52,11 @@ struct Guest {
     floating: IpAddr,
 }
 
-pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let scene = set_up(city, timeline)?;
-    spy(city, timeline, measures, &scene)?;
+    spy(city, timeline, &scene)?;
     talk(city, timeline, &scene)?;
-    lose_a_server(city, timeline, measures, &scene)
+    lose_a_server(city, timeline, &scene)
 }
 
 /// Two projects, three VMs, and a client that no server knows.
@@ -94,9 +90,7 @@ fn set_up(city: &City, timeline: &mut Timeline) -> Result<Scene> {
     let scene = Scene { client, front: guest(city, "front")?, db: guest(city, "db")? };
     for name in ["front", "db"] {
         // As an operator gets in, whatever security groups say.
-        let login = ["vm", "ssh", "-i", "me.key", &format!("root@{name}"), "hostname"];
-        wait_until(BOOT_WITHIN, || city.scpctl("n1", &login).ok())
-            .with_context(|| format!("{name} does not boot"))?;
+        ssh_within(BOOT_WITHIN, city, name, "hostname")?;
     }
     timeline.reached("both are up: scpctl vm ssh");
     Ok(scene)
@@ -107,7 +101,7 @@ fn guest(city: &City, name: &str) -> Result<Guest> {
     let address = |value: &serde_json::Value| value.as_str()?.parse().ok();
     let found = wait_until(SOON, || {
         let vm = city.ask("n1", &["vm", "show", name]).ok()?;
-        let node = SERVERS.into_iter().find(|server| *server == node_of(&vm))?;
+        let node = server_of(&vm["node"]).ok()?;
         Some(Guest { node, inside: address(&vm["addresses"][0])?, floating: address(&vm["floating_ip"])? })
     });
     found.with_context(|| format!("VM {name} gets no server with an address"))
@@ -127,11 +121,13 @@ fn talk(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
         timeline.reached(format!("a client outside reaches {name} at its floating IP {}", guest.floating));
     }
     let login = ["vm", "ssh", "-i", "me.key", "root@front", "ping", "-c", "3", "db"];
-    let said = wait_until(SOON, || city.scpctl("n3", &login).ok());
+    let said = city.scpctl_soon("n3", &login);
     let said = said.context("front does not reach db by its name")?;
-    if !said.contains(&scene.db.inside.to_string()) {
-        bail!("db should be {}, but front says: {said}", scene.db.inside);
-    }
+    ensure!(
+        said.contains(&scene.db.inside.to_string()),
+        "db should be {}, but front says: {said}",
+        scene.db.inside
+    );
     let (front, db) = (scene.front.node, scene.db.node);
     timeline.reached(format!("front on {front} reaches db on {db} by its name"));
     log_in(city, scene, scene.front.floating, 22, "front")?;
@@ -170,7 +166,7 @@ fn share_an_address(city: &City, timeline: &mut Timeline, scene: &Scene) -> Resu
 }
 
 /// Tries from the other project: first what is allowed, so that silence afterwards means something.
-fn spy(city: &City, timeline: &mut Timeline, measures: &mut Measures, scene: &Scene) -> Result<()> {
+fn spy(city: &City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let spy = city.ask("n1", &["vm", "show", "spy", "--project", "rival"])?;
     let own = spy["addresses"][0].as_str().unwrap_or_default();
     let allowed =
@@ -190,14 +186,14 @@ fn spy(city: &City, timeline: &mut Timeline, measures: &mut Measures, scene: &Sc
             .collect();
         let script = format!("{}; true", tries.join("; "));
         let login = ["vm", "ssh", "-i", "me.key", "root@spy", "--project", "rival", &script];
-        let said = wait_until(SOON, || city.scpctl("n2", &login).ok()).context("nobody can log in at spy")?;
+        let said = city.scpctl_soon("n2", &login).context("nobody can log in at spy")?;
         Ok(said.lines().map(str::to_owned).collect())
     };
     let probes = reached(&allowed)?;
-    measures.probes_allowed = Some(probes.len() as u64);
+    timeline.measure("probes_allowed", probes.len());
     timeline.reached(format!("spy reaches what it may: {} of {}", probes.len(), allowed.len()));
     let leaks = reached(&forbidden)?;
-    measures.tenant_leaks = Some(leaks.len() as u64);
+    timeline.measure("tenant_leaks", leaks.len());
     timeline.reached(match leaks.is_empty() {
         true => format!("spy tries {} addresses that it may not reach, and reaches none", forbidden.len()),
         false => format!("spy reaches what it may not: {}", leaks.join(", ")),
@@ -206,42 +202,25 @@ fn spy(city: &City, timeline: &mut Timeline, measures: &mut Measures, scene: &Sc
 }
 
 /// When something was reached.
-struct ReachWatch {
-    reached: Arc<Mutex<Vec<Instant>>>,
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<()>,
-}
+struct ReachWatch(Loops<Mutex<Vec<Instant>>>);
 
 impl ReachWatch {
-    /// `try_it` is repeated until the end.
-    fn start(try_it: impl Fn() -> bool + Send + 'static) -> Self {
-        let (reached, stop) = (Arc::<Mutex<Vec<Instant>>>::default(), Arc::<AtomicBool>::default());
-        let (times, ended) = (reached.clone(), stop.clone());
-        let thread = std::thread::spawn(move || {
-            while !ended.load(Ordering::Relaxed) {
-                if try_it() {
-                    times.lock().unwrap_or_else(PoisonError::into_inner).push(now());
-                }
-                pause(TRY_EVERY);
-            }
-        });
-        Self { reached, stop, thread }
-    }
-
-    /// The same address, from a network namespace that may come later.
+    /// Connects again and again, from a network namespace that may come later.
     fn of(namespace: PathBuf, address: SocketAddr) -> Self {
-        Self::start(move || inside(&namespace, || opens(address)).unwrap_or(false))
+        Self(Loops::new(Mutex::new(Vec::new())).repeat(move |times| {
+            if inside(&namespace, || opens(address)).unwrap_or(false) {
+                lock(times).push(now());
+            }
+            pause(TRY_EVERY);
+        }))
     }
 
     fn first_after(&self, moment: Instant) -> Option<Instant> {
-        let opened = self.reached.lock().unwrap_or_else(PoisonError::into_inner);
-        opened.iter().find(|at| **at > moment).copied()
+        lock(&self.0.shared).iter().find(|at| **at > moment).copied()
     }
 
     fn end(self) -> Vec<Instant> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("a watch does not panic");
-        std::mem::take(&mut *self.reached.lock().unwrap_or_else(PoisonError::into_inner))
+        lock(&self.0.end()).clone()
     }
 }
 
@@ -257,12 +236,7 @@ fn longest_gap(opened: &[Instant], end: Instant) -> Duration {
 }
 
 /// Front's server dies. Its address follows it, and whoever speaks with db notices nothing.
-fn lose_a_server(
-    city: &mut City,
-    timeline: &mut Timeline,
-    measures: &mut Measures,
-    scene: &Scene,
-) -> Result<()> {
+fn lose_a_server(city: &mut City, timeline: &mut Timeline, scene: &Scene) -> Result<()> {
     let front = SocketAddr::new(scene.front.floating, 22);
     let outside = scene.client.path();
     // Both may not share a server: it can only come to the third.
@@ -282,18 +256,16 @@ fn lose_a_server(
     timeline.reached_at(up, format!("front is up on {third}: its router there reaches it"));
     let at = wait_until(REACHED_WITHIN, || reached.first_after(killed_at));
     let gap = at.unwrap_or_else(now).saturating_duration_since(up);
-    measures.floating_ip_gap_s = Some(seconds(gap));
+    timeline.measure("floating_ip_gap_s", seconds(gap));
     match at {
         Some(at) => drop(timeline.reached_at(at, format!("the client reaches it again at {front}"))),
         None => drop(timeline.reached(format!("the client does not reach it again at {front}"))),
     }
     let end = now();
     let opened = others.end();
-    measures.others_outage_s = Some(seconds(longest_gap(&opened, end)));
+    timeline.measure("others_outage_s", seconds(longest_gap(&opened, end)));
     timeline.reached(format!("the client opened {} connections to db meanwhile", opened.len()));
-    for watch in [within, reached] {
-        watch.end();
-    }
+    drop((within, reached));
     city.start(scene.front.node)?;
     at.map(drop).with_context(|| format!("{front} does not lead to front any more"))
 }
@@ -311,10 +283,10 @@ fn shared_router(city: &mut City, scene: &Scene) -> Result<OsString> {
 }
 
 /// The city, and nothing but this part of the demo.
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    super::found(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    super::found(city, timeline)?;
     super::supply(city, timeline)?;
-    play(city, timeline, measures)
+    play(city, timeline)
 }
 
 #[cfg(test)]

@@ -15,12 +15,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
-use scp_servers::{City, SOON, Signal, pause, wait_until};
+use anyhow::{Context, Result, bail, ensure};
+use scp_servers::{City, SOON, Signal, pause, wait_for, wait_until};
 
 use super::{
-    SERVERS, found, node_of, supply,
-    timeline::{Measures, Timeline, seconds},
+    SERVERS,
+    common::{create_guest, home_of, other_than},
+    found, node_of, supply,
+    timeline::{Timeline, seconds},
     watch::{ProcessWatch, Sightings},
 };
 
@@ -28,34 +30,32 @@ const VMS: [&str; 2] = ["web", "shop"];
 /// Twice what it takes until the city says that a server is down, and VMs would be started elsewhere.
 const WITHOUT_SCPD: Duration = Duration::from_secs(7);
 
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    found(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    found(city, timeline)?;
     supply(city, timeline)?;
     let mut watches = BTreeMap::new();
     for name in VMS {
-        let words =
-            ["vm", "create", name, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--wait"];
-        let vm = city.ask("n1", &words)?;
+        let vm = create_guest(city, name, &[])?;
         let id = vm["id"].as_str().context("vm create returned no id")?;
         watches.insert(name, ProcessWatch::start(id, city.servers.names()));
         timeline.reached(format!("VM {name} runs on {}", node_of(&vm)));
     }
     let seen = |watch: &ProcessWatch| watch.seen().first.len() == 1;
-    wait_until(SOON, || watches.values().all(seen).then_some(())).context("the VMs are not seen to run")?;
+    wait_for(SOON, || watches.values().all(seen)).context("the VMs are not seen to run")?;
     let runs =
         |it: &scp_servers::VmProcess| city.servers.names().contains_key(&it.namespace) && it.runs_guest();
     anyhow::ensure!(scp_servers::vm_processes()?.iter().any(runs), "libvirt's status files cannot be read");
     let began = restart_scpd(city, timeline)?;
     let moved = |watch: &ProcessWatch| watch.seen().begun_after(began);
-    measures.restart_vms_moved = Some(watches.values().map(moved).sum());
+    timeline.measure("restart_vms_moved", watches.values().map(moved).sum::<u64>());
     timeline
         .reached(format!("VMs that were restarted since then: {}", watches.values().map(moved).sum::<u64>()));
     for leaves_vms in [true, false] {
         restart_server(city, timeline, leaves_vms)?;
     }
-    lose_power(city, timeline, measures, &watches)?;
+    lose_power(city, timeline, &watches)?;
     let seen: Vec<Sightings> = watches.into_values().map(ProcessWatch::end).collect();
-    measures.restart_double_runs = Some(seen.iter().map(|seen| seen.double_runs).sum());
+    timeline.measure("restart_double_runs", seen.iter().map(|seen| seen.double_runs).sum::<u64>());
     Ok(())
 }
 
@@ -65,27 +65,17 @@ fn restart_scpd(city: &mut City, timeline: &mut Timeline) -> Result<Instant> {
     for server in SERVERS {
         city.end_scpd(server, Signal::TERM)?;
         city.start_scpd(server)?;
-        city.wait_for_node(other(server), server, "up")?;
+        city.wait_for_node(other_than(server), server, "up")?;
     }
-    let home = home(city)?;
+    let home = home_of(city, VMS[0])?;
     timeline.reached(format!("scpd is killed on {home}, and started after {} s", WITHOUT_SCPD.as_secs()));
     city.end_scpd(home, Signal::KILL)?;
     pause(WITHOUT_SCPD);
     city.start_scpd(home)?;
-    city.wait_for_node(other(home), home, "up")?;
+    city.wait_for_node(other_than(home), home, "up")?;
     // An order to start one of them elsewhere would be carried out by now.
     pause(super::WATCH_AFTER);
     Ok(began)
-}
-
-/// The server of the first VM.
-fn home(city: &City) -> Result<&'static str> {
-    let vm = city.ask("n1", &["vm", "show", VMS[0]])?;
-    SERVERS.into_iter().find(|server| *server == node_of(&vm)).context("the VM is on no server")
-}
-
-fn other(server: &str) -> &'static str {
-    if server == SERVERS[0] { SERVERS[1] } else { SERVERS[0] }
 }
 
 /// In place of systemd, of which the demo's servers have none: notes what is asked for where it is seen from outside.
@@ -105,28 +95,24 @@ pub(super) fn replace_systemctl(city: &City) -> Result<()> {
 
 /// The server of the first VM, as an operator restarts it.
 fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) -> Result<()> {
-    let home = home(city)?;
+    let home = home_of(city, VMS[0])?;
     replace_systemctl(city)?;
     let words = ["scpctl", "node", "restart", home, "--yes"];
     let words = [&words[..], if leaves_vms { &["--leave-vms"] } else { &[] }].concat();
     timeline.reached(words.join(" "));
-    let mut restart = city.command(other(home), &words)?.spawn().context("scpctl cannot be started")?;
+    let mut restart = city.command(other_than(home), &words)?.spawn().context("scpctl cannot be started")?;
     let ordered = city.servers.get(home)?.disks().join("var/lib/scp/ordered-reboot");
-    wait_until(SOON, || ordered.exists().then_some(())).context("systemd is not asked for a restart")?;
+    wait_for(SOON, || ordered.exists()).context("systemd is not asked for a restart")?;
     fs::remove_file(&ordered).context("the order cannot be removed")?;
     city.power_off(home)?;
     pause(WITHOUT_SCPD);
     city.start(home)?;
     let ended = restart.wait().context("scpctl cannot be waited for")?;
-    if !ended.success() {
-        bail!("scpctl node restart ended with {ended}");
-    }
-    let running = city.ask_until(other(home), &["vm", "show", VMS[0]], |vm| vm["phase"] == "running");
+    ensure!(ended.success(), "scpctl node restart ended with {ended}");
+    let running = city.ask_until(other_than(home), &["vm", "show", VMS[0]], |vm| vm["phase"] == "running");
     let on = node_of(&running.with_context(|| format!("{} does not run again", VMS[0]))?);
-    if (on == home) != leaves_vms {
-        bail!("{} runs on {on} after the restart of {home}", VMS[0]);
-    }
-    if city.ask(other(home), &["node", "show", home])?["phase"] != "up" {
+    ensure!((on == home) == leaves_vms, "{} runs on {on} after the restart of {home}", VMS[0]);
+    if city.ask(other_than(home), &["node", "show", home])?["phase"] != "up" {
         bail!("{home} takes no VMs after its restart");
     }
     // The server has kept its replicas. Until they have resynced, the VMs cannot survive the loss of another server.
@@ -143,12 +129,11 @@ fn restart_server(city: &mut City, timeline: &mut Timeline, leaves_vms: bool) ->
 fn lose_power(
     city: &mut City,
     timeline: &mut Timeline,
-    measures: &mut Measures,
     watches: &BTreeMap<&str, ProcessWatch>,
 ) -> Result<()> {
-    let home = home(city)?;
+    let home = home_of(city, VMS[0])?;
     city.end_scpd(home, Signal::KILL)?;
-    city.wait_for_node(other(home), home, "down")?;
+    city.wait_for_node(other_than(home), home, "down")?;
     timeline.reached(format!("scpd is killed on {home}; the city knows, and leaves the VMs there"));
     pause(WITHOUT_SCPD);
     let here: Vec<_> = watches.iter().filter(|(_, watch)| watch.seen().last_on(home)).collect();
@@ -164,7 +149,7 @@ fn lose_power(
         timeline.reached_at(at, format!("{name}'s process is on {server}"));
         last = last.max(at);
     }
-    measures.grace_death_s = Some(seconds(last - killed));
+    timeline.measure("grace_death_s", seconds(last - killed));
     pause(super::WATCH_AFTER);
     Ok(())
 }

@@ -3,11 +3,7 @@
 use anyhow::{Result, ensure};
 use scp_servers::{City, Options};
 
-use super::{
-    database,
-    timeline::{Measures, Timeline},
-    volume,
-};
+use super::{database, timeline::Timeline, volume};
 use crate::{
     cargo, guest,
     packages::{self, Step},
@@ -57,15 +53,15 @@ pub fn check(names: &[String]) -> Result<()> {
         progress!("=== {figure} with {bug}");
         let mut city = guest::city(&binaries, &Options::default())?;
         city.seed_bug(bug)?;
-        let mut measures = Measures::default();
-        if let Err(error) = measure(&mut city, figure, &mut measures) {
+        let mut timeline = Timeline::begin();
+        if let Err(error) = measure(&mut city, figure, &mut timeline) {
             progress!("the demo stops here: {error:#}");
         }
         city.servers.end()?;
-        match measures.missed(figure) {
+        match timeline.figures.missed(figure) {
             Some(value) => println!("{figure:<22} {value:>8}  with {bug}"),
             None => {
-                progress!("all that was measured: {measures:?}");
+                progress!("all that was measured: {}", timeline.figures.values);
                 unchanged.push(figure);
             }
         }
@@ -75,18 +71,17 @@ pub fn check(names: &[String]) -> Result<()> {
 }
 
 /// The part of the demo in which the figure is measured.
-fn measure(city: &mut City, figure: &str, measures: &mut Measures) -> Result<()> {
-    let timeline = &mut Timeline::begin();
+fn measure(city: &mut City, figure: &str, timeline: &mut Timeline) -> Result<()> {
     if figure.starts_with("app_") {
-        return super::app::alone(city, timeline, measures);
+        return super::app::alone(city, timeline);
     }
-    super::found(city, timeline, measures)?;
+    super::found(city, timeline)?;
     super::supply(city, timeline)?;
-    let (engine, measures) = match figure.split('_').next() {
-        Some("pg") => ("postgres", &mut measures.postgres),
-        Some("mysql") => ("mysql", &mut measures.mysql),
-        _ => return volume::lose_servers(city, timeline, measures),
+    let engine = match figure.split('_').next() {
+        Some("pg") => "postgres",
+        Some("mysql") => "mysql",
+        _ => return volume::lose_servers(city, timeline),
     };
     database::create_guests(city)?;
-    database::lose_primary(city, timeline, engine, measures).map(drop)
+    database::lose_primary(city, timeline, engine).map(drop)
 }

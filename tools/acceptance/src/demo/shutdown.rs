@@ -11,12 +11,7 @@ use anyhow::{Context, Result, ensure};
 use scp_servers::{City, SOON, Signal, wait_until};
 
 use super::{
-    SERVERS,
-    app::Shop,
-    found, node_of,
-    restart::replace_systemctl,
-    supply,
-    timeline::{Measures, Timeline},
+    SERVERS, app::Shop, common::home_of, found, restart::replace_systemctl, supply, timeline::Timeline,
 };
 
 /// A guest that ignores its power button, and shuts down only through its agent.
@@ -26,23 +21,23 @@ printf '#!/bin/sh\nexec poweroff\n' > /sbin/shutdown && chmod +x /sbin/shutdown
 qemu-ga -d -p /dev/vport*p1 -t /run -f /run/qemu-ga.pid && echo agent-only > /dev/console
 ";
 
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    found(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    found(city, timeline)?;
     replace_systemctl(city)?;
     supply(city, timeline)?;
     city.write("agent.sh", AGENT_ONLY)?;
     let create = "vm create web --image guest --flavor tiny --restart never --user-data agent.sh --wait";
     city.scpctl("n1", &create.split(' ').collect::<Vec<_>>())?;
-    let shop = Shop::open(city, timeline, &mut Measures::default())?;
+    let shop = Shop::open(city, timeline)?;
     let has_agent = || city.scpctl("n1", &["vm", "log", "web"]).ok()?.contains("agent-only").then_some(());
     wait_until(SOON, has_agent).context("the guest's agent does not start")?;
-    let before = home(city)?;
+    let before = home_of(city, "web")?;
     for _ in 0..2 {
         timeline.reached("scpctl shutdown --yes");
         city.scpctl("n2", &["shutdown", "--yes"])?;
         power_off(city, &SERVERS)?;
         come_back(city, timeline, &shop)?;
-        ensure!(home(city)? == before, "the VM has moved from {before}");
+        ensure!(home_of(city, "web")? == before, "the VM has moved from {before}");
     }
     timeline.reached("n2 and n3 shut down by themselves");
     for server in &SERVERS[1..] {
@@ -60,10 +55,6 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
     await_order(city, "n1")?;
     city.power_off("n1")?;
     come_back(city, timeline, &shop)
-}
-
-fn home(city: &City) -> Result<String> {
-    Ok(node_of(&city.ask("n1", &["vm", "show", "web"])?))
 }
 
 fn await_order(city: &mut City, server: &str) -> Result<()> {
@@ -98,7 +89,7 @@ fn come_back(city: &mut City, timeline: &mut Timeline, shop: &Shop) -> Result<()
     let since = timeline.reached("all servers are off; power returns");
     SERVERS.iter().try_for_each(|server| city.power_on(server))?;
     shop.works_after(since)?;
-    wait_until(SOON, || city.scpctl("n1", &["vm", "stats", "web"]).ok()).context("the VM does not return")?;
+    city.scpctl_soon("n1", &["vm", "stats", "web"]).context("the VM does not return")?;
     timeline.reached("the VM runs, and the shop has every acknowledged order and upload");
     Ok(())
 }

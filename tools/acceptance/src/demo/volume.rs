@@ -9,17 +9,17 @@
 
 use std::{fs, time::Duration};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use scp_servers::{
     City, Part, SOON, Signal, pause,
     records::{AREA, RECORDER, RecordWatch, read_copy},
-    wait_until,
+    wait_for, wait_until,
 };
-use serde_json::Value;
 
 use super::{
-    SERVERS, node_of,
-    timeline::{Measures, Timeline, seconds},
+    common::{create_guest, is_current, items, server_of, ssh, ssh_within, two_replicas},
+    node_of,
+    timeline::{Timeline, seconds},
     watch::ProcessWatch,
 };
 
@@ -38,69 +38,54 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn create(city: &City, script: &str) -> Result<Self> {
         city.write("recorder.sh", script)?;
-        let create = ["vm", "create", "ledger", "--image", "guest", "--flavor", "tiny", "--keypair", "me"];
-        let vm = city.ask("n1", &[&create[..], &["--user-data", "recorder.sh", "--wait"]].concat())?;
+        let vm = create_guest(city, "ledger", &["--user-data", "recorder.sh"])?;
         let id = vm["id"].as_str().context("vm create returned no id")?.to_owned();
-        Ok(Self { home: server(&node_of(&vm))?, records: RecordWatch::start(&city.servers, &id)?, id })
+        Ok(Self { home: server_of(&vm["node"])?, records: RecordWatch::start(&city.servers, &id)?, id })
     }
 }
 
-pub fn play(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    lose_servers(city, timeline, measures)?;
+pub fn play(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    lose_servers(city, timeline)?;
     second_disk(city, timeline, "n1")?;
     // It would keep a processor busy for the rest of the demo.
     city.scpctl("n1", &["vm", "stop", "ledger", "--wait"]).map(drop)
 }
 
 /// All that is measured.
-pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+pub(super) fn lose_servers(city: &mut City, timeline: &mut Timeline) -> Result<()> {
     let Ledger { id, home, records } = Ledger::create(city, RECORDER)?;
     timeline.reached(format!("VM ledger runs on {home}, and writes numbered records to its disk"));
     records.wait_for(RECORDS[0])?;
-    let copy = lose_a_copy(city, timeline, measures, &records, home);
-    measures.volume_acked_records = Some(records.count() as u64);
+    let copy = lose_a_copy(city, timeline, &records, home);
+    timeline.measure("volume_acked_records", records.count());
     let copy = copy?;
     records.wait_for(RECORDS[1])?;
     timeline.reached(format!("the guest is at record {} with both replicas", records.count()));
-    lose_the_server(city, timeline, measures, &id, home, copy)?;
+    lose_the_server(city, timeline, &id, home, copy)?;
     records.wait_for(RECORDS[2])?;
     wake(city, timeline, home)?;
-    audit(city, timeline, measures, &records, copy)
-}
-
-fn server(name: &str) -> Result<&'static str> {
-    SERVERS.into_iter().find(|server| *server == name).with_context(|| format!("{name} is no server"))
-}
-
-/// Servers with a current copy.
-fn current(city: &City, witness: &str) -> Option<Vec<String>> {
-    let volume = city.ask(witness, &["volume", "show", "ledger"]).ok()?;
-    let copies =
-        volume["replicas"].as_array()?.iter().filter(|copy| copy["in_sync"] == true && copy["up"] == true);
-    copies.map(|copy: &Value| Some(copy["node"]["name"].as_str()?.to_owned())).collect()
+    audit(city, timeline, &records, copy)
 }
 
 /// The server of the copy that is not beside the VM dies, and comes back.
 fn lose_a_copy(
     city: &mut City,
     timeline: &mut Timeline,
-    measures: &mut Measures,
     records: &RecordWatch,
     home: &'static str,
 ) -> Result<&'static str> {
-    let both = wait_until(SOON, || current(city, home).filter(|copies| copies.len() == 2));
-    let both = both.context("the disk is not on two servers")?;
-    let copy = server(both.iter().find(|name| *name != home).context("no copy is on another server")?)?;
+    let volume = two_replicas(city, home, "ledger")?;
+    let copy = items(&volume["replicas"]).find(|it| is_current(it) && it["node"]["name"] != home);
+    let copy = server_of(&copy.context("no copy is on another server")?["node"])?;
     let killed_at =
         timeline.reached(format!("kill -9 for everything on {copy}, which has the other replica"));
     city.power_off(copy)?;
     records.wait_for(100)?;
     let gap = records.acknowledged().longest_pause(killed_at).context("no record was written")?;
-    measures.replica_pause_s = Some(seconds(gap));
+    timeline.measure("replica_pause_s", seconds(gap));
     timeline.reached(format!("the guest continues after {:.2} s, with one replica", gap.as_secs_f64()));
     city.start(copy)?;
-    let level = wait_until(SOON, || current(city, home).filter(|copies| copies.len() == 2));
-    level.context("the copy is not resynced")?;
+    two_replicas(city, home, "ledger").context("the copy is not resynced")?;
     timeline.reached(format!("{copy} is back, and its replica has resynced"));
     Ok(copy)
 }
@@ -108,10 +93,7 @@ fn lose_a_copy(
 /// A disk comes, grows, is kept as a snapshot, goes, and is what it was, while the guest writes its records.
 fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     let volume = |arguments: &[&str]| city.ask(home, &[&["volume"][..], arguments, &["--wait"]].concat());
-    let guest = |command: &str| {
-        let said = || city.scpctl(home, &["vm", "ssh", "-i", "me.key", "root@ledger", command]).ok();
-        wait_until(SOON, said).with_context(|| format!("the guest does not do this: {command}"))
-    };
+    let guest = |command: &str| ssh_within(SOON, city, "ledger", command);
     volume(&["create", "extra", "--size", "32MiB", "--vm", "ledger"])?;
     guest("echo kept > /dev/vdc && sync")?;
     volume(&["resize", "extra", "64MiB"])?;
@@ -126,9 +108,10 @@ fn second_disk(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     volume(&["revert", "extra", "friday"])?;
     volume(&["attach", "extra", "ledger"])?;
     let found = guest("head -n 1 /dev/vdc; cat /sys/block/vdc/size")?;
-    if found.split_whitespace().collect::<Vec<_>>() != ["kept", "131072"] {
-        bail!("the second disk is not what it was in its snapshot, with 64 MiB: {found:?}");
-    }
+    ensure!(
+        found.split_whitespace().collect::<Vec<_>>() == ["kept", "131072"],
+        "the second disk is not what it was in its snapshot, with 64 MiB: {found:?}"
+    );
     volume(&["detach", "extra"])?;
     timeline.reached("a second disk came, grew, and is what it was in its snapshot; the guest kept running");
     backups(city, timeline, home)
@@ -145,8 +128,7 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
     city.scpctl(home, &["volume", "delete", "extra", "--purge"])?;
     ask(&["backup", "restore", "extra", "--as", "extra-again"])?;
     ask(&["volume", "attach", "extra-again", "ledger"])?;
-    let read = ["vm", "ssh", "-i", "me.key", "root@ledger", "head -n 1 /dev/vdc"];
-    let found = wait_until(SOON, || city.scpctl(home, &read).ok().filter(|said| said.trim() == "kept"));
+    let found = wait_for(SOON, || ssh(city, "ledger", "head -n 1 /dev/vdc").is_ok_and(|it| it == "kept"));
     found.context("the second disk did not come back from its backup")?;
     ask(&["volume", "detach", "extra-again"])?;
     timeline.reached("the second disk was backed up, deleted, and is back from its backup");
@@ -157,23 +139,20 @@ fn backups(city: &City, timeline: &mut Timeline, home: &str) -> Result<()> {
 fn lose_the_server(
     city: &mut City,
     timeline: &mut Timeline,
-    measures: &mut Measures,
     id: &str,
     home: &'static str,
     witness: &'static str,
 ) -> Result<()> {
     let processes = ProcessWatch::start(id, city.servers.names());
-    wait_until(SOON, || (processes.seen().first.len() == 1).then_some(()))
-        .context("the VM is not seen to run")?;
+    wait_for(SOON, || processes.seen().first.len() == 1).context("the VM is not seen to run")?;
     let stopped_at = timeline.reached(format!("{home}, the VM's server, is frozen with everything on it"));
     city.servers.get(home)?.set_frozen(true)?;
-    let elsewhere = wait_until(SOON, || {
-        processes.seen().first.values().find(|(at, server)| *at > stopped_at && server != home).cloned()
-    });
+    let elsewhere = wait_until(SOON, || processes.seen().elsewhere(stopped_at, home));
     let (restarted, server) = elsewhere.context("the VM is not started elsewhere")?;
     timeline.reached_at(restarted, format!("the VM's process is on {server}, and has opened its disk"));
     let took = seconds(restarted - stopped_at);
-    measures.vm_restarted_s = Some(measures.vm_restarted_s.unwrap_or(0.0).max(took));
+    let earlier = timeline.figures.values["vm_restarted_s"].as_f64().unwrap_or(0.0);
+    timeline.measure("vm_restarted_s", earlier.max(took));
     processes.end();
     let vm = city.ask(witness, &["vm", "show", "ledger"])?;
     if node_of(&vm) == home {
@@ -201,13 +180,7 @@ fn wake(city: &mut City, timeline: &mut Timeline, home: &'static str) -> Result<
 }
 
 /// What is on the disk, and what the guests were told.
-fn audit(
-    city: &mut City,
-    timeline: &mut Timeline,
-    measures: &mut Measures,
-    records: &RecordWatch,
-    witness: &str,
-) -> Result<()> {
+fn audit(city: &mut City, timeline: &mut Timeline, records: &RecordWatch, witness: &str) -> Result<()> {
     let acknowledged = records.acknowledged();
     // Not through the guest, which would answer from its own memory.
     let volume = city.ask(witness, &["volume", "show", "ledger"])?;
@@ -215,9 +188,9 @@ fn audit(
     let server = city.servers.get(witness)?;
     let disk = wait_until(SOON, || read_copy(server, id, AREA).ok()).context("the copy cannot be read")?;
     let (damage, count) = (acknowledged.compare(&disk), acknowledged.records.len());
-    measures.volume_acked_records = Some(count as u64);
-    measures.volume_lost_records = Some(damage.lost);
-    measures.old_epoch_writes = Some(damage.late);
+    timeline.measure("volume_acked_records", count);
+    timeline.measure("volume_lost_records", damage.lost);
+    timeline.measure("old_epoch_writes", damage.late);
     timeline.reached(format!(
         "the disk is compared with {count} records that were acknowledged to {} runs of the guest",
         acknowledged.runs.len()
@@ -226,8 +199,8 @@ fn audit(
 }
 
 /// The city, and nothing but this part of the demo.
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    super::found(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    super::found(city, timeline)?;
     super::supply(city, timeline)?;
-    play(city, timeline, measures)
+    play(city, timeline)
 }

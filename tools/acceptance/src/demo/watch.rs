@@ -3,18 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-    thread::JoinHandle,
+    process::{Command, Stdio},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result};
 use scp_servers::{VmProcess, now, pause, vm_processes};
 use serde_json::Value;
+
+use crate::background::{KillOnDrop, Loops, lock};
 
 /// How often the process table is read: a tenth of what starting a VM takes, so no double run hides
 /// between two looks.
@@ -62,74 +60,46 @@ impl Sightings {
 
 /// Looks at every QEMU with one UUID, in all namespaces, until it is told to stop.
 #[derive(Debug)]
-pub struct ProcessWatch {
-    seen: Arc<Mutex<Sightings>>,
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<()>>,
-}
+pub struct ProcessWatch(Loops<Mutex<Sightings>>);
 
 impl ProcessWatch {
     /// `names`: the servers by their namespace.
     pub fn start(uuid: &str, names: BTreeMap<u64, String>) -> Self {
-        let (seen, stop) = (Arc::new(Mutex::new(Sightings::default())), Arc::new(AtomicBool::new(false)));
-        let (uuid, sightings, told) = (uuid.to_string(), Arc::clone(&seen), Arc::clone(&stop));
-        let thread = std::thread::spawn(move || {
-            let mut were_double = false;
-            while !told.load(Ordering::Relaxed) {
-                // A look that fails is no look: the next one follows at once.
-                let Ok(processes) = vm_processes() else { continue };
-                let mut ours: Vec<_> = processes.into_iter().filter(|process| process.uuid == uuid).collect();
-                // A live migration has two processes, of which only one may run the guest. The second pass drops a source
-                // that was read just before the handover.
-                if ours.len() > 1 && ours.iter().any(VmProcess::is_incoming) {
-                    ours.retain(VmProcess::runs_guest);
-                    ours.retain(VmProcess::runs_guest);
-                }
-                let alive = ours
-                    .iter()
-                    .map(|it| (it.pid, names.get(&it.namespace).cloned().unwrap_or_default()))
-                    .collect();
-                lock(&sightings).add(now(), &alive, &mut were_double);
-                pause(LOOK_EVERY);
+        let (uuid, mut were_double) = (uuid.to_string(), false);
+        Self(Loops::default().repeat(move |sightings: &Mutex<Sightings>| {
+            // A look that fails is no look: the next one follows at once.
+            let Ok(processes) = vm_processes() else { return };
+            let mut ours: Vec<_> = processes.into_iter().filter(|process| process.uuid == uuid).collect();
+            // A live migration has two processes, of which only one may run the guest. The second pass drops a source
+            // that was read just before the handover.
+            if ours.len() > 1 && ours.iter().any(VmProcess::is_incoming) {
+                ours.retain(VmProcess::runs_guest);
+                ours.retain(VmProcess::runs_guest);
             }
-        });
-        Self { seen, stop, thread: Some(thread) }
+            let alive = ours
+                .iter()
+                .map(|it| (it.pid, names.get(&it.namespace).cloned().unwrap_or_default()))
+                .collect();
+            lock(sightings).add(now(), &alive, &mut were_double);
+            pause(LOOK_EVERY);
+        }))
     }
 
     /// What was seen so far.
     pub fn seen(&self) -> Sightings {
-        lock(&self.seen).clone()
+        lock(&self.0.shared).clone()
     }
 
     /// Ends it.
-    pub fn end(mut self) -> Sightings {
-        self.halt();
-        self.seen()
+    pub fn end(self) -> Sightings {
+        lock(&self.0.end()).clone()
     }
-
-    fn halt(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            thread.join().expect("the watcher does not panic");
-        }
-    }
-}
-
-impl Drop for ProcessWatch {
-    fn drop(&mut self) {
-        self.halt();
-    }
-}
-
-/// Nothing panics while it holds one of these locks, so what is inside is whole.
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
 /// Follows the city's events through one node; each gets the time at which it arrived here.
 #[derive(Debug)]
 pub struct EventWatch {
-    child: Child,
+    _child: KillOnDrop,
     seen: Arc<Mutex<Vec<(Instant, Value)>>>,
 }
 
@@ -148,7 +118,7 @@ impl EventWatch {
                 }
             }
         });
-        Ok(Self { child, seen })
+        Ok(Self { _child: KillOnDrop(child), seen })
     }
 
     /// How many arrived so far.
@@ -170,14 +140,6 @@ impl EventWatch {
         let events = lock(&self.seen);
         let later = events.iter().filter(|(at, _)| *at >= since);
         later.filter_map(|(_, event)| event["kind"].as_str().map(String::from)).collect()
-    }
-}
-
-impl Drop for EventWatch {
-    fn drop(&mut self) {
-        // Ours, by its handle; gone already is as good.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

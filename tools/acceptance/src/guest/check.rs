@@ -20,12 +20,7 @@ const USER_DATA: &str = "#!/bin/sh\necho user data ran\n";
 pub fn check() -> Result<()> {
     packages::install(&[Step::Guest, Step::Servers])?;
     let image = guest::image()?;
-    let dir = guest::cache_dir()?.join(format!("checking-{}", std::process::id()));
-    fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
-    let checked = boot(&image, &dir);
-    let removed = fs::remove_dir_all(&dir);
-    checked?;
-    removed.context("the directory of the check cannot be removed")
+    guest::in_scratch_dir("checking", |dir| boot(&image, dir))
 }
 
 fn boot(image: &Path, dir: &Path) -> Result<()> {

@@ -74,12 +74,9 @@ fn cached(name: &str, build: fn(&Path) -> Result<PathBuf>) -> Result<PathBuf> {
     }
     packages::install(&[Step::Guest])?;
     progress!("building the guest image from Debian packages (once)");
-    let work = dir.join(format!("building-{}", std::process::id()));
-    let built =
-        build(&work).and_then(|qcow2| fs::rename(qcow2, &path).context("the image cannot be put in place"));
-    let removed = fs::remove_dir_all(&work);
-    built?;
-    removed.context("the directory that the image was built in cannot be removed")?;
+    in_scratch_dir("building", |work| {
+        fs::rename(build(work)?, &path).context("the image cannot be put in place")
+    })?;
     Ok(path)
 }
 
@@ -97,4 +94,11 @@ pub fn city(binaries: &Binaries, options: &Options) -> Result<City> {
     let (image, city) = (image()?, City::build(binaries, options)?);
     fs::copy(image, city.share().join("guest.qcow2")).context("the guest image cannot be copied")?;
     Ok(city)
+}
+
+/// Runs `work` in a new directory of the cache, and removes that directory whatever the outcome.
+pub fn in_scratch_dir(name: &str, work: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let dir = cache_dir()?.join(format!("{name}-{}", std::process::id()));
+    fs::create_dir_all(&dir).with_context(|| format!("{} cannot be made", dir.display()))?;
+    work(&dir).and(fs::remove_dir_all(&dir).with_context(|| format!("{} cannot be removed", dir.display())))
 }

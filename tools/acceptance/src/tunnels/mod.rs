@@ -38,11 +38,7 @@ const LIMIT_S: &str = "3600";
 
 pub fn check() -> Result<()> {
     packages::install(&[Step::Debian, Step::Guest, Step::Servers])?;
-    let dir = guest::cache_dir()?.join(format!("tunnels-{}", std::process::id()));
-    let done = run_guest(&dir);
-    let removed = fs::remove_dir_all(&dir);
-    done?;
-    removed.context("the guest's directory cannot be removed")
+    guest::in_scratch_dir("tunnels", run_guest)
 }
 
 /// The test program of that name in `SCP_BINARIES`, or else a newly built one.

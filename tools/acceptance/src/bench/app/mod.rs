@@ -28,6 +28,7 @@ use crate::{
     demo::{
         self,
         app::{Browser, third_party, wordpress},
+        common::create_public_network,
     },
     guest,
     packages::{self, Step},
@@ -123,7 +124,7 @@ pub fn measure() -> Result<Vec<Value>> {
 /// Pushes the applications, and serves all of their files with plain Apache too. Returns the way to that.
 fn deploy(city: &City, client: &Outsider, selection: &Selection) -> Result<Browser> {
     let (dir, package) = (city.share().join("plain"), city.share().join("files"));
-    city.scpctl("n1", &["external-network", "create", "public", "--range", demo::FLOATING])?;
+    create_public_network(city)?;
     write_pages(&package)?;
     fs::write(package.join("index.php"), "<?php require 'files.php';")?;
     io::copy(

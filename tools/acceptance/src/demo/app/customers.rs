@@ -6,10 +6,9 @@ use std::{
     path::PathBuf,
     process::Stdio,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
     },
-    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
@@ -17,6 +16,10 @@ use anyhow::{Context, Result, ensure};
 use scp_servers::{City, Outsider, now, pause};
 
 use super::text;
+use crate::{
+    background::{Loops, lock},
+    demo::common::longest_gap,
+};
 
 const ORDERING: usize = 2;
 const PACE: Duration = Duration::from_millis(100);
@@ -55,21 +58,9 @@ impl Browser {
     /// The bodies of the answers, which all have to be a success.
     pub fn curl(&self, timeout_s: u64, options: &[&str], paths: &[String]) -> Result<String> {
         let (host, mut curl) = (&self.host, self.client.command("curl"));
-        curl.current_dir(&self.dir).args([
-            "--silent",
-            "--show-error",
-            "--fail",
-            "--noproxy",
-            "*",
-            "--cacert",
-            "ca.pem",
-        ]);
-        curl.args([
-            "--max-time",
-            &timeout_s.to_string(),
-            "--resolve",
-            &format!("{host}:443:{}", self.address),
-        ]);
+        curl.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", "ca.pem"]);
+        curl.current_dir(&self.dir).args(["--max-time", &timeout_s.to_string()]);
+        curl.args(["--resolve", &format!("{host}:443:{}", self.address)]);
         curl.args(options).args(paths.iter().map(|path| format!("https://{host}{path}")));
         let done = curl.stdin(Stdio::null()).output().context("curl cannot be started")?;
         ensure!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr).trim());
@@ -113,11 +104,7 @@ pub struct Ledger {
 impl Ledger {
     /// The longest time without an acknowledged order, or without an acknowledged upload, from one moment to another.
     pub fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
-        let gap = |acknowledged: &[(Instant, u64)]| {
-            let within = acknowledged.iter().map(|(at, _)| *at).filter(|at| (from..to).contains(at));
-            let times: Vec<Instant> = std::iter::once(from).chain(within).chain([to]).collect();
-            times.windows(2).map(|pair| pair[1].saturating_duration_since(pair[0])).max().unwrap_or_default()
-        };
+        let gap = |acknowledged: &[(Instant, u64)]| longest_gap(acknowledged.iter().map(|it| it.0), from, to);
         gap(&self.orders).max(gap(&self.uploads))
     }
 
@@ -148,12 +135,11 @@ struct Shared {
     ledger: Mutex<Ledger>,
     next: AtomicU64,
     patience_s: AtomicU64,
-    is_over: AtomicBool,
 }
 
 impl Shared {
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.ledger)
     }
 
     fn post(&self, options: &[&str], expected: &str) -> bool {
@@ -190,56 +176,33 @@ impl Shared {
 }
 
 #[derive(Debug)]
-pub struct Customers {
-    shared: Arc<Shared>,
-    threads: Vec<JoinHandle<()>>,
-}
+pub struct Customers(Loops<Shared>);
 
 impl Customers {
     pub fn start(browser: Browser) -> Self {
-        let (ledger, next, is_over) = (Mutex::default(), AtomicU64::new(1), AtomicBool::new(false));
         let shared =
-            Arc::new(Shared { browser, ledger, next, patience_s: AtomicU64::new(PATIENCE_S), is_over });
-        let spawn = |act: fn(&Shared, u64)| {
-            let shared = shared.clone();
-            std::thread::spawn(move || {
-                while !shared.is_over.load(Ordering::Relaxed) {
-                    act(&shared, shared.next.fetch_add(1, Ordering::Relaxed));
-                }
-            })
-        };
-        let threads = (0..ORDERING).map(|_| spawn(Shared::order)).chain([spawn(Shared::upload)]).collect();
-        Self { shared, threads }
+            Shared { browser, ledger: Mutex::default(), next: 1.into(), patience_s: PATIENCE_S.into() };
+        let next = |shared: &Shared| shared.next.fetch_add(1, Ordering::Relaxed);
+        let uploading = Loops::new(shared).repeat(move |it| it.upload(next(it)));
+        Self((0..ORDERING).fold(uploading, |all, _| all.repeat(move |it| it.order(next(it)))))
     }
 
     pub fn ledger(&self) -> Ledger {
-        self.shared.ledger().clone()
+        self.0.shared.ledger().clone()
     }
 
     pub fn orders(&self) -> usize {
-        self.shared.ledger().orders.len()
+        self.0.shared.ledger().orders.len()
     }
 
     /// Returns when the requests with the former patience have ended.
     pub fn expect_outage(&self) {
-        self.shared.patience_s.store(PATIENCE_IN_OUTAGE_S, Ordering::Relaxed);
+        self.0.shared.patience_s.store(PATIENCE_IN_OUTAGE_S, Ordering::Relaxed);
         pause(Duration::from_secs(PATIENCE_IN_OUTAGE_S));
     }
 
-    pub fn end(mut self) -> Ledger {
-        self.halt();
-        self.ledger()
-    }
-
-    fn halt(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
-        self.threads.drain(..).for_each(|thread| thread.join().expect("a customer does not panic"));
-    }
-}
-
-impl Drop for Customers {
-    fn drop(&mut self) {
-        self.halt();
+    pub fn end(self) -> Ledger {
+        self.0.end().ledger().clone()
     }
 }
 

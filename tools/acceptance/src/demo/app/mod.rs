@@ -13,14 +13,14 @@ pub mod wordpress;
 use std::{fs, process::Command, time::Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use scp_servers::{City, SOON, now, pause, wait_until};
+use scp_servers::{City, SOON, now, pause};
 use serde_json::Value;
 
 use self::customers::Customers;
 use super::{
     SERVERS,
-    network::FLOATING,
-    timeline::{Measures, Timeline, seconds},
+    common::{create_public_network, other_than, server_of},
+    timeline::{Timeline, seconds},
 };
 use crate::cargo;
 
@@ -41,15 +41,15 @@ pub struct Shop {
     orders_before: usize,
 }
 
-pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-    super::found(city, timeline, measures)?;
-    let mut shop = Shop::open_with(city, timeline, measures, &["--instances", "2"])?;
-    shop.deploy(city, timeline, measures)?;
+pub fn alone(city: &mut City, timeline: &mut Timeline) -> Result<()> {
+    super::found(city, timeline)?;
+    let mut shop = Shop::open_with(city, timeline, &["--instances", "2"])?;
+    shop.deploy(city, timeline)?;
     let server = shop.gather(city, timeline, |_| Ok(()))?;
     shop.prepare_for_loss()?;
     let killed_at = timeline.reached(format!("kill -9 for everything on {server}"));
     city.power_off(server)?;
-    shop.close(city, timeline, measures, server, killed_at)?;
+    shop.close(city, timeline, server, killed_at)?;
     city.start(server)?;
     let is_back = || (city.ask(server, &["status"]).ok()?["nodes_up"] == 3).then_some(());
     until(is_back).with_context(|| format!("{server} does not come back"))?;
@@ -58,12 +58,7 @@ pub fn alone(city: &mut City, timeline: &mut Timeline, measures: &mut Measures) 
 }
 
 fn until<T>(mut found: impl FnMut() -> Option<T>) -> Option<T> {
-    wait_until(SOON, || {
-        found().or_else(|| {
-            pause(ASK_EVERY);
-            None
-        })
-    })
+    scp_servers::retry(SOON, ASK_EVERY, || found().ok_or(())).ok()
 }
 
 fn text(value: &Value) -> String {
@@ -119,17 +114,12 @@ pub fn pack(city: &City, name: &str, change: impl Fn(String) -> String) -> Resul
 
 impl Shop {
     /// Pushes it as the README does, with a new database.
-    pub fn open(city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<Self> {
-        Self::open_with(city, timeline, measures, &[])
+    pub fn open(city: &City, timeline: &mut Timeline) -> Result<Self> {
+        Self::open_with(city, timeline, &[])
     }
 
-    fn open_with(
-        city: &City,
-        timeline: &mut Timeline,
-        measures: &mut Measures,
-        flags: &[&str],
-    ) -> Result<Self> {
-        city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+    fn open_with(city: &City, timeline: &mut Timeline, flags: &[&str]) -> Result<Self> {
+        create_public_network(city)?;
         pack(city, "shop", |page| page)?;
         pack(city, "shop-2", |page| page.replace("VERSION = 1", "VERSION = 2"))?;
         let words =
@@ -145,7 +135,7 @@ impl Shop {
         ensure!(page.contains("Pastéis de Águeda"), "the shop lacks the products of its dump: {page}");
         let at = timeline
             .reached(format!("the shop answers at {}, from its imported database", text(&app["url"])));
-        measures.app.push_s = Some(seconds(at - begun));
+        timeline.measure("app_push_s", seconds(at - begun));
         Ok(Self { customers: Customers::start(browser.clone()), browser, orders_before: 0 })
     }
 
@@ -163,16 +153,16 @@ impl Shop {
     }
 
     /// A second release, a broken one, and a rollback, while customers go on.
-    fn deploy(&self, city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
-        let deployed = self.push_releases(city, timeline, measures);
+    fn deploy(&self, city: &City, timeline: &mut Timeline) -> Result<()> {
+        let deployed = self.push_releases(city, timeline);
         let failures = self.customers.ledger().failures;
-        measures.app.deploy_failed_requests = Some(failures.len() as u64);
+        timeline.measure("app_deploy_failed_requests", failures.len());
         let first = failures.first().map_or_else(String::new, |why| format!(", the first with: {why}"));
         timeline.reached(format!("{} requests failed during those deployments{first}", failures.len()));
         deployed
     }
 
-    fn push_releases(&self, city: &City, timeline: &mut Timeline, measures: &mut Measures) -> Result<()> {
+    fn push_releases(&self, city: &City, timeline: &mut Timeline) -> Result<()> {
         city.scpctl("n2", &["app", "push", "shop-2.zip", "--name", "shop", "--wait"])?;
         self.shows(2)?;
         timeline.reached("the second release serves");
@@ -188,8 +178,8 @@ impl Shop {
             .reached("a broken release is refused with PHP's own message; the second one keeps serving");
         city.scpctl("n1", &["app", "rollback", "shop"])?;
         self.shows(1)?;
-        measures.app.rollback_s =
-            Some(seconds(timeline.reached("scpctl app rollback: the first release serves") - begun));
+        let at = timeline.reached("scpctl app rollback: the first release serves");
+        timeline.measure("app_rollback_s", seconds(at - begun));
         Ok(())
     }
 
@@ -201,9 +191,7 @@ impl Shop {
         timeline: &mut Timeline,
         meanwhile: impl FnOnce(&mut Timeline) -> Result<()>,
     ) -> Result<&'static str> {
-        let primary = text(&city.ask("n1", &["db", "show", "shop"])?["primary"]["name"]);
-        let server =
-            SERVERS.into_iter().find(|server| *server == primary).context("the database has no primary")?;
+        let server = server_of(&city.ask("n1", &["db", "show", "shop"])?["primary"])?;
         let others: Vec<&str> = SERVERS.into_iter().filter(|other| *other != server).collect();
         others
             .iter()
@@ -253,16 +241,8 @@ impl Shop {
     }
 
     /// Waits for the shop to recover from the loss of a server, and compares it with what customers were told.
-    pub fn close(
-        self,
-        city: &City,
-        timeline: &mut Timeline,
-        measures: &mut Measures,
-        lost: &str,
-        killed_at: Instant,
-    ) -> Result<()> {
-        let witness =
-            SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+    pub fn close(self, city: &City, timeline: &mut Timeline, lost: &str, killed_at: Instant) -> Result<()> {
+        let witness = other_than(lost);
         let has_recovered = || {
             let ledger = self.customers.ledger();
             let has_uploads = ledger.uploads.iter().filter(|(at, _)| *at > killed_at).count() > 10;
@@ -271,8 +251,8 @@ impl Shop {
         let (recovered, end) = (until(has_recovered), now());
         let ledger = self.customers.end();
         let outage = ledger.longest_gap(killed_at, end);
-        measures.app.outage_s = Some(seconds(outage));
-        measures.app.acked_orders = Some(ledger.orders.len() as u64);
+        timeline.measure("app_outage_s", seconds(outage));
+        timeline.measure("app_acked_orders", ledger.orders.len());
         recovered.with_context(|| {
             let since = |all: &[(Instant, u64)]| all.iter().filter(|(at, _)| *at > killed_at).count();
             let (orders, uploads, last) = (since(&ledger.orders), since(&ledger.uploads), ledger.failures.last());
@@ -282,8 +262,8 @@ impl Shop {
         timeline.reached_at(killed_at + outage, "the shop takes orders and uploads again");
         let on = until(|| servers_of(city, witness, "shop")).context("the lost instance is not replaced")?;
         timeline.reached(format!("the shop runs on {}", on.join(" and ")));
-        measures.app.lost_orders = Some(ledger.lost_orders(&self.browser)?);
-        measures.app.lost_uploads = Some(ledger.lost_uploads(&self.browser)?);
+        timeline.measure("app_lost_orders", ledger.lost_orders(&self.browser)?);
+        timeline.measure("app_lost_uploads", ledger.lost_uploads(&self.browser)?);
         let (orders, uploads) = (ledger.orders.len(), ledger.uploads.len());
         timeline
             .reached(format!("the shop is compared with {orders} acknowledged orders and {uploads} uploads"));

@@ -6,8 +6,8 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use scp_servers::City;
 
-use super::{Browser, SERVERS, servers_of, text, until};
-use crate::{cargo, packages, progress};
+use super::{Browser, servers_of, text, until};
+use crate::{cargo, demo::common::other_than, packages, progress};
 
 /// Fetches and pushes an application, and logs in. The directory NAME of the servers' share then has `cookies` and `ca.pem`.
 pub fn install(city: &City, name: &str) -> Result<()> {
@@ -41,7 +41,7 @@ pub fn check(name: &str) -> Result<()> {
     let instances =
         until(|| servers_of(&city, "n1", name)).with_context(|| format!("{name} does not run"))?;
     let lost = instances.iter().find(|server| **server == holder).unwrap_or(&instances[0]).clone();
-    let witness = SERVERS.into_iter().find(|server| *server != lost).context("there is no other server")?;
+    let witness = other_than(&lost);
     let survives = || (city.ask(witness, &["status"]).ok()?["survives"].as_u64() >= Some(1)).then_some(());
     until(survives).context("the city would not survive the loss of a server")?;
     progress!("kill -9 for everything on {lost}");

@@ -3,16 +3,16 @@
 //! Each server has its own operating system, which apt really upgrades. A client beside the servers requests three applications,
 //! two of which write to a database. What people type is in `steps.sh`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    process::Command,
-};
+use std::{collections::BTreeSet, fs, process::Command};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use scp_servers::{City, Outsider, Signal, mirror};
 
-use super::{SERVERS, timeline::Timeline};
+use super::{
+    SERVERS,
+    figures::{Figures, Goal, Goals, ZERO},
+    timeline::Timeline,
+};
 use crate::{
     args, cargo,
     debian::system,
@@ -22,12 +22,14 @@ use crate::{
 
 const DATABASES: [&str; 2] = ["pg", "my"];
 const APPLICATIONS: [&str; 3] = ["pg", "my", "python"];
-const ZERO: [&str; 4] =
-    ["os_upgrade_lost_writes", "runtime_versions_changed", "vm_restarts", "db_upgrade_lost_rows"];
-/// A figure above its target is marked, and does not fail the demo: the machine may be busy.
-const TARGETS: [(&str, u64); 2] = [("os_upgrade_outage_s", 10), ("db_upgrade_outage_s", 60)];
-
-type Figures = BTreeMap<&'static str, u64>;
+const GOALS: Goals = &[
+    ("os_upgrade_lost_writes", ZERO),
+    ("runtime_versions_changed", ZERO),
+    ("vm_restarts", ZERO),
+    ("db_upgrade_lost_rows", ZERO),
+    ("os_upgrade_outage_s", Goal::Target(10.0)),
+    ("db_upgrade_outage_s", Goal::Target(60.0)),
+];
 
 struct Demo<'a> {
     city: &'a mut City,
@@ -42,22 +44,9 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     city.servers.servers.iter().try_for_each(|server| server.set_system(&debian))?;
     mirror::start(&city.servers)?;
     let client = city.servers.outsider("client", "10.77.0.200")?;
-    let mut demo = Demo { city, client, timeline: Timeline::begin(), figures: Figures::new() };
+    let mut demo = Demo { city, client, timeline: Timeline::begin(), figures: Figures::new(GOALS) };
     let played = demo.found().and_then(|()| demo.upgrade_servers()).and_then(|()| demo.upgrade_databases());
-    let figures = demo.figures;
-    for (name, value) in &figures {
-        let missed = TARGETS.iter().find(|(it, target)| it == name && value > target);
-        let mark = missed.map(|(_, target)| format!("  above the target of {target}")).unwrap_or_default();
-        eprintln!("  {name:<28} {value}{mark}");
-    }
-    played?;
-    if options.json {
-        println!("{:#}", serde_json::json!(figures));
-    }
-    match &ZERO.into_iter().filter(|name| figures.get(name) != Some(&0)).collect::<Vec<_>>()[..] {
-        [] => Ok(()),
-        broken => bail!("a promise is broken: {}", broken.join(", ")),
-    }
+    demo.figures.report(played, options)
 }
 
 /// Runs a function of `steps.sh` with that bash, and returns its output.
@@ -137,12 +126,10 @@ impl Demo<'_> {
         let after = run_step(self.client_bash(), &["versions"])?;
         progress!("the services run {}", after.lines().collect::<Vec<_>>().join(", "));
         let changed = before.lines().filter(|line| !after.lines().any(|it| it == *line)).count() as u64;
-        self.figures.extend([
-            ("os_upgrade_outage_s", outage_s),
-            ("os_upgrade_lost_writes", lost),
-            ("runtime_versions_changed", changed),
-            ("vm_restarts", self.step("n1", &["vm_restarts"])?.trim().parse()?),
-        ]);
+        self.figures.set("os_upgrade_outage_s", outage_s);
+        self.figures.set("os_upgrade_lost_writes", lost);
+        self.figures.set("runtime_versions_changed", changed);
+        self.figures.set("vm_restarts", self.step("n1", &["vm_restarts"])?.trim().parse::<u64>()?);
         Ok(())
     }
 
@@ -167,7 +154,8 @@ impl Demo<'_> {
             (outage_s, lost) = (outage_s.max(figures[0]), lost + figures[1]);
             self.timeline.reached(format!("{name} is upgraded"));
         }
-        self.figures.extend([("db_upgrade_outage_s", outage_s), ("db_upgrade_lost_rows", lost)]);
+        self.figures.set("db_upgrade_outage_s", outage_s);
+        self.figures.set("db_upgrade_lost_rows", lost);
         Ok(())
     }
 }

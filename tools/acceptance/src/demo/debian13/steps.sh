@@ -1,23 +1,11 @@
 # What the people of the Debian 13 demo type. `steps.sh STEP` runs in a directory that all machines see, and fails at the first
 # command that fails.
 
-set -Eeuo pipefail
-shopt -s inherit_errexit
-trap 'echo "steps.sh:$LINENO: $BASH_COMMAND" >&2' ERR
+PATIENCE_S=300
+. "$(dirname "$0")/../prelude.sh"
 
 HERE=$(dirname "$0")
-REPOSITORY=$HERE/../../../../..
 
-# eventually COMMAND…: repeats it for five minutes at most, and prints its last output.
-eventually() {
-    local end=$((SECONDS + 300)) output
-    until output=$("$@" 2>"errors.$$"); do
-        ((SECONDS < end)) || { cat "errors.$$" >&2 && return 1; }
-        sleep 1
-    done
-    echo "$output"
-}
-json() { scpctl "$@" --output json; }
 is_ready() { json status | jq -e '.survives >= 1'; }
 is_whole() { json db show "$1" | jq -e '.ready and ([.members[] | select(.confirmed and .phase == "following")] | length == 2)'; }
 is_settled() { is_ready && is_whole pg && is_whole my; }

@@ -11,11 +11,15 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use scp_servers::{City, now, pause};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::{Hardship, RECOVERY_TIMEOUT, items, last_event, retry, services::VM};
+use super::{Hardship, RECOVERY_TIMEOUT, last_event, retry, services::VM};
 use crate::{
-    demo::{SERVERS, timeline::seconds},
+    demo::{
+        SERVERS,
+        common::{items, ssh},
+        timeline::seconds,
+    },
     progress,
 };
 
@@ -76,8 +80,7 @@ fn create_volume(city: &City, data_mib: u64) -> Result<&'static str> {
         "set -e; test -b /dev/vdc; head -c {BLOCK_BYTES} /dev/urandom >/run/block; for n in $(seq {blocks}); do \
          dd if=/run/block of=/dev/vdc bs={BLOCK_BYTES} seek=$((n - 1)) oflag=direct conv=fsync 2>/dev/null; done"
     );
-    let ssh = ["vm", "ssh", "-i", "me.key", &format!("root@{VM}"), &fill];
-    retry(Duration::from_secs(30), || city.scpctl("n1", &ssh))?;
+    retry(Duration::from_secs(30), || ssh(city, VM, &fill))?;
     progress!("volume {VOLUME} has {data_mib} MiB of data");
     let replicas = retry(RECOVERY_TIMEOUT, || replicas_in_sync(city, 2))?;
     let is_free = |server: &&str| items(&replicas).all(|replica| replica["node"]["name"] != *server);
@@ -115,10 +118,10 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
         drop(load);
         server.set_link_rate(None)?;
         let mbit_per_s = (bytes as f64 * 8e-6 / elapsed.as_secs_f64()).round();
-        demo.figures["busy_link_mbit_per_s"] = json!(mbit_per_s);
+        demo.figures.set("busy_link_mbit_per_s", mbit_per_s);
         progress!("the load has ended; {target} received {} MiB meanwhile", bytes >> 20);
         resync.join().expect("scpctl does not panic")?;
-        demo.figures["busy_snapshot_s"] = json!(seconds(snapshot.join().expect("scpctl does not panic")?));
+        demo.figures.set("busy_snapshot_s", seconds(snapshot.join().expect("scpctl does not panic")?));
         retry(FINISH_TIMEOUT, || replicas_in_sync(city, 3))?;
         ensure!(running == PROCESSES, "only {running} busy processes ran to the end");
         // The clients alone cause about 1 Mbit/s.

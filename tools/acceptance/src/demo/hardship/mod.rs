@@ -34,6 +34,8 @@ use self::{
 };
 use super::{
     SERVERS,
+    common::items,
+    figures::Figures,
     timeline::{Timeline, seconds},
 };
 use crate::{
@@ -87,7 +89,7 @@ struct Hardship<'a> {
     city: &'a mut City,
     monitor: &'a Monitor,
     selection: &'a Selection,
-    figures: Value,
+    figures: Figures,
     /// Missed goals, and scenes that could not finish.
     failures: Vec<String>,
     lost: BTreeSet<(Client, u64)>,
@@ -103,21 +105,14 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
         .and_then(|()| Services::create(city))
         .inspect_err(|_| diagnose(city, "setup", 0))?;
     let monitor = Monitor::new(city.reopen()?, services);
-    let (figures, failures, lost) = (json!({ "shortened_by": list }), Vec::new(), BTreeSet::new());
+    let (figures, failures, lost) = (Figures::new(&[]), Vec::new(), BTreeSet::new());
     let mut demo = Hardship { city, monitor: &monitor, selection: &selection, figures, failures, lost };
     std::thread::scope(|scope| {
         let _running = monitor.start(scope);
         demo.run()
     })?;
-    for (name, value) in demo.figures.as_object().into_iter().flatten() {
-        eprintln!("  {name:<28} {value}");
-    }
-    demo.figures["failures"] = json!(demo.failures);
-    if options.json {
-        println!("{:#}", demo.figures);
-    }
-    ensure!(demo.failures.is_empty(), "a promise is broken: {}", demo.failures.join("; "));
-    Ok(())
+    demo.figures.set("shortened_by", list);
+    demo.figures.report_failures(&demo.failures, options)
 }
 
 impl Hardship<'_> {
@@ -129,11 +124,11 @@ impl Hardship<'_> {
         }
         let history = self.monitor.history();
         for client in Client::ALL {
-            self.figures["acknowledged_writes"][client.name()] =
+            self.figures.values["acknowledged_writes"][client.name()] =
                 json!(history.writes.acknowledged(client).count());
         }
-        self.figures["status_polls"] = json!(history.samples.len());
-        self.figures["status_early"] = json!(history.count(Verdict::Early, started));
+        self.figures.set("status_polls", history.samples.len());
+        self.figures.set("status_early", history.count(Verdict::Early, started));
         self.goal("status_lies", history.count(Verdict::Lie, started), 0);
         Ok(())
     }
@@ -148,13 +143,13 @@ impl Hardship<'_> {
             .extend(steps.into_iter().filter_map(Result::err).map(|error| format!("{name}: {error:#}")));
         let history = self.monitor.history();
         for client in Client::ALL {
-            self.figures["longest_outage_s"][name][client.name()] =
+            self.figures.values["longest_outage_s"][name][client.name()] =
                 json!(seconds(history.writes.longest_gap(client, started, now())));
         }
         let (lies, description) = (history.count(Verdict::Lie, started), history.describe(started));
         drop(history);
         description.lines().filter(|line| line.contains("Early for ")).for_each(|line| progress!("{line}"));
-        progress!("longest outages in seconds: {}", self.figures["longest_outage_s"][name]);
+        progress!("longest outages in seconds: {}", self.figures.values["longest_outage_s"][name]);
         if lies > 0 || self.failures.len() > failures {
             progress!("scene {name} FAILED, with {lies} lies: {}", self.failures[failures..].join("; "));
             eprintln!("--- first lines and clients, from the start of the scene\n{description}");
@@ -168,7 +163,7 @@ impl Hardship<'_> {
         if value > most {
             self.failures.push(format!("{name} is {value}, above {most}"));
         }
-        self.figures[name] = value.into();
+        self.figures.values[name] = value.into();
     }
 
     /// Commits a change to the city's state.
@@ -205,7 +200,7 @@ impl Hardship<'_> {
 
     /// Reads back all writes that were acknowledged so far. `lost_writes` is null if a service cannot be read.
     fn audit(&mut self) -> Result<()> {
-        self.figures["lost_writes"] = Value::Null;
+        self.figures.values["lost_writes"] = Value::Null;
         for client in Client::ALL {
             let written: BTreeSet<u64> =
                 self.monitor.history().writes.acknowledged(client).map(|write| write.number).collect();
@@ -214,7 +209,7 @@ impl Hardship<'_> {
             let stored = stored.with_context(|| format!("{} cannot be read back", client.name()))?;
             self.lost.extend(written.difference(&stored).map(|number| (client, *number)));
         }
-        self.figures["lost_writes"] = json!(self.lost.len());
+        self.figures.set("lost_writes", self.lost.len());
         ensure!(self.lost.is_empty(), "acknowledged writes are lost: {:?}", self.lost);
         Ok(())
     }
@@ -272,12 +267,4 @@ pub(super) fn diagnose(city: &City, scene: &str, first_event: u64) {
         progress!("the diagnosis is incomplete: {error:#}");
     }
     progress!("the servers' logs are in {}", logs.display());
-}
-
-pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn text(value: &Value) -> Result<&str> {
-    value.as_str().with_context(|| format!("expected a string in the output of scpctl, but found {value}"))
 }

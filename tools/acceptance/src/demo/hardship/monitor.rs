@@ -1,7 +1,7 @@
 //! Background threads: the clients that write, a poll of `scpctl status` each second, and a scan for the VM's processes.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     thread::Scope,
     time::Duration,
 };
@@ -13,9 +13,12 @@ use super::{
     services::{Client, Services},
     status,
 };
-use crate::demo::{
-    SERVERS,
-    clients::{Pace, Running, Threads, Write},
+use crate::{
+    background::lock,
+    demo::{
+        SERVERS,
+        clients::{Pace, Running, Threads, Write},
+    },
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +41,7 @@ impl Monitor {
     }
 
     pub fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.history)
     }
 
     pub fn start<'a>(&'a self, scope: &'a Scope<'a, '_>) -> Running<'a> {

@@ -8,11 +8,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use scp_servers::{Server, Signal, now, pause, vm_processes, wait_until};
-use serde_json::json;
 
-use super::{Hardship, RECOVERY_TIMEOUT, items, retry, services::Client, status};
+use super::{Hardship, RECOVERY_TIMEOUT, retry, services::Client, status};
 use crate::{
-    demo::{SERVERS, WATCH_AFTER, timeline::seconds},
+    demo::{
+        SERVERS, WATCH_AFTER,
+        common::{items, other_than},
+        timeline::seconds,
+    },
     progress,
 };
 
@@ -69,12 +72,12 @@ pub(super) fn slow_disks(demo: &mut Hardship) -> Result<()> {
         kill_leader(demo).map(|took| elections.push(took))
     });
     demo.city.on_all(|server| server.set_sync_delay(Duration::ZERO))?;
-    demo.figures["slow_disk_each_election_s"] = json!(elections);
+    demo.figures.set("slow_disk_each_election_s", elections.clone());
     outcome?;
     demo.goal("slow_disk_election_s", elections.into_iter().fold(0.0, f64::max), ELECTION_S_MAX);
     syncs.sort();
     let median = syncs[syncs.len() / 2];
-    demo.figures["slow_disk_median_sync_s"] = json!(seconds(median));
+    demo.figures.set("slow_disk_median_sync_s", seconds(median));
     ensure!(median >= SYNC_DELAY, "the disks were not slow: {syncs:?}");
     Ok(())
 }
@@ -82,7 +85,7 @@ pub(super) fn slow_disks(demo: &mut Hardship) -> Result<()> {
 /// Kills the leader's `scpd`, and returns the seconds until another server has committed a write.
 fn kill_leader(demo: &mut Hardship) -> Result<f64> {
     let (leader, term) = demo.leader()?;
-    let survivor = SERVERS.into_iter().find(|server| *server != leader).expect("there are three servers");
+    let survivor = other_than(leader);
     let killed = now();
     demo.city.end_scpd(leader, Signal::KILL)?;
     let written = retry(Duration::from_secs(60), || demo.write_to_api(survivor));
@@ -176,9 +179,9 @@ pub(super) fn power_cut(demo: &mut Hardship) -> Result<()> {
     cut.and(demo.city.start_all())?;
     let dropped = demo.city.on_all(|server| has_lost_canary(server))?;
     let dropped = dropped.into_iter().filter(|is_dropped| *is_dropped).count();
-    demo.figures["power_cut_canaries_lost"] = json!(dropped);
+    demo.figures.set("power_cut_canaries_lost", dropped);
     ensure!(dropped == SERVERS.len(), "only {dropped} servers have lost their unsynced file");
     demo.wait_for_services(on)?;
-    demo.figures["power_cut_recovery_s"] = json!(seconds(on.elapsed()));
+    demo.figures.set("power_cut_recovery_s", seconds(on.elapsed()));
     Ok(())
 }

@@ -10,14 +10,13 @@ use std::{
 use anyhow::{Result, ensure};
 use scp_servers::City;
 
-use super::text;
 use crate::{
     demo::{
         app::{
             Browser, third_party,
             wordpress::{self, WordPress},
         },
-        network::FLOATING,
+        common::{create_guest, create_public_network, string},
     },
     progress,
 };
@@ -71,14 +70,9 @@ pub struct Services {
 impl Services {
     /// Creates all services with their default settings.
     pub fn create(city: &City) -> Result<Self> {
-        city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+        create_public_network(city)?;
         city.write("ledger.sh", include_str!("guest.sh"))?;
-        let create =
-            ["vm", "create", VM, "--image", "guest", "--flavor", "tiny", "--keypair", "me", "--public"];
-        let vm = city.ask(
-            "n1",
-            &[&create[..], &["--allow", "tcp:7", "--user-data", "ledger.sh", "--wait"]].concat(),
-        )?;
+        let vm = create_guest(city, VM, &["--public", "--allow", "tcp:7", "--user-data", "ledger.sh"])?;
         let database =
             city.ask("n1", &["db", "create", DATABASE, "--engine", "postgres", "--members", "3", "--wait"])?;
         let public = city.ask("n1", &["db", "public", DATABASE])?;
@@ -87,10 +81,10 @@ impl Services {
         let browser = Browser::of_app(city, &city.servers.outsider("citizen", CLIENT)?, APP)?;
         let services = Self {
             wordpress: WordPress::new(browser)?,
-            database_address: text(&public["public"]["address"])?.into(),
-            database_password: text(&database["password"])?.into(),
-            guest: SocketAddr::new(text(&vm["floating_ip"])?.parse()?, 7),
-            vm_id: text(&vm["id"])?.into(),
+            database_address: string(&public["public"]["address"])?.into(),
+            database_password: string(&database["password"])?.into(),
+            guest: SocketAddr::new(string(&vm["floating_ip"])?.parse()?, 7),
+            vm_id: string(&vm["id"])?.into(),
         };
         services.sql("CREATE TABLE numbers (n bigint)")?;
         Ok(services)

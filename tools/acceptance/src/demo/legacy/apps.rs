@@ -4,19 +4,20 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     process::Command,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use anyhow::{Context, Result, ensure};
 use scp_servers::City;
 
 use crate::{
+    background::lock,
     demo::{
-        FLOATING,
         app::{
             Browser, third_party,
             wordpress::{self, WordPress, intact_uploads, upload},
         },
+        common::create_public_network,
     },
     progress,
 };
@@ -135,7 +136,7 @@ pub struct Apps {
 
 impl Apps {
     pub fn create(city: &City, selected: &[App]) -> Result<Self> {
-        city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+        create_public_network(city)?;
         let client = city.servers.outsider("citizen", CLIENT)?;
         let mut apps = Self { browsers: BTreeMap::new(), wordpress: None, sessions: Mutex::default() };
         for &app in selected {
@@ -166,7 +167,7 @@ impl Apps {
     }
 
     fn sessions(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
-        self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.sessions)
     }
 
     /// Succeeds if the application has acknowledged the request.

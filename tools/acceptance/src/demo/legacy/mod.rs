@@ -18,19 +18,20 @@ mod apps;
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{City, SOON, now, wait_until};
-use serde_json::{Value, json};
+use scp_servers::{City, SOON, now, wait_for};
+use serde_json::json;
 
 use self::apps::{App, Apps, Client, Kind};
 use super::{
     SERVERS,
     app::servers_of,
     clients::{Pace, Running, Threads, Write, Writes},
+    figures::{Figures, Goal, Goals},
     hardship::{
         check_redundancy, diagnose, last_event, retry,
         scenes::{cut_power, has_lost_canary, write_synced},
@@ -39,6 +40,7 @@ use super::{
 };
 use crate::{
     args,
+    background::lock,
     packages::{self, Step},
     progress,
 };
@@ -48,7 +50,15 @@ const OUTAGE: &str = "legacy_outage_s";
 const PRIVATE_FILES: &str = "private_files_served";
 const LOSSES: [(Kind, &str); 3] =
     [(Kind::File, "legacy_lost_files"), (Kind::Row, "legacy_lost_rows"), (Kind::Login, "legacy_lost_logins")];
-const OUTAGE_S_MAX: f64 = 10.0;
+const NONE: Goal = Goal::AtMost(0.0);
+const GOALS: Goals = &[
+    (LOSSES[0].1, NONE),
+    (LOSSES[1].1, NONE),
+    (LOSSES[2].1, NONE),
+    (FAILED_REQUESTS, NONE),
+    (PRIVATE_FILES, NONE),
+    (OUTAGE, Goal::AtMost(10.0)),
+];
 
 const PACE: Pace =
     Pace { interval: Duration::from_millis(700), overlap_after: Duration::from_secs(2), in_flight_max: 3 };
@@ -65,7 +75,7 @@ struct Legacy<'a> {
     city: &'a mut City,
     apps: &'a Apps,
     writes: &'a Mutex<Writes<Client>>,
-    figures: Value,
+    figures: Figures,
     lost: BTreeSet<(Kind, String)>,
     exposed: Option<BTreeSet<String>>,
 }
@@ -78,7 +88,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     let apps = super::found_quietly(city)
         .and_then(|()| Apps::create(city, &selected))
         .inspect_err(|_| diagnose(city, "setup", 0))?;
-    let (writes, threads, figures) = (Mutex::default(), Threads::default(), json!({ "shortened_by": list }));
+    let (writes, threads, figures) = (Mutex::default(), Threads::default(), Figures::new(GOALS));
     let mut demo =
         Legacy { city, apps: &apps, writes: &writes, figures, lost: BTreeSet::new(), exposed: None };
     let outcome = std::thread::scope(|scope| {
@@ -91,20 +101,12 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
         }
         demo.run()
     });
-    let mut figures = demo.figures;
     let mut failures: Vec<String> = outcome.err().map(|error| format!("{error:#}")).into_iter().collect();
-    failures.extend(missed_goals(&mut figures));
+    failures.extend(demo.figures.broken());
     let left_out = App::ALL.into_iter().filter(|app| !selected.contains(app));
     failures.extend(left_out.map(|app| format!("{} was not measured", app.name())));
-    for (name, value) in figures.as_object().into_iter().flatten() {
-        eprintln!("  {name:<28} {value}");
-    }
-    figures["failures"] = json!(failures);
-    if options.json {
-        println!("{figures:#}");
-    }
-    ensure!(failures.is_empty(), "a promise is broken: {}", failures.join("; "));
-    Ok(())
+    demo.figures.set("shortened_by", list);
+    demo.figures.report_failures(&failures, options)
 }
 
 fn select(list: &str) -> Result<Vec<App>> {
@@ -113,23 +115,6 @@ fn select(list: &str) -> Result<Vec<App>> {
         app.with_context(|| format!("SCP_LEGACY has {name:?}; use wordpress, sqlite or image"))
     };
     if list.is_empty() { Ok(App::ALL.to_vec()) } else { list.split(',').map(find).collect() }
-}
-
-/// Also adds each missing figure as null.
-fn missed_goals(figures: &mut Value) -> Vec<String> {
-    let zeros = LOSSES.map(|loss| loss.1).into_iter().chain([FAILED_REQUESTS, PRIVATE_FILES]);
-    let missed = |(name, most): (&str, f64)| match figures[name].as_f64() {
-        Some(value) => (value > most).then(|| format!("{name} is {value}, above {most}")),
-        None => {
-            figures[name] = Value::Null;
-            Some(format!("{name} was not measured"))
-        }
-    };
-    zeros.map(|name| (name, 0.0)).chain([(OUTAGE, OUTAGE_S_MAX)]).filter_map(missed).collect()
-}
-
-fn lock(writes: &Mutex<Writes<Client>>) -> MutexGuard<'_, Writes<Client>> {
-    writes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Legacy<'_> {
@@ -143,18 +128,18 @@ impl Legacy<'_> {
         self.report_errors(started);
         let is_failure =
             |it: &&Write<Client>| it.error.is_some() && it.ended >= started && it.started < ended;
-        self.figures[FAILED_REQUESTS] = json!(lock(self.writes).0.iter().filter(is_failure).count());
+        self.figures.set(FAILED_REQUESTS, lock(self.writes).0.iter().filter(is_failure).count());
         POWER_CUTS.into_iter().try_for_each(|scene| self.run_scene(scene))?;
         for (kind, name) in LOSSES {
             if self.apps.clients().any(|client| client.writes() == Some(kind))
                 || self.lost.iter().any(|it| it.0 == kind)
             {
-                self.figures[name] = json!(self.lost.iter().filter(|it| it.0 == kind).count());
+                self.figures.set(name, self.lost.iter().filter(|it| it.0 == kind).count());
             }
         }
-        self.figures[PRIVATE_FILES] = json!(self.exposed.as_ref().map(BTreeSet::len));
+        self.figures.set(PRIVATE_FILES, self.exposed.as_ref().map(BTreeSet::len));
         for client in self.apps.clients() {
-            self.figures["acknowledged"][client.name()] =
+            self.figures.values["acknowledged"][client.name()] =
                 json!(lock(self.writes).acknowledged(client).count());
         }
         Ok(())
@@ -166,8 +151,8 @@ impl Legacy<'_> {
         let (started, first_event, lost) =
             (now(), last_event(self.city).unwrap_or_default(), self.lost.len());
         let outcome = run(self).and_then(|()| self.settle()).and_then(|()| self.audit());
-        self.figures["longest_outage_s"][name] = self.longest_gaps(started).collect();
-        progress!("longest outages in seconds: {}", self.figures["longest_outage_s"][name]);
+        self.figures.values["longest_outage_s"][name] = self.longest_gaps(started).collect();
+        progress!("longest outages in seconds: {}", self.figures.values["longest_outage_s"][name]);
         let has_failed_requests = self.report_errors(started) && PLANNED.iter().any(|it| it.0 == name);
         if outcome.is_err() || has_failed_requests || self.lost.len() > lost {
             diagnose(self.city, name, first_event);
@@ -294,7 +279,7 @@ impl Legacy<'_> {
                 && it.ended >= since
                 && it.client.writes().is_some_and(|kind| kind != Kind::Row)
         };
-        wait_until(CHECK_TIMEOUT, || lock(self.writes).0[known..].iter().any(is_file).then_some(()));
+        wait_for(CHECK_TIMEOUT, || lock(self.writes).0[known..].iter().any(is_file));
     }
 }
 
@@ -341,8 +326,8 @@ fn cut_server(demo: &mut Legacy) -> Result<()> {
     let off = now();
     progress!("{name} has lost power");
     demo.wait_for_clients(|writes, client| writes.has_written(client, off))?;
-    demo.figures[OUTAGE] = json!(demo.longest_gaps(cut).map(|gap| gap.1).fold(0.0, f64::max));
-    progress!("{OUTAGE}: {}", demo.figures[OUTAGE]);
+    demo.figures.set(OUTAGE, demo.longest_gaps(cut).map(|gap| gap.1).fold(0.0, f64::max));
+    progress!("{OUTAGE}: {}", demo.figures.values[OUTAGE]);
     // The server's own replicas must not be needed.
     demo.audit()?;
     demo.city.start(&name)?;
@@ -359,21 +344,4 @@ fn cut_city(demo: &mut Legacy) -> Result<()> {
     let dropped = demo.city.on_all(|server| has_lost_canary(server))?;
     ensure!(!dropped.contains(&false), "not every server has lost its unsynced file: {dropped:?}");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_figure_that_was_not_measured_misses_its_goal() {
-        let mut figures = json!({
-            "legacy_lost_files": 0, "legacy_lost_rows": 1, "legacy_lost_logins": 0, FAILED_REQUESTS: 0, OUTAGE: 10.0,
-        });
-        assert_eq!(
-            missed_goals(&mut figures),
-            ["legacy_lost_rows is 1, above 0", "private_files_served was not measured"]
-        );
-        assert_eq!(figures.get(PRIVATE_FILES), Some(&Value::Null));
-    }
 }

@@ -4,7 +4,7 @@ use std::{
     io::{self, Read, Write},
     net::{IpAddr, TcpStream, UdpSocket},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -12,6 +12,8 @@ use std::{
 
 use rustix::net::{AddressFamily, SocketType, ipproto};
 use scp_servers::{now, pause};
+
+use crate::background::lock;
 
 const INTERVAL: Duration = Duration::from_millis(10);
 /// A connection that is silent for so long counts as broken.
@@ -36,7 +38,7 @@ impl Probe {
         std::thread::spawn(move || {
             while let Some(shared) = weak.upgrade() {
                 match exchange() {
-                    Ok(true) => shared.answers.lock().unwrap_or_else(PoisonError::into_inner).push(now()),
+                    Ok(true) => lock(&shared.answers).push(now()),
                     Ok(false) => continue,
                     Err(_) => return shared.is_broken.store(true, Ordering::Relaxed),
                 }
@@ -83,17 +85,12 @@ impl Probe {
     }
 
     pub fn has_answer_after(&self, moment: Instant) -> bool {
-        self.0
-            .answers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .last()
-            .is_some_and(|last| *last > moment)
+        lock(&self.0.answers).last().is_some_and(|last| *last > moment)
     }
 
     /// The longest time between two answers, of those that end after the moment.
     pub fn longest_pause_ms(&self, since: Instant) -> u64 {
-        let answers = self.0.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = lock(&self.0.answers);
         let pauses = answers.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);
         u64::try_from(pauses.max().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
     }

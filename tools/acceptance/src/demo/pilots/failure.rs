@@ -8,10 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{City, now, pause, wait_until};
+use scp_servers::{City, now, pause, wait_for, wait_until};
 
 use super::{catalog::Migration, site::Site};
-use crate::demo::{SERVERS, timeline::Timeline};
+use crate::demo::{common::server_of, timeline::Timeline};
 
 /// For each example, before the server is killed and again after.
 const WRITES_EACH_SIDE: usize = 20;
@@ -80,8 +80,7 @@ fn primary(city: &City, site: &Site) -> Result<&'static str> {
     let (noun, field) =
         if site.pilot.migration == Migration::Iaas { ("vm", "node") } else { ("db", "primary") };
     let shown = city.ask("n1", &[noun, "show", site.pilot.name, "--project", site.pilot.project])?;
-    let server = SERVERS.into_iter().find(|server| shown[field]["name"] == *server);
-    server.with_context(|| format!("{} is on no server", site.pilot.name))
+    server_of(&shown[field]).with_context(|| format!("{} is on no server", site.pilot.name))
 }
 
 /// Returns whether the primary is on that server in the end.
@@ -118,7 +117,7 @@ fn await_writes(sites: &[Site], counts: &[AtomicUsize]) -> Result<()> {
         let indexes = (0..sites.len()).filter(|at| counts[*at].load(Ordering::Relaxed) < goals[*at]);
         indexes.map(|at| sites[at].pilot.name).collect::<Vec<_>>()
     };
-    wait_until(RECOVERY_TIMEOUT, || behind().is_empty().then_some(()));
+    wait_for(RECOVERY_TIMEOUT, || behind().is_empty());
     ensure!(behind().is_empty(), "no writes are acknowledged by: {}", behind().join(", "));
     Ok(())
 }

@@ -15,8 +15,7 @@ mod site;
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use scp_servers::{City, Options, Outsider, run};
-use serde_json::json;
+use scp_servers::{City, Outsider, run};
 
 use self::{
     catalog::{Migration, PILOTS, Pilot},
@@ -24,8 +23,9 @@ use self::{
 };
 use super::{
     app::Browser,
-    network::FLOATING,
-    timeline::{Measures, Timeline},
+    common::FLOATING,
+    figures::{Figures, Goal, Goals, ZERO, verdict},
+    timeline::Timeline,
 };
 use crate::{
     args, cargo,
@@ -37,70 +37,34 @@ const VISITOR: &str = "10.77.0.201";
 /// What `examples/README.md` lists; the image and the keypair have their default names.
 const VM_SETTINGS: [(&str, &str); 2] = [("FLAVOR", "pilot"), ("SSH_KEY", "../me.key")];
 
-/// `None`: not measured.
-#[derive(Debug, Default)]
-struct Figures {
-    /// Examples that were deployed, and passed the checks of their pages.
-    deployed: Option<usize>,
-    advice_right: Option<usize>,
-    acked_writes: Option<usize>,
-    lost_writes: Option<usize>,
-    /// Examples that a second city has installed from the first, and that passed the same checks there.
-    shared: Option<usize>,
-}
-
-impl Figures {
-    /// Name, value, and the promised value if there is one.
-    fn rows(&self) -> [(&'static str, Option<usize>, Option<usize>); 5] {
-        [
-            ("pilots_deployed", self.deployed, Some(PILOTS.len())),
-            ("pilots_advice_right", self.advice_right, Some(PILOTS.len())),
-            ("pilots_acked_writes", self.acked_writes, None),
-            ("pilots_lost_writes", self.lost_writes, Some(0)),
-            ("pilots_shared", self.shared, Some(1)),
-        ]
-    }
-
-    fn broken(&self) -> Vec<String> {
-        let broken =
-            self.rows().into_iter().filter(|(_, value, promise)| promise.is_some() && value != promise);
-        broken
-            .map(|(name, value, promise)| format!("{name} is {} instead of {}", json!(value), json!(promise)))
-            .collect()
-    }
-}
-
-/// Three for the city, and one for its partner.
-pub fn servers() -> Options {
-    Options { count: 4, ..Options::default() }
-}
+const GOALS: Goals = &[
+    // Examples that were deployed, and passed the checks of their pages.
+    ("pilots_deployed", Goal::Exactly(PILOTS.len() as u64)),
+    ("pilots_advice_right", Goal::Exactly(PILOTS.len() as u64)),
+    ("pilots_acked_writes", Goal::Any),
+    ("pilots_lost_writes", ZERO),
+    // Examples that a second city has installed from the first, and that passed the same checks there.
+    ("pilots_shared", Goal::Exactly(1)),
+];
 
 /// Runs the demo on servers that are still off, and prints its figures.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     packages::install(&[Step::Browser, Step::Debian, Step::Guest, Step::Pilots, Step::Runtimes])?;
     let image = image::debian()?;
-    let (mut timeline, mut figures) = (Timeline::begin(), Figures::default());
+    let (mut timeline, mut figures) = (Timeline::begin(), Figures::new(GOALS));
     let played = scenes(city, &image, &mut timeline, &mut figures);
-    eprint!("{}", timeline.show(&Measures::default()));
-    for (name, value, _) in figures.rows() {
-        eprintln!("  {name:<26} {}", json!(value));
-    }
-    if options.json {
-        let object = figures.rows().into_iter().map(|(name, value, _)| (name.to_owned(), json!(value)));
-        println!("{:#}", serde_json::Value::Object(object.collect()));
-    }
-    played?;
-    ensure!(figures.broken().is_empty(), "a promise is broken: {}", figures.broken().join("; "));
-    Ok(())
+    eprint!("{}", timeline.show());
+    figures.print(options);
+    played.and_then(|()| verdict(&figures.broken()))
 }
 
 fn scenes(city: &mut City, image: &Path, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
     PILOTS.iter().try_for_each(|pilot| prepare(city, pilot))?;
-    super::found(city, timeline, &mut Measures::default())?;
+    super::found(city, timeline)?;
     let advised = PILOTS
         .iter()
         .filter_map(|pilot| report(pilot, "the advice is right", analyse(city, pilot), timeline));
-    figures.advice_right = Some(advised.count());
+    figures.set("pilots_advice_right", advised.count());
 
     supply(city, image)?;
     timeline.reached("the city has a Debian image, a flavor and a keypair");
@@ -108,18 +72,19 @@ fn scenes(city: &mut City, image: &Path, timeline: &mut Timeline, figures: &mut 
     run(Command::new("rm").arg("-rf").arg(&screenshots))?;
     fs::create_dir_all(&screenshots)?;
     let sites = deploy_all(city, &screenshots, timeline)?;
-    figures.deployed = Some(sites.len());
+    figures.set("pilots_deployed", sites.len());
 
     let market = sites.iter().find(|site| site.pilot.name == "market");
     let shared = market.and_then(|market| {
         let installed = partner::install_market(city, market, &screenshots);
         report(market.pilot, "a second city has installed it from the catalog", installed, timeline)
     });
-    figures.shared = Some(shared.iter().count());
+    figures.set("pilots_shared", shared.iter().count());
 
     ensure!(!sites.is_empty(), "no example is deployed");
     let writes = failure::lose_every_primary(city, &sites, timeline)?;
-    (figures.acked_writes, figures.lost_writes) = (Some(writes.acknowledged), Some(writes.lost));
+    figures.set("pilots_acked_writes", writes.acknowledged);
+    figures.set("pilots_lost_writes", writes.lost);
     Ok(())
 }
 
@@ -181,19 +146,4 @@ fn deploy(city: &City, pilot: &'static Pilot, visitor: &Outsider) -> Result<Site
     let settings = city.ask("n1", &["app", "settings"])?;
     let address = settings["address"].as_str().context("the router has no address")?.to_owned();
     Ok(Site { pilot, browser: Browser { client: visitor.clone(), host, address, dir: city.share() } })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_figure_that_is_missing_or_wrong_breaks_its_promise() {
-        let figures =
-            Figures { deployed: Some(4), advice_right: Some(5), shared: Some(1), ..Figures::default() };
-        assert_eq!(
-            figures.broken(),
-            ["pilots_deployed is 4 instead of 5", "pilots_lost_writes is null instead of 0"]
-        );
-    }
 }

@@ -7,7 +7,7 @@ use scp_servers::{output, pause};
 use serde_json::Value;
 
 use super::catalog::Pilot;
-use crate::demo::app::Browser;
+use crate::demo::{app::Browser, common::items};
 
 /// Emulated guests are slow, most of all at their first request.
 const PATIENCE_S: u64 = 180;
@@ -106,6 +106,6 @@ impl Site {
 fn records(export: &Value) -> Vec<&Value> {
     match export["features"].as_array() {
         Some(features) => features.iter().map(|feature| &feature["properties"]).collect(),
-        None => export.as_array().into_iter().flatten().collect(),
+        None => items(export).collect(),
     }
 }

@@ -12,20 +12,21 @@ mod risks;
 mod scenes;
 mod search;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
-use anyhow::{Result, bail};
-use scp_servers::{City, Options};
-use serde_json::{Value, json};
+use anyhow::Result;
+use scp_servers::City;
+use serde_json::Value;
 
 use self::{
     risks::Risks,
-    search::{Hit, Searcher, items, text},
+    search::{Hit, Searcher, text},
 };
-use super::timeline::Timeline;
+use super::{
+    common::items,
+    figures::{Figures, Goals, ZERO, verdict},
+    timeline::Timeline,
+};
 use crate::{
     args, cargo,
     packages::{self, Step},
@@ -46,19 +47,14 @@ const MANCHESTER: Site = Site { name: "manchester", servers: &["n5"] };
 /// Águeda's server outside the EEA.
 const ABROAD: &str = "n4";
 
-/// Figures that must be measured, and 0.
-const ZERO: [&str; 6] = [
-    "markers_not_found",
-    "where_missed_places",
-    "exit_lost_records",
-    "plain_lost_records",
-    "vault_lost_records",
-    "markers_after_erase",
+const GOALS: Goals = &[
+    ("markers_not_found", ZERO),
+    ("where_missed_places", ZERO),
+    ("exit_lost_records", ZERO),
+    ("plain_lost_records", ZERO),
+    ("vault_lost_records", ZERO),
+    ("markers_after_erase", ZERO),
 ];
-
-pub fn servers() -> Options {
-    Options { count: AGUEDA.servers.len() + MANCHESTER.servers.len(), libvirt: true }
-}
 
 fn source(file: &str) -> PathBuf {
     cargo::root().join("tools/acceptance/src/demo/sovereignty").join(file)
@@ -67,7 +63,7 @@ fn source(file: &str) -> PathBuf {
 struct Demo<'a> {
     city: &'a mut City,
     timeline: Timeline,
-    figures: BTreeMap<&'static str, u64>,
+    figures: Figures,
     risks: Risks,
     searcher: Searcher,
     /// The records that were acknowledged.
@@ -81,7 +77,7 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     let mut demo = Demo {
         city,
         timeline: Timeline::begin(),
-        figures: BTreeMap::new(),
+        figures: Figures::new(GOALS),
         risks: Risks::default(),
         searcher: Searcher::default(),
         written: BTreeSet::new(),
@@ -89,19 +85,10 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     };
     let played = demo.scenes();
     let Demo { mut figures, risks, .. } = demo;
-    figures.insert("risks_passed", risks.passed().count() as u64);
-    figures.iter().for_each(|(name, value)| eprintln!("  {name:<28} {value}"));
-    played?;
-    if options.json {
-        let mut all = json!(figures);
-        all["risks"] = risks.json();
-        println!("{all:#}");
-    }
-    let not_zero = ZERO.into_iter().filter(|name| figures.get(name) != Some(&0)).map(str::to_owned);
-    match &not_zero.chain(risks.not_passed()).collect::<Vec<_>>()[..] {
-        [] => Ok(()),
-        broken => bail!("a promise is broken: {}", broken.join(", ")),
-    }
+    figures.set("risks_passed", risks.passed().count());
+    figures.set("risks", risks.json());
+    figures.report(played, options)?;
+    verdict(&risks.not_passed().collect::<Vec<_>>())
 }
 
 impl Demo<'_> {
@@ -114,18 +101,13 @@ impl Demo<'_> {
         self.step(site, &[step]).map(drop)
     }
 
-    /// Adds to a figure, and returns the amount.
-    fn count(&mut self, figure: &'static str, amount: usize) -> usize {
-        *self.figures.entry(figure).or_default() += amount as u64;
-        amount
-    }
-
     /// Counts the acknowledged records that a step does not print.
     fn count_lost(&mut self, figure: &'static str, site: &Site, step: &str) -> Result<usize> {
         let printed = self.step(site, &[step])?;
         let read: BTreeSet<&str> = printed.lines().collect();
         let lost = self.written.iter().filter(|record| !read.contains(record.as_str())).count();
-        Ok(self.count(figure, lost))
+        self.figures.add(figure, lost);
+        Ok(lost)
     }
 
     /// The entries of `scpctl where`, with those that have ended since a time.
@@ -134,7 +116,7 @@ impl Demo<'_> {
     }
 
     fn search(&mut self) -> Result<Vec<Hit>> {
-        self.count("searches", 1);
+        self.figures.add("searches", 1);
         self.searcher.search(self.city, &[&AGUEDA, &MANCHESTER])
     }
 
@@ -148,7 +130,7 @@ impl Demo<'_> {
         let missed = hits.iter().filter(|hit| !self.is_listed(hit, &home, &partner) && !hit.is_left(erased));
         let missed = missed.inspect(|hit| progress!("scpctl where does not list {hit:?}"));
         let missed: BTreeSet<_> = missed.map(|hit| (&hit.server, hit.place())).collect();
-        self.count("where_missed_places", missed.len());
+        self.figures.add("where_missed_places", missed.len());
         self.timeline.reached(format!(
             "{after}: {} hits, and {} places that scpctl where misses",
             hits.len(),
@@ -184,8 +166,8 @@ impl Demo<'_> {
         };
         let (left, unlisted): (Vec<&Hit>, Vec<&Hit>) = hits.iter().partition(is_left);
         unlisted.iter().for_each(|hit| progress!("no certificate lists {hit:?}"));
-        self.count("markers_after_erase", unlisted.len());
-        self.figures.insert("markers_left_as_certified", left.len() as u64);
+        self.figures.add("markers_after_erase", unlisted.len());
+        self.figures.set("markers_left_as_certified", left.len());
         let places: BTreeSet<&str> = left.iter().map(|hit| hit.place()).collect();
         self.timeline.reached(format!(
             "after the erasure: {} hits that no certificate lists, and {} that one does, in {places:?}",

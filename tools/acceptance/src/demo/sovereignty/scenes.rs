@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{ABROAD, AGUEDA, Demo, MANCHESTER, search::Hit};
 use crate::{
-    demo::{self, storage, timeline::Measures, volume},
+    demo::{self, storage, volume},
     progress,
 };
 
@@ -85,7 +85,7 @@ impl Demo<'_> {
 
     fn plant(&mut self) -> Result<()> {
         self.written = self.step(&AGUEDA, &["plant"])?.lines().map(str::to_owned).collect();
-        self.count("records_written", self.written.len());
+        self.figures.add("records_written", self.written.len());
         self.timeline.reached("ana has planted a marker in every kind of data");
         self.run(&AGUEDA, "back_up")?;
         let hits = self.observe("the volumes are backed up")?;
@@ -95,8 +95,8 @@ impl Demo<'_> {
         let missing = missing
             .inspect(|(marker, place)| progress!("the search finds no marker {marker} in a {place}"))
             .count();
-        self.count("markers_not_found", missing);
-        self.count("markers_before_erase", hits.len());
+        self.figures.add("markers_not_found", missing);
+        self.figures.add("markers_before_erase", hits.len());
         // A volume does not encrypt the image under it.
         let plain = hits
             .iter()
@@ -126,14 +126,14 @@ impl Demo<'_> {
     fn fail_servers(&mut self) -> Result<()> {
         let flipped = storage::flip_bits(self.city, &mut self.timeline);
         self.risks.record("integrity", flipped);
-        let mut measures = Measures::default();
-        volume::lose_servers(self.city, &mut self.timeline, &mut measures)?;
+        volume::lose_servers(self.city, &mut self.timeline)?;
         self.city.scpctl("n1", &["vm", "stop", "ledger", "--wait"])?;
-        self.figures.extend(measures.old_epoch_writes.map(|count| ("old_epoch_writes", count)));
+        let [late, missing] = ["old_epoch_writes", "volume_lost_records"]
+            .map(|name| self.timeline.figures.values[name].as_u64());
+        self.figures.set("old_epoch_writes", late);
         self.run(&AGUEDA, "recovered")?;
         let lost = self.count_lost("failure_lost_records", &AGUEDA, "records")?;
-        let is_intact =
-            (measures.old_epoch_writes, measures.volume_lost_records, lost) == (Some(0), Some(0), 0);
+        let is_intact = (late, missing, lost) == (Some(0), Some(0), 0);
         self.risks.record("integrity", holds(is_intact, "a record is lost, or a fenced guest has written"));
         self.observe("a server was killed, and another one was frozen")?;
         // The city's log is on every server.
@@ -193,7 +193,7 @@ impl Demo<'_> {
         let missing = IN_VAULT.iter().filter(|marker| !in_vault().any(|it| it.marker == **marker));
         let missing =
             missing.inspect(|marker| progress!("the search finds no marker {marker} in the vault")).count();
-        self.count("markers_not_found", missing);
+        self.figures.add("markers_not_found", missing);
         self.risks.record(
             "confidentiality",
             none(in_vault().filter(|it| !it.is_encrypted), "the partner can read it"),

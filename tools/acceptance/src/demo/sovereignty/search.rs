@@ -11,6 +11,7 @@ use scp_servers::City;
 use serde_json::{Value, json};
 
 use super::{Site, source};
+use crate::demo::common::items;
 
 /// The kinds of `scpctl where` that account for a file, by the start of its path. The first match counts, and its first kind is
 /// the name of the place. Nothing accounts for any other file.
@@ -45,10 +46,6 @@ pub struct Hit {
 
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 impl Hit {

@@ -1,12 +1,9 @@
 # What the people of the sovereignty demo type. `steps.sh STEP` runs on a server, in a directory that all servers see, and fails at
 # the first command that fails. ana and rui manage the project health, olga operates the city, and root is its administrator.
 
-set -euo pipefail
-shopt -s inherit_errexit
-trap 'echo "steps.sh:$LINENO: $BASH_COMMAND" >&2' ERR
-set -E
+PATIENCE_S=180
+. "$(dirname "$0")/../prelude.sh"
 
-REPOSITORY=$(dirname "$0")/../../../../..
 CONTROLLER='Câmara Municipal de Águeda'
 RECORDS_EACH=100
 export SCP_PROJECT=health
@@ -15,19 +12,7 @@ export SCP_PROJECT=health
 . "$REPOSITORY/cli/tests/inputs/exit.sh"
 
 mark() { echo "MARK-$1-$(cat suffix)"; }
-by() { SCP_CONFIG=$1.toml scpctl "${@:2}"; }
 ana() { by ana "$@"; }
-json() { scpctl "$@" --output json; }
-
-# eventually COMMAND…: repeats it for three minutes at most, and prints its last output.
-eventually() {
-    local end=$((SECONDS + 180)) output
-    until output=$("$@" 2>"errors.$$"); do
-        ((SECONDS < end)) || { cat "errors.$$" >&2 && return 1; }
-        sleep 1
-    done
-    echo "$output"
-}
 
 # says TEXT COMMAND…: it succeeds, and prints the text. refused TEXT COMMAND…: it fails, and prints the text.
 says() { local all && all=$("${@:2}" 2>&1) && grep -qE -- "$1" <<<"$all" || { echo "${*:2}: expected '$1' in: $all" >&2 && return 1; }; }

@@ -4,16 +4,22 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpStream},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     sync::mpsc,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
-use scp_servers::{City, Outsider, SOON, now, run, wait_until};
+use scp_servers::{City, Outsider, SOON, now, run, wait_for, wait_until};
 
-use super::{Figures, SERVERS, Timeline, text, two_replicas};
-use crate::demo::{network::FLOATING, timeline::seconds};
+use crate::{
+    background::KillOnDrop,
+    demo::{
+        common::{create_public_network, other_than, string, two_replicas},
+        figures::Figures,
+        timeline::{Timeline, seconds},
+    },
+};
 
 const VOLUME: &str = "ledger";
 const INITIATOR: &str = "10.77.0.202";
@@ -42,7 +48,7 @@ impl Target {
 
 /// One session for all records. It sends no flush, so only the target makes a record durable.
 struct Writer {
-    child: Child,
+    child: KillOnDrop,
     /// The last line of each write.
     outcomes: mpsc::Receiver<String>,
 }
@@ -61,11 +67,11 @@ impl Writer {
         let (sender, outcomes) = mpsc::sync_channel(1);
         let mut last_lines = lines.filter(|line| line.contains("ops/sec") || line.contains("failed"));
         std::thread::spawn(move || last_lines.try_for_each(|line| sender.send(line)));
-        Ok(Self { child, outcomes })
+        Ok(Self { child: KillOnDrop(child), outcomes })
     }
 
     fn send(&mut self, record: usize) -> Result<()> {
-        let input = self.child.stdin.as_mut().expect("its input is a pipe");
+        let input = self.child.0.stdin.as_mut().expect("its input is a pipe");
         writeln!(input, "write -P {} {} {RECORD_BYTES}", pattern(record), record * RECORD_BYTES)
             .context("qemu-io has ended")
     }
@@ -82,12 +88,6 @@ impl Writer {
     }
 }
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        let _ = self.child.kill().and_then(|()| self.child.wait());
-    }
-}
-
 /// Never 0, which an unwritten record has.
 fn pattern(record: usize) -> u8 {
     (record % 255) as u8 + 1
@@ -95,7 +95,7 @@ fn pattern(record: usize) -> u8 {
 
 pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Result<()> {
     let target = export(city, figures)?;
-    let home = text(&city.ask("n1", &["iscsi-export", "show", VOLUME])?["served_by"]["name"])?.to_owned();
+    let home = string(&city.ask("n1", &["iscsi-export", "show", VOLUME])?["served_by"]["name"])?.to_owned();
     timeline.reached(format!("{home} exports volume {VOLUME} at {}", target.url));
     let (mut writer, mut pause) = (Writer::start(&target)?, Duration::ZERO);
     for record in 0..2 * RECORDS_EACH_SIDE {
@@ -107,10 +107,10 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
         }
         writer.await_acknowledgement(record)?;
         pause = pause.max(now() - sent_at);
-        figures.insert("iscsi_acked_records", (record + 1).into());
+        figures.set("iscsi_acked_records", record + 1);
     }
     drop(writer);
-    figures.insert("iscsi_pause_s", seconds(pause).into());
+    figures.set("iscsi_pause_s", seconds(pause));
 
     let copy = city.share().join("ledger.raw");
     run(target.command("qemu-img").args(["convert", "-f", "raw", "-O", "raw", &target.url]).arg(&copy))?;
@@ -120,41 +120,39 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
             == Some(&[pattern(record); RECORD_BYTES][..])
     };
     let lost = (0..2 * RECORDS_EACH_SIDE).filter(|record| !has(*record)).count();
-    figures.insert("iscsi_lost_records", lost.into());
-    let witness = SERVERS.into_iter().find(|server| *server != home).context("there is no other server")?;
+    figures.set("iscsi_lost_records", lost);
+    let witness = other_than(&home);
     let heir = city.ask(witness, &["iscsi-export", "show", VOLUME])?["served_by"]["name"].clone();
     timeline.reached(format!(
         "{} serves the same address after {:.1} s; {lost} records are lost",
-        text(&heir)?,
+        string(&heir)?,
         pause.as_secs_f64()
     ));
     city.start(&home)
 }
 
 fn export(city: &City, figures: &mut Figures) -> Result<Target> {
-    city.scpctl("n1", &["external-network", "create", "public", "--range", FLOATING])?;
+    create_public_network(city)?;
     city.scpctl("n1", &["volume", "create", VOLUME, "--size", "16MiB", "--wait"])?;
     let export =
         city.ask("n1", &["volume", "export-iscsi", VOLUME, "--allow", &format!("{INITIATOR}/32")])?;
     let chap = wait_until(SOON, || city.ask("n1", &["iscsi-export", "credentials", VOLUME]).ok());
     let chap = chap.context("the export has no credentials")?;
-    let portal: SocketAddr = text(&export["portal"])?.parse()?;
+    let portal: SocketAddr = string(&export["portal"])?.parse()?;
     let target = Target {
         machine: city.servers.outsider("host", INITIATOR)?,
-        url: format!("iscsi://{portal}/{}/{}", text(&export["target"])?, export["lun"]),
-        user: text(&chap["user"])?.to_owned(),
-        password: text(&chap["password"])?.to_owned(),
+        url: format!("iscsi://{portal}/{}/{}", string(&export["target"])?, export["lun"]),
+        user: string(&chap["user"])?.to_owned(),
+        password: string(&chap["password"])?.to_owned(),
     };
     let logs_in = |mut command: Command| {
         command.args(["20", "qemu-img", "info", &target.url]).output().is_ok_and(|it| it.status.success())
     };
-    wait_until(SOON, || logs_in(target.command("timeout")).then_some(()))
-        .context("the initiator cannot log in")?;
+    wait_for(SOON, || logs_in(target.command("timeout"))).context("the initiator cannot log in")?;
     two_replicas(city, "n1", VOLUME)?;
     let neighbour = city.servers.outsider("guest", NEIGHBOUR)?;
     let from_elsewhere = neighbour.inside(|| TcpStream::connect_timeout(&portal, CONNECT_TIMEOUT).is_ok())?;
     let without_password = logs_in(target.machine.command("timeout"));
-    figures
-        .insert("iscsi_unauthorized_logins", (u8::from(from_elsewhere) + u8::from(without_password)).into());
+    figures.set("iscsi_unauthorized_logins", u8::from(from_elsewhere) + u8::from(without_password));
     Ok(target)
 }

@@ -5,9 +5,15 @@ use std::{path::Path, process::Command};
 use anyhow::{Context, Result, bail, ensure};
 use scp_servers::{City, SOON, now, wait_until};
 
-use super::{ENCRYPTED, Figures, SERVERS, Timeline, UNENCRYPTED, device_of, in_guest, text, two_replicas};
+use super::{ENCRYPTED, UNENCRYPTED, device_of, in_guest};
 use crate::{
-    demo::{database::Shop, timeline::seconds},
+    demo::{
+        SERVERS,
+        common::{string, two_replicas},
+        database::Shop,
+        figures::Figures,
+        timeline::{Timeline, seconds},
+    },
     progress,
 };
 
@@ -38,11 +44,11 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     for server in SERVERS {
         files.extend(files_with(city.servers.get(server)?.disks(), &marker)?);
     }
-    let control_id = text(&control["id"])?;
+    let control_id = string(&control["id"])?;
     let (in_control, hits): (Vec<_>, Vec<_>) = files.iter().partition(|file| file.contains(control_id));
     hits.iter().for_each(|file| progress!("the marker is readable in {file}"));
-    figures.insert("plaintext_hits", hits.len().into());
-    figures.insert("plaintext_control_hits", in_control.len().into());
+    figures.set("plaintext_hits", hits.len());
+    figures.set("plaintext_control_hits", in_control.len());
     timeline.reached(format!(
         "all servers are off. The marker is in {} files of the unencrypted volume, and in {} others",
         in_control.len(),
@@ -61,7 +67,7 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     let back_at = timeline.reached(
         "all servers are on again. Nobody typed anything, and the guest and the database have their data",
     );
-    figures.insert("unattended_return_s", seconds(back_at - on_at).into());
+    figures.set("unattended_return_s", seconds(back_at - on_at));
     Ok(())
 }
 

@@ -9,7 +9,12 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use scp_servers::City;
 
-use super::{ENCRYPTED, Figures, Timeline, device_of, in_guest, replicas, text, two_replicas};
+use super::{ENCRYPTED, device_of, in_guest};
+use crate::demo::{
+    common::{items, string, two_replicas},
+    figures::Figures,
+    timeline::Timeline,
+};
 
 /// Where a replica's file has the first byte of its volume.
 const DATA_OFFSET: u64 = 65 << 20;
@@ -25,9 +30,9 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     );
     let written = in_guest(city, &read)?;
     let (mut flipped, mut left) = (0, 0);
-    for replica in replicas(&volume) {
-        let server = text(&replica["node"]["name"])?;
-        let path = file_of(city.servers.get(server)?.disks(), text(&volume["id"])?)?;
+    for replica in items(&volume["replicas"]) {
+        let server = string(&replica["node"]["name"])?;
+        let path = file_of(city.servers.get(server)?.disks(), string(&volume["id"])?)?;
         let file = File::options().read(true).write(true).open(&path)?;
         let before = bytes_at(&file)?;
         for (offset, byte) in FLIPPED.iter().zip(before) {
@@ -51,11 +56,14 @@ pub fn play(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> 
     }
     let checked = city.ask("n1", &["volume", "show", ENCRYPTED])?;
     let sum = |field: &str| {
-        replicas(&checked).map(|it| it[field].as_u64()).sum::<Option<u64>>().context("a count is missing")
+        items(&checked["replicas"])
+            .map(|it| it[field].as_u64())
+            .sum::<Option<u64>>()
+            .context("a count is missing")
     };
-    figures.insert("scrub_flipped_bits", flipped.into());
-    figures.insert("scrub_repaired", sum("repaired_blocks")?.into());
-    figures.insert("scrub_bad_blocks_left", sum("damaged_blocks")?.max(left).into());
+    figures.set("scrub_flipped_bits", flipped);
+    figures.set("scrub_repaired", sum("repaired_blocks")?);
+    figures.set("scrub_bad_blocks_left", sum("damaged_blocks")?.max(left));
     ensure!(in_guest(city, &read)? == written, "the guest reads other data than it wrote");
     Ok(())
 }

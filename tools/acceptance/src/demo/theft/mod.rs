@@ -8,16 +8,16 @@
 //! No result is trusted without a control: the searches must find the secrets in a city of the newest release, and each probe must
 //! succeed before the replacement. What people type is in `steps.sh`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    time::Duration,
-};
+use std::{collections::BTreeSet, fs, time::Duration};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use scp_servers::{City, Options, pause};
 
-use super::{SERVERS, timeline::Timeline};
+use super::{
+    SERVERS,
+    figures::{Figures, Goals, ZERO},
+    timeline::Timeline,
+};
 use crate::{
     args, cargo, guest,
     packages::{self, Step},
@@ -38,30 +38,20 @@ const FOUND_IN_RELEASE: [&str; 7] = [
     "openstack_credential",
     "engine_log",
 ];
-const ZERO: [&str; 4] =
-    ["readable_by_nobody", "plaintext_secrets", "stolen_identity_accepted", "rotation_failed_requests"];
+const GOALS: Goals = &[
+    ("readable_by_nobody", ZERO),
+    ("plaintext_secrets", ZERO),
+    ("stolen_identity_accepted", ZERO),
+    ("rotation_failed_requests", ZERO),
+];
 /// The load runs for this long before and after the replacement. Gateways check their connections every 5 s.
 const MARGIN: Duration = Duration::from_secs(8);
 
-type Figures = BTreeMap<&'static str, usize>;
-
-pub fn servers() -> Options {
-    Options { count: SERVERS.len() + 1, libvirt: true }
-}
-
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     packages::install(&[Step::Sovereignty])?;
-    let (mut figures, mut timeline) = (Figures::new(), Timeline::begin());
+    let (mut figures, mut timeline) = (Figures::new(GOALS), Timeline::begin());
     let played = steal(city, &mut timeline, &mut figures).and_then(|()| search_release(&mut figures));
-    figures.iter().for_each(|(name, value)| eprintln!("  {name:<28} {value}"));
-    played?;
-    if options.json {
-        println!("{:#}", serde_json::json!(figures));
-    }
-    match &ZERO.into_iter().filter(|name| figures.get(name) != Some(&0)).collect::<Vec<_>>()[..] {
-        [] => Ok(()),
-        broken => bail!("a promise is broken: {}", broken.join(", ")),
-    }
+    figures.report(played, options)
 }
 
 /// Runs a function of `steps.sh`, and returns its output.
@@ -110,8 +100,8 @@ fn search_release(figures: &mut Figures) -> Result<()> {
         city.run(|city| found_and_plant(city).and_then(|()| Ok((readable(city)?, plaintext(city)?))))?;
     let kinds: BTreeSet<&str> =
         hits.iter().map(|hit| kind_of(hit)).filter(|it| !LISTED.contains(it)).collect();
-    figures.insert("released_readable_by_nobody", readable.len());
-    figures.insert("released_plaintext_secrets", kinds.len());
+    figures.set("released_readable_by_nobody", readable.len());
+    figures.set("released_plaintext_secrets", kinds.len());
     let missed: Vec<_> = FOUND_IN_RELEASE.iter().filter(|kind| !kinds.contains(*kind)).collect();
     ensure!(missed.is_empty() && !readable.is_empty(), "the searches are blind in the release: {missed:?}");
     Ok(())
@@ -122,14 +112,15 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     step(city, PARTNER, &["found_partner"])?;
     sign_treaty(city)?;
     step(city, "n1", &["sign"])?;
-    figures.insert("kinds_of_secrets", fs::read_dir(city.share().join("markers"))?.count());
+    figures.set("kinds_of_secrets", fs::read_dir(city.share().join("markers"))?.count());
     timeline.reached("every kind of secret is planted");
     let (readable, hits) = (readable(city)?, plaintext(city)?);
     readable.iter().for_each(|path| progress!("nobody can read {path}"));
     let unlisted = hits.iter().filter(|hit| !LISTED.contains(&kind_of(hit)));
     let unlisted: BTreeSet<&str> =
         unlisted.inspect(|hit| progress!("in the clear: {hit}")).map(|it| kind_of(it)).collect();
-    figures.extend([("readable_by_nobody", readable.len()), ("plaintext_secrets", unlisted.len())]);
+    figures.set("readable_by_nobody", readable.len());
+    figures.set("plaintext_secrets", unlisted.len());
     for probe in [&["by_mesh"][..], &["by_gateway"], &["by_scpctl", "old.pem"]] {
         step(city, STOLEN, probe).context("a probe fails before the theft")?;
     }
@@ -139,7 +130,7 @@ fn steal(city: &mut City, timeline: &mut Timeline, figures: &mut Figures) -> Res
     replace_under_load(city, figures)?;
     step(city, "n1", &["update_clients"])?;
     timeline.reached("the keys are replaced, a client has the new CA, and an earlier document verifies");
-    figures.insert("stolen_identity_accepted", probe(city)?);
+    figures.set("stolen_identity_accepted", probe(city)?);
     timeline.reached(format!("{STOLEN} was switched on again, and has tried its identity"));
     city.power_off(STOLEN)?;
     SERVERS[..2].iter().try_for_each(|server| city.power_off(server))?;
@@ -163,7 +154,8 @@ fn replace_under_load(city: &City, figures: &mut Figures) -> Result<()> {
     if failed > 0 {
         progress!("{}", fs::read_to_string(city.share().join("load-errors"))?);
     }
-    figures.extend([("rotation_requests", requests.lines().count()), ("rotation_failed_requests", failed)]);
+    figures.set("rotation_requests", requests.lines().count());
+    figures.set("rotation_failed_requests", failed);
     Ok(())
 }
 

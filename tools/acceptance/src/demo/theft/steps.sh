@@ -1,30 +1,15 @@
 # What the people of the theft demo type. `steps.sh STEP` runs on a server, in a directory that all servers see, and fails at the
 # first command that fails.
 
-set -euo pipefail
-shopt -s inherit_errexit
-trap 'echo "steps.sh:$LINENO: $BASH_COMMAND" >&2' ERR
-set -E
+PATIENCE_S=120
+. "$(dirname "$0")/../prelude.sh"
 
-REPOSITORY=$(dirname "$0")/../../../../..
 IDENTITY=/var/lib/scp/identity
 
 # totp
 . "$REPOSITORY/cli/tests/inputs/logins.sh"
 
-by() { SCP_CONFIG=$1.toml scpctl "${@:2}"; }
-json() { scpctl "$@" --output json; }
 log_in() { by "$1" login --node 10.77.0.11 --user "${3:-$1}" --ca "$2" --password-file password; }
-
-# eventually COMMAND…: repeats it for two minutes at most, and prints its last output.
-eventually() {
-    local end=$((SECONDS + 120)) output
-    until output=$("$@" 2>"errors.$$"); do
-        ((SECONDS < end)) || { cat "errors.$$" >&2 && return 1; }
-        sleep 1
-    done
-    echo "$output"
-}
 
 # note KIND TEXT: the search looks for this text. mark KIND: invents such a text, and prints it.
 note() { [ -n "$2" ] && echo "$2" >>"markers/$1"; }

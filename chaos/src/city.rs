@@ -186,7 +186,7 @@ impl Testbed {
         let mut command = server.command(self.programs.of(name))?;
         command.args(server.scpd_flags()).args(["--accelerator", self.accelerator]);
         // Each request is in the history already.
-        command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn");
+        command.env("SCPD_LOG", "info,openraft=warn,scp_api::server::frame=warn,scp_server::frame=warn");
         if let Some(clocks) = &self.clocks {
             clocks.govern(name, &mut command)?;
         }

@@ -1,3 +1,4 @@
 //! Code shared by several benchmarks.
 
 pub mod probe_service;
+pub mod process;

@@ -31,7 +31,7 @@ impl Seated {
     }
 }
 
-pub struct City {
+pub struct LeaderState {
     state: State,
     leader: NodeId,
     since: Timestamp,
@@ -67,7 +67,7 @@ fn admission(number: usize, seated: &Seated) -> Result<AdmitNode> {
     })
 }
 
-impl City {
+impl LeaderState {
     /// A city of these, the first of whom leads.
     pub fn new(seated: &[Seated]) -> Result<Self> {
         let first = admission(0, seated.first().context("a city has a node")?)?;

@@ -70,7 +70,6 @@ fn main() -> Result<()> {
     }
     sides::check_parsers();
     network::check_parser();
-    process::check_parsers();
     network::up()?;
     let load = std::fs::read_to_string("/proc/loadavg")?;
     eprintln!("gossip: load before it began: {}", load.trim());

@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    city::{CITY, City, Seated, Verdict},
+    city::{CITY, LeaderState, Seated, Verdict},
     network,
     sides::Which,
 };
@@ -113,7 +113,7 @@ async fn live(seated: &[Seated], at: usize, identity: Identity) -> Result<()> {
             Verdict::Down(node) => println!("down {}", numbers[&node]),
             Verdict::Up(node) => println!("up {}", numbers[&node]),
         };
-        City::new(seated)?.lead(observer, tell).await
+        LeaderState::new(seated)?.lead(observer, tell).await
     };
     tokio::select! {
         ended = lead => ended,

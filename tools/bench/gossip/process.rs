@@ -1,7 +1,6 @@
 //! One process under test: its output lines, resource usage and termination.
 
 use std::{
-    fs,
     io::{BufRead, BufReader, Write},
     process::{Child, ChildStdin, Command, Stdio},
     time::Duration,
@@ -9,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal};
+use scp_bench::process::{cpu_of, memory_kib};
 use tokio::time::Instant;
 
 /// Killed when it is dropped.
@@ -63,14 +63,12 @@ impl Process {
 
     /// CPU time so far, of all threads.
     pub fn cpu(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.child.id()));
-        cpu(&stat.unwrap_or_default()).unwrap_or_default()
+        cpu_of(&self.child.id().to_string())
     }
 
     /// Memory that is in RAM, in KiB.
     pub fn memory_kib(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()));
-        memory_kib(&status.unwrap_or_default()).unwrap_or_default()
+        memory_kib(self.child.id(), "VmRSS").unwrap_or_default()
     }
 }
 
@@ -78,26 +76,4 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
-}
-
-/// User and system time from `/proc/PID/stat`: fields 14 and 15. The name of the process, in parentheses,
-/// may hold anything.
-fn cpu(stat: &str) -> Option<Duration> {
-    // Linux counts in hundredths of a second here, whatever its own clock does.
-    const TICK_MS: u64 = 10;
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
-    Some(Duration::from_millis((ticks.next()?.ok()? + ticks.next()?.ok()?) * TICK_MS))
-}
-
-fn memory_kib(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
-/// See [`crate::sides::check_parsers`].
-pub fn check_parsers() {
-    let stat = "42 (a) b) S 1 42 42 0 -1 4194560 1 0 0 0 150 25 0 0 20 0 4 0 100 1000 10";
-    assert_eq!(cpu(stat), Some(Duration::from_millis(1_750)));
-    assert_eq!(memory_kib("VmPeak:\t  9 kB\nVmRSS:\t   10140 kB\nThreads:\t8\n"), Some(10_140));
 }

@@ -14,10 +14,9 @@ use scp_api::{
     native::{NativeCity, NewKeypair, WatchClient},
     v1::{self, Consistency, JoinTokenCreate, ProjectCreate, QuotaSet, TokenRequest},
 };
+use scp_bench::process::{Process, free_ports, scpd_flags};
 use scp_model::{KeypairId, Name, NodeId, ProjectId};
 use uuid::Uuid;
-
-use crate::process::{Process, free_ports};
 
 pub const NODES: usize = 3;
 /// What is waited for takes seconds on an idle machine.
@@ -32,7 +31,7 @@ struct Node {
     socket: PathBuf,
 }
 
-pub struct City {
+pub struct LoopbackCity {
     scpd: PathBuf,
     nodes: Vec<Node>,
     mesh_addresses: Vec<std::net::SocketAddr>,
@@ -46,7 +45,7 @@ pub struct City {
     pub https: Client,
 }
 
-impl City {
+impl LoopbackCity {
     pub async fn start(scpd: &Path, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
         let ports = free_ports(2 * NODES)?;
@@ -189,18 +188,7 @@ impl Node {
     fn start(scpd: &Path, dir: &Path, at: usize, mesh: u16, api: u16) -> Result<Self> {
         let path = |name: String| dir.join(name);
         let socket = path(format!("n{at}.sock"));
-        let arguments = [
-            ("--data-dir", path(format!("n{at}")).display().to_string()),
-            ("--listen", "127.0.0.1".into()),
-            ("--mesh-port", mesh.to_string()),
-            ("--api-port", api.to_string()),
-            ("--socket", socket.display().to_string()),
-            ("--name", format!("n{at}")),
-            ("--zone", format!("z{at}")),
-            ("--accelerator", "none".into()),
-        ];
-        let arguments: Vec<_> =
-            arguments.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
+        let arguments = scpd_flags(at, &path(format!("n{at}")), &socket, mesh, api);
         let log = path(format!("n{at}.log"));
         let mut command = Command::new(scpd);
         command.args(&arguments).env("SCPD_LOG", "warn,openraft=error").env("NO_COLOR", "1");

@@ -5,6 +5,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, stream};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+use scp_bench::process::{Process, free_ports};
 use tonic::{
     Request, Streaming,
     client::Grpc,
@@ -12,8 +13,6 @@ use tonic::{
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
 };
 use tonic_prost::ProstCodec;
-
-use crate::process::{Process, free_ports};
 
 pub const MEMBERS: usize = 3;
 

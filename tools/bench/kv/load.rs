@@ -29,7 +29,7 @@ where
     F: Fn(usize) -> Fut + Clone + Send + 'static,
     Fut: Future<Output = Result<()>> + Send,
 {
-    let (server, own) = (server_cpu(), crate::process::cpu_of("self"));
+    let (server, own) = (server_cpu(), scp_bench::process::cpu_of("self"));
     let begin = Instant::now();
     let end = begin + window;
     let mut tasks = JoinSet::new();
@@ -57,7 +57,7 @@ where
     Ok(Run {
         per_second: count / elapsed.as_secs_f64(),
         server_cpu_us: us(server, server_cpu()),
-        client_cpu_us: us(own, crate::process::cpu_of("self")),
+        client_cpu_us: us(own, scp_bench::process::cpu_of("self")),
         p50_ms: at(50).as_secs_f64() * 1e3,
         p99_ms: at(99).as_secs_f64() * 1e3,
     })

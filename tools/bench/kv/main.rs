@@ -24,7 +24,6 @@
 mod city;
 mod etcd;
 mod load;
-mod process;
 mod watch;
 
 use std::{
@@ -37,12 +36,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use city::City;
+use city::LoopbackCity;
 use etcd::Etcd;
 use load::{Run, median, report, run};
 use mimalloc::MiMalloc;
-use process::{Process, Syncs, spinner};
 use scp_api::{native::Asking, v1::KeypairCreate};
+use scp_bench::process::{Process, Syncs, spinner};
 use serde_json::json;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -117,7 +116,7 @@ fn main() -> Result<()> {
 /// Both sides, up and warm.
 struct Both {
     etcd: Etcd,
-    city: Arc<City>,
+    city: Arc<LoopbackCity>,
     next: Arc<AtomicU64>,
 }
 
@@ -169,7 +168,7 @@ async fn others(plan: &Plan, regime: &str, dir: &Path) -> Result<()> {
 
 impl Both {
     async fn start(scpd: &Path, dir: &Path) -> Result<Self> {
-        let city = Arc::new(City::start(scpd, &dir.join("city")).await?);
+        let city = Arc::new(LoopbackCity::start(scpd, &dir.join("city")).await?);
         let both =
             Self { etcd: Etcd::start(&dir.join("etcd")).await?, city, next: Arc::new(AtomicU64::new(0)) };
         both.etcd_writes(64).await?;

@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use crate::{
     Both,
-    city::{self, City},
+    city::{self, LoopbackCity},
     etcd,
     load::Run,
 };
@@ -97,7 +97,7 @@ where
     F: Fn() -> Fut + Clone + Send + 'static,
     Fut: Future<Output = Result<()>> + Send,
 {
-    let (server, own) = (server_cpu(), crate::process::cpu_of("self"));
+    let (server, own) = (server_cpu(), scp_bench::process::cpu_of("self"));
     let begin = Instant::now();
     let left = Arc::new(AtomicU64::new(CHANGES as u64));
     let take = |left: &AtomicU64| {
@@ -129,7 +129,7 @@ where
     Ok(Run {
         per_second: count / elapsed.as_secs_f64(),
         server_cpu_us: us(server, server_cpu()),
-        client_cpu_us: us(own, crate::process::cpu_of("self")),
+        client_cpu_us: us(own, scp_bench::process::cpu_of("self")),
         // Of what: each delivery has a change of its own.
         p50_ms: f64::NAN,
         p99_ms: f64::NAN,
@@ -137,7 +137,7 @@ where
 }
 
 impl Watchers {
-    async fn native(city: &Arc<City>) -> Result<Self> {
+    async fn native(city: &Arc<LoopbackCity>) -> Result<Self> {
         let (mut tasks, (opened, ready)) = (JoinSet::new(), mpsc::channel(WATCHERS));
         let filter = Filter { kind: Some(SubjectKind::Keypair), ..Filter::default() };
         for (connection, count) in shares() {
@@ -159,7 +159,7 @@ impl Watchers {
         Ok(Self { tasks })
     }
 
-    async fn http(city: &Arc<City>) -> Result<Self> {
+    async fn http(city: &Arc<LoopbackCity>) -> Result<Self> {
         let (mut tasks, (opened, ready)) = (JoinSet::new(), mpsc::channel(WATCHERS));
         for (connection, count) in shares() {
             let (http, url) = city.http(connection)?;

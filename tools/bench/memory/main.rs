@@ -54,7 +54,6 @@ fn number(variable: &str, default: usize) -> Result<usize> {
 }
 
 fn main() -> Result<()> {
-    process::check_parsers();
     let quick = env::var("SCP_BENCH_QUICK").is_ok_and(|value| value != "0");
     let scpd = env::var("SCP_BENCH_SCPD").context("SCP_BENCH_SCPD names the scpd to measure")?;
     let load = std::fs::read_to_string("/proc/loadavg")?;

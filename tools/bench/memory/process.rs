@@ -1,16 +1,15 @@
 //! One real `scpd` process under test.
 
 use std::{
-    fs::{self, File},
-    io,
-    net::TcpListener,
+    fs, io,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
+use scp_bench::process::{Process, free_ports, memory_kib, scpd_flags};
 use scp_client::{
     client::Client,
     local::LocalInit,
@@ -30,7 +29,7 @@ pub struct Scpd {
     program: PathBuf,
     dir: PathBuf,
     arguments: Vec<String>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 /// MiB of a process in RAM.
@@ -45,20 +44,8 @@ impl Scpd {
     /// Starts it and makes a city of it alone.
     pub async fn found(program: &Path, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir)?;
-        let ports = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
-        let [mesh, api] = ports.each_ref().map(TcpListener::local_addr);
-        let pairs = [
-            ("--data-dir", dir.join("data").display().to_string()),
-            ("--listen", "127.0.0.1".into()),
-            ("--mesh-port", mesh?.port().to_string()),
-            ("--api-port", api?.port().to_string()),
-            ("--socket", dir.join("socket").display().to_string()),
-            ("--name", "n0".into()),
-            ("--zone", "z0".into()),
-            ("--accelerator", "none".into()),
-        ];
-        drop(ports);
-        let arguments = pairs.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]).collect();
+        let ports = free_ports(2)?;
+        let arguments = scpd_flags(0, &dir.join("data"), &dir.join("socket"), ports[0], ports[1]);
         let mut node = Self { program: program.into(), dir: dir.into(), arguments, child: None };
         node.start()?;
         node.until(async |node| node.client().ok()?.local_status().await.ok()).await?;
@@ -82,7 +69,6 @@ impl Scpd {
     }
 
     pub fn start(&mut self) -> Result<()> {
-        let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
         // Of the life before this one: who finds it would think that this one listens.
         match fs::remove_file(self.dir.join("socket")) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
@@ -90,31 +76,23 @@ impl Scpd {
         }
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).env("SCPD_LOG", "warn,openraft=error").env("NO_COLOR", "1");
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.spawn().context("scpd cannot be started")?);
+        self.child = Some(Process::spawn(&mut command, &self.dir.join("log"))?);
         Ok(())
     }
 
     fn pid(&self) -> Result<u32> {
-        Ok(self.child.as_ref().context("scpd runs")?.id())
+        Ok(self.child.as_ref().context("scpd runs")?.pid())
     }
 
     /// In order, and gone when this returns.
     pub fn stop(&mut self) -> Result<()> {
-        let pid = Pid::from_raw(i32::try_from(self.pid()?)?).context("a pid is positive")?;
-        rustix::process::kill_process(pid, Signal::TERM)?;
-        if let Some(mut child) = self.child.take() {
-            child.wait()?;
-        }
-        Ok(())
+        self.child.take().context("scpd runs")?.end(Signal::TERM)
     }
 
     /// As `kill -9`, and gone when this returns.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended by itself.
-            let _ = child.kill();
-            let _ = child.wait();
+            child.kill();
         }
     }
 
@@ -137,9 +115,7 @@ impl Scpd {
     }
 
     fn log_end(&self) -> String {
-        let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-        let lines: Vec<_> = text.lines().collect();
-        lines[lines.len().saturating_sub(15)..].join("\n")
+        self.child.as_ref().map(Process::log_end).unwrap_or_default()
     }
 
     /// Until `/healthz` is answered.
@@ -169,12 +145,14 @@ impl Scpd {
 
     /// CPU time of this life.
     pub fn cpu(&self) -> Duration {
-        let stat = self.pid().ok().and_then(|pid| fs::read_to_string(format!("/proc/{pid}/stat")).ok());
-        stat.as_deref().and_then(cpu).unwrap_or_default()
+        self.child.as_ref().map(Process::cpu).unwrap_or_default()
     }
 
     pub fn memory(&self) -> Result<Memory> {
-        memory(&fs::read_to_string(format!("/proc/{}/status", self.pid()?))?).context("the kernel tells it")
+        let pid = self.pid()?;
+        let mib =
+            |field: &str| memory_kib(pid, field).map(|kib| kib as f64 / 1024.0).context("scpd has ended");
+        Ok(Memory { rss: mib("VmRSS")?, anonymous: mib("RssAnon")?, file: mib("RssFile")? })
     }
 
     pub fn bytes_on_disk(&self) -> Result<u64> {
@@ -195,30 +173,4 @@ async fn healthz(socket: &Path) -> Result<bool> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     Ok(answer.starts_with("HTTP/1.1 200 "))
-}
-
-/// User and system time from `/proc/PID/stat`: fields 14 and 15. The name of the process, in parentheses,
-/// may hold anything.
-fn cpu(stat: &str) -> Option<Duration> {
-    // Linux counts in hundredths of a second here, whatever its own clock does.
-    const TICK_MS: u64 = 10;
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
-    Some(Duration::from_millis((ticks.next()?.ok()? + ticks.next()?.ok()?) * TICK_MS))
-}
-
-fn memory(status: &str) -> Option<Memory> {
-    let mib = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        line.split_whitespace().next()?.parse::<f64>().ok().map(|kib| kib / 1024.0)
-    };
-    Some(Memory { rss: mib("VmRSS")?, anonymous: mib("RssAnon")?, file: mib("RssFile")? })
-}
-
-/// A bench target has no tests of its own: what is misread would pass for a measure.
-pub fn check_parsers() {
-    let stat = "42 (a) b) S 1 42 42 0 -1 4194560 1 0 0 0 150 25 0 0 20 0 4 0 100 1000 10";
-    assert_eq!(cpu(stat), Some(Duration::from_millis(1_750)));
-    let status = "VmHWM:\t 9 kB\nVmRSS:\t   3072 kB\nRssAnon:\t    2048 kB\nRssFile:\t    1024 kB\n";
-    assert_eq!(memory(status), Some(Memory { rss: 3.0, anonymous: 2.0, file: 1.0 }));
 }

@@ -35,7 +35,7 @@ const GROUPED: u64 = 10;
 /// VMs of one group.
 const GROUP_SIZE: u64 = 5;
 
-pub struct City {
+pub struct Fleet {
     pub state: State,
     pub now: Timestamp,
     /// Who leads and holds every image at first.
@@ -87,7 +87,7 @@ fn admission(number: u64) -> AdmitNode {
     AdmitNode { token, secret_digest, node: node_id_of(&public_key), public_key, profile: profile(number) }
 }
 
-impl City {
+impl Fleet {
     pub fn new(nodes: u64) -> Self {
         let first = admission(0);
         let (state, now) = (State::default(), Timestamp(1_000_000));

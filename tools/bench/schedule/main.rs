@@ -23,7 +23,7 @@ mod oracle;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use city::City;
+use city::Fleet;
 use measure::{Goal, cpu, percentile, print, print_goal, timed};
 use mimalloc::MiMalloc;
 use scp_model::{
@@ -76,13 +76,13 @@ impl Times {
     }
 }
 
-fn ask(city: &mut City) {
+fn ask(city: &mut Fleet) {
     for _ in 0..BATCH {
         city.create();
     }
 }
 
-fn view(city: &City, suspicions: Vec<Suspicion>) -> View {
+fn view(city: &Fleet, suspicions: Vec<Suspicion>) -> View {
     View {
         now: city.now,
         me: city.leader,
@@ -94,7 +94,7 @@ fn view(city: &City, suspicions: Vec<Suspicion>) -> View {
 }
 
 /// One round. The number of bindings in it, and the time that planning took.
-fn round(city: &mut City, view: &View, times: &mut Times) -> (u64, Duration) {
+fn round(city: &mut Fleet, view: &View, times: &mut Times) -> (u64, Duration) {
     let mut planning = Duration::ZERO;
     let commands = timed(&mut planning, || plan(&city.state, view));
     times.plan += planning;
@@ -103,7 +103,7 @@ fn round(city: &mut City, view: &View, times: &mut Times) -> (u64, Duration) {
 }
 
 /// Nodes fetch at once what they are to fetch.
-fn apply(city: &mut City, commands: Vec<Command>) -> u64 {
+fn apply(city: &mut Fleet, commands: Vec<Command>) -> u64 {
     let mut bound = 0;
     for command in commands {
         let fetched = match &command {
@@ -124,7 +124,7 @@ fn apply(city: &mut City, commands: Vec<Command>) -> u64 {
 }
 
 fn fill(nodes: u64, vms: u64) {
-    let mut city = City::new(nodes);
+    let mut city = Fleet::new(nodes);
     let (mut times, cpu_before) = (Times::default(), cpu());
     let (mut cpu_checks, mut decisions, mut rounds) = (Duration::ZERO, Vec::new(), Vec::new());
     let (mut placed, mut checked, mut wrong, mut reached) = (0, 0, 0, None);
@@ -175,7 +175,7 @@ fn report_times(times: &Times, placed: u64) {
 }
 
 /// The first choice of the coming round, against looking at every node.
-fn first_is_best(city: &City) -> bool {
+fn first_is_best(city: &Fleet) -> bool {
     let first = plan(&city.state, &view(city, Vec::new())).into_iter().find_map(|command| match command {
         Command::BindVm(bind) => Some(bind),
         _ => None,
@@ -186,7 +186,7 @@ fn first_is_best(city: &City) -> bool {
 }
 
 /// Constraints, invariants, and that whatever waits fits nowhere.
-fn check(city: &City) {
+fn check(city: &Fleet) {
     let state = &city.state;
     let unjust = state.pending_vms().filter(|vm| oracle::best(state, vm).is_some()).count();
     let violations = oracle::violations(state);
@@ -199,7 +199,7 @@ fn check(city: &City) {
 }
 
 /// Rounds in which one VM more waits, in the full city.
-fn lone_rounds(mut city: City) {
+fn lone_rounds(mut city: Fleet) {
     let (mut times, cpu_before) = (Vec::new(), cpu());
     for _ in 0..LONE_ROUNDS {
         city.create();
@@ -216,7 +216,7 @@ fn lone_rounds(mut city: City) {
 }
 
 fn lose_a_fifth(nodes: u64, vms: u64) {
-    let mut city = City::new(nodes);
+    let mut city = Fleet::new(nodes);
     for _ in 0..vms.div_ceil(BATCH) {
         ask(&mut city);
         let view = view(&city, Vec::new());

@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     net::{SocketAddr, TcpListener, UdpSocket},
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Child, Command, ExitStatus, Stdio},
     time::Duration,
 };
 
@@ -51,6 +51,17 @@ impl Process {
         Ok(())
     }
 
+    /// Sends a signal, and waits until the process has ended.
+    pub fn end(&mut self, signal: Signal) -> Result<()> {
+        self.signal(signal)?;
+        self.child.wait()?;
+        Ok(())
+    }
+
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
+        Ok(self.child.try_wait()?)
+    }
+
     /// As `kill -9`, and gone when this returns.
     pub fn kill(&mut self) {
         // It may have ended by itself.
@@ -83,12 +94,41 @@ impl Drop for Process {
 
 /// CPU time of a process so far, all threads; `self` for this one.
 pub fn cpu_of(pid: &str) -> Duration {
+    cpu(&fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default()).unwrap_or_default()
+}
+
+/// User and system time from `/proc/PID/stat`: fields 14 and 15. The name of the process, in parentheses,
+/// may hold anything.
+fn cpu(stat: &str) -> Option<Duration> {
     // Linux counts in hundredths of a second here, whatever its own clock does.
     const TICK_MS: u64 = 10;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields: Vec<_> = stat.rsplit(") ").next().unwrap_or_default().split(' ').collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-    Duration::from_millis((ticks(11) + ticks(12)) * TICK_MS)
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
+    Some(Duration::from_millis((ticks.next()?.ok()? + ticks.next()?.ok()?) * TICK_MS))
+}
+
+/// A field of `/proc/PID/status`, such as `VmRSS`.
+pub fn memory_kib(pid: u32, field: &str) -> Option<u64> {
+    kib(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, field)
+}
+
+fn kib(status: &str, field: &str) -> Option<u64> {
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+/// The flags of an `scpd` on the loopback that runs no VMs.
+pub fn scpd_flags(number: usize, data: &Path, socket: &Path, mesh_port: u16, api_port: u16) -> Vec<String> {
+    vec![
+        format!("--data-dir={}", data.display()),
+        format!("--socket={}", socket.display()),
+        "--listen=127.0.0.1".into(),
+        format!("--mesh-port={mesh_port}"),
+        format!("--api-port={api_port}"),
+        format!("--name=n{number}"),
+        format!("--zone=z{number}"),
+        "--accelerator=none".into(),
+    ]
 }
 
 /// Ports that are free now, for TCP and UDP; another process may be faster, then the start fails.
@@ -130,14 +170,26 @@ impl Syncs {
 
     /// `fsync` and `fdatasync` that succeeded.
     pub fn end(self) -> Result<usize> {
-        self.strace.signal(Signal::INT)?;
         let mut strace = self.strace;
-        strace.child.wait()?;
+        strace.end(Signal::INT)?;
         let text = fs::read_to_string(&self.report)?;
         ensure!(!text.is_empty(), "strace saw nothing: {}", strace.log_end());
         let is_sync = |line: &&str| {
             (line.contains("fdatasync") || line.contains("fsync")) && line.trim_end().ends_with("= 0")
         };
         Ok(text.lines().filter(is_sync).count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processor_time_and_memory_are_parsed() {
+        let stat = "42 (a) b) S 1 42 42 0 -1 4194560 1 0 0 0 150 25 0 0 20 0 4 0 100 1000 10";
+        assert_eq!(cpu(stat), Some(Duration::from_millis(1_750)));
+        let status = "VmHWM:\t 9 kB\nVmRSS:\t   3072 kB\nRssAnon:\t    2048 kB\n";
+        assert_eq!([kib(status, "VmRSS"), kib(status, "RssAnon")], [Some(3072), Some(2048)]);
     }
 }

@@ -80,6 +80,8 @@ pub enum Part {
     Hardship,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts
     Legacy,
+    /// A dump and an OVA are imported although the upload is cut, the client is killed and a server loses power
+    Operations,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

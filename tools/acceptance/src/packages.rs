@@ -52,6 +52,8 @@ pub enum Step {
     OpenApi,
     /// Running OpenStack's clients, and building their guest.
     OpenStack,
+    /// Interrupting imports.
+    Operations,
     /// Making Debian packages.
     Package,
     /// Deploying the examples that run in VMs.
@@ -113,6 +115,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::OpenStack, "iputils-ping", "tempest pings floating IPs"),
     (Step::OpenStack, "openssh-client", "logs in to guests"),
     (Step::OpenStack, "python3-venv", "holds OpenStack's clients, tempest and Ansible"),
+    (Step::Operations, "jq", "reads scpctl's JSON in the demo's steps"),
+    (Step::Operations, "python3", "generates the dump"),
     (Step::Package, "debhelper", "makes packages of what was built"),
     (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
     (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),

@@ -28,6 +28,7 @@ pub mod interruptions;
 mod legacy;
 mod migrate;
 mod network;
+mod operations;
 pub mod pilots;
 mod restart;
 pub mod seeded;
@@ -95,6 +96,7 @@ fn scenario(part: Part) -> Play {
         Part::Theft => Play::Separate(theft::play),
         Part::Debian13 => Play::Separate(debian13::play),
         Part::Hardship => Play::Separate(hardship::play),
+        Part::Operations => Play::Separate(operations::play),
         Part::Legacy => Play::Separate(legacy::play),
     }
 }

@@ -83,6 +83,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("whole-console", || demo_part(Part::Console)),
     ("hardship", || demo_part(Part::Hardship)),
     ("legacy", || demo_part(Part::Legacy)),
+    ("operations", || demo_part(Part::Operations)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

@@ -60,18 +60,10 @@ fn with_ready_databases(state: &mut State, node: NodeId) {
     for (id, mut status) in state.storage.databases.clone() {
         let generation = state.resources.values().find(|it| it.id == id).expect("it exists").generation;
         let member = Member {
-            disk: None,
-            epoch: Epoch(1),
             is_confirmed: true,
-            is_leaving: false,
-            position: None,
             phase: MemberPhase::Serving,
-            since: Timestamp(0),
-            message: None,
-            sequence: 0,
             health: MemberHealth { configured: generation, ..MemberHealth::default() },
-            is_encrypted: false,
-            oom_killed_at: None,
+            ..Member::new(Epoch(1), Timestamp(0))
         };
         (status.primary, status.generation) = (Some(node), generation);
         status.members.insert(node, member);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use scp_api::cluster::{KeyStanding, ServiceHealth, Standing, UNLOCK_SERVICE};
 use scp_model::{
     Digest, Epoch, NodeId, ProjectId, Report, ResourceId, Unit,
-    database::{Engine, Member, MemberHealth, MemberPhase},
+    database::{Engine, Member, MemberPhase},
     keys::{ProjectKey, Wrapped},
     op::{Failing, OpSubject},
     volume::{Contents, Defect, Replica, ReplicaStorage, VolumeStatus},
@@ -77,18 +77,9 @@ async fn a_database_that_lacks_a_member_is_reported_at_once() {
         json!({ "name": "ledger", "engine": "mysql", "members": 3, "password": "a long password of it" });
     let id = create(&city, "/v1/databases", body).await;
     let member = |place: usize, current: usize| Member {
-        epoch: Epoch(1),
         is_confirmed: (1..current).contains(&place),
-        is_leaving: false,
-        position: None,
         phase: if place == 0 { MemberPhase::Serving } else { MemberPhase::Following },
-        since: city.cluster.snapshot().time,
-        message: None,
-        sequence: 0,
-        health: MemberHealth::default(),
-        oom_killed_at: None,
-        is_encrypted: false,
-        disk: None,
+        ..Member::new(Epoch(1), city.cluster.snapshot().time)
     };
     let has = |current: usize| {
         let members = (0..3).map(|place| (nodes[place], member(place, current))).collect();

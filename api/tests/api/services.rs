@@ -6,7 +6,7 @@ use scp_api::probe::{Outcome, ShareUsage, Target};
 use scp_model::{
     Epoch, Kind, Level, NodeId, Report, ResourceId,
     app::settings::AppSupport,
-    database::{Engine, Member, MemberHealth, MemberPhase, Outside},
+    database::{Engine, Member, MemberPhase, Outside},
     node::{Evidence, Liveness},
     resource::{Resource, Spec},
     sandbox::Placement,
@@ -126,20 +126,7 @@ async fn a_new_database_is_starting_until_its_primary_fails() {
         {
             let mut state = city.cluster.state.lock().expect("no panic");
             let since = state.time;
-            let member = |phase| Member {
-                disk: None,
-                epoch: Epoch(1),
-                is_confirmed: false,
-                is_leaving: false,
-                position: None,
-                phase,
-                since,
-                message: None,
-                sequence: 0,
-                health: MemberHealth::default(),
-                oom_killed_at: None,
-                is_encrypted: false,
-            };
+            let member = |phase| Member { phase, ..Member::new(Epoch(1), since) };
             let status = state.storage.databases.get_mut(&id).expect("it was created");
             status.primary = Some(first);
             status.members = [(first, member(phase)), (second, member(MemberPhase::Failing))].into();

@@ -16,7 +16,7 @@ use scp_model::{
     command::{CreateImage, CreateVm, RemoveNode},
     image::{CHUNK_BYTES, ReplicaStatus, Visibility},
     node::Compute,
-    sandbox::{Power, RestartPolicy},
+    sandbox::RestartPolicy,
     vm::VmSpec,
 };
 use scp_node::{
@@ -89,24 +89,11 @@ async fn take_image(cluster: &dyn Cluster, project: ProjectId) {
 
 async fn create_vm(cluster: &dyn Cluster, project: ProjectId, number: u8) -> VmId {
     let id = VmId::from_u128(u128::from(number));
+    let resources = Resources { vcpus: 1, memory_mib: 64, disk_mib: 16 };
+    let mac = [2, 0, 0, 0, 0, number];
     let spec = VmSpec {
-        name: name(&format!("vm-{number}")),
-        project,
-        flavor: name("tiny"),
-        resources: Resources { vcpus: 1, memory_mib: 64, disk_mib: 16 },
-        image: IMAGE,
-        ssh_keys: Vec::new(),
-        user_data: Vec::new(),
-        mac: [2, 0, 0, 0, 0, number],
-        zone: None,
-        anti_affinity: None,
-        affinity: None,
-        setup: Default::default(),
-        hardware: Default::default(),
-        has_blank_disk: false,
         restart: RestartPolicy::Always,
-        power: Power::Running,
-        reboots: 0,
+        ..VmSpec::new(name(&format!("vm-{number}")), project, name("tiny"), resources, IMAGE, mac)
     };
     let create = Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None }));
     propose(cluster, RequestId(Uuid::new_v4()), create).await.result.expect("created");

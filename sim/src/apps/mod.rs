@@ -60,19 +60,7 @@ impl Applications {
         }
         if self.shares.len() < SHARES_MAX && rng.chance(100) {
             let (replicas, share) = (rng.between(1, 3) as u8, Some(Share::default()));
-            let volume = Volume {
-                size_mib: 64,
-                replicas,
-                image: None,
-                vm: None,
-                is_root: false,
-                reverts: 0,
-                checks: 0,
-                limits: Default::default(),
-                share,
-                is_encrypted: false,
-                flattening: Default::default(),
-            };
+            let volume = Volume { share, ..Volume::new(64, replicas) };
             return create(Spec::Volume(volume));
         }
         if self.apps.is_empty() || self.apps.len() < APPS_MAX && rng.chance(300) {

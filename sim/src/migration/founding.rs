@@ -8,7 +8,7 @@ use scp_model::{
     },
     image::{ImageContent, ImageFormat, Visibility},
     node::{Compute, NodeProfile},
-    sandbox::{Power, RestartPolicy},
+    sandbox::RestartPolicy,
     tenancy::CityRole,
     vm::VmSpec,
     volume::VmDisk,
@@ -112,24 +112,10 @@ fn image(held_by: NodeId) -> Command {
 }
 
 fn vm() -> Command {
+    let resources = Resources { vcpus: 1, memory_mib: 512, disk_mib: 1024 };
     let spec = VmSpec {
-        name: name("mover"),
-        project: PROJECT,
-        flavor: name("small"),
-        resources: Resources { vcpus: 1, memory_mib: 512, disk_mib: 1024 },
-        image: IMAGE,
-        ssh_keys: Vec::new(),
-        user_data: Vec::new(),
-        mac: [2, 0, 0, 0, 0, 1],
-        zone: None,
-        anti_affinity: None,
-        affinity: None,
-        setup: Default::default(),
-        hardware: Default::default(),
-        has_blank_disk: false,
         restart: RestartPolicy::Always,
-        power: Power::Running,
-        reboots: 0,
+        ..VmSpec::new(name("mover"), PROJECT, name("small"), resources, IMAGE, [2, 0, 0, 0, 0, 1])
     };
     let attachments =
         Some(VmAttachments { network: Default::default(), disk: VmDisk::Volume { replicas: 2 } });

@@ -140,16 +140,9 @@ impl Machine {
 
     fn define(&mut self, order: &EnsureVm) {
         let fact = VmFact {
-            vm: VM,
-            epoch: order.epoch,
-            generation: order.generation,
             reboots: order.reboots,
-            run: RunState::Stopped,
-            started_at: None,
-            was_forced: false,
-            is_held: false,
             cpu: order.devices.cpu.as_ref().map(GuestCpu::fingerprint),
-            is_migrated: false,
+            ..VmFact::new(VM, order.epoch, order.generation, RunState::Stopped)
         };
         self.guest = Some(Guest { fact, boot: 0, memory: None, is_whole: false });
     }

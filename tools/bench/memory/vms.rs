@@ -7,7 +7,6 @@ use scp_model::{
     command::{CreateImage, CreateVm, SetQuota},
     fact::ReportBatch,
     image::{ImageContent, ImageFormat, Visibility},
-    sandbox::{Power, RestartPolicy},
     tenancy::Quota,
     vm::VmSpec,
 };
@@ -59,25 +58,15 @@ pub async fn fill(writer: &Writer, peers: &Peers, count: usize) -> Result<()> {
         let vms = group.map(|number| {
             let (vcpus, memory_mib, disk_mib) = SIZES[number % SIZES.len()];
             let [.., a, b, c, d] = number.to_be_bytes();
-            let spec = VmSpec {
-                name: Name::new(format!("vm-{number}"))?,
+            let resources = Resources { vcpus, memory_mib, disk_mib };
+            let spec = VmSpec::new(
+                Name::new(format!("vm-{number}"))?,
                 project,
-                flavor: Name::new(format!("f{}", number % SIZES.len()))?,
-                resources: Resources { vcpus, memory_mib, disk_mib },
+                Name::new(format!("f{}", number % SIZES.len()))?,
+                resources,
                 image,
-                ssh_keys: Vec::new(),
-                user_data: Vec::new(),
-                mac: [2, 0, a, b, c, d],
-                zone: None,
-                anti_affinity: None,
-                affinity: None,
-                setup: Default::default(),
-                hardware: Default::default(),
-                has_blank_disk: false,
-                restart: RestartPolicy::OnFailure,
-                power: Power::Running,
-                reboots: 0,
-            };
+                [2, 0, a, b, c, d],
+            );
             anyhow::Ok((
                 me,
                 Command::CreateVm(Box::new(CreateVm {

@@ -10,7 +10,6 @@ use scp_model::{
     },
     image::{ImageContent, ImageFormat, Visibility},
     node::{Compute, NodeProfile},
-    sandbox::{Power, RestartPolicy},
     tenancy::{CityRole, Quota},
     vm::VmSpec,
 };
@@ -196,24 +195,18 @@ impl Fleet {
         let run = number / GROUP_SIZE;
         let in_group = scrambled(run ^ 0x5eed << 40) % 100 < GROUPED;
         let mac = (number.wrapping_mul(0x9e_3779_b97f) & 0xff_ffff_ffff).to_be_bytes();
+        let mac = [2, mac[3], mac[4], mac[5], mac[6], mac[7]];
         let spec = VmSpec {
-            name: name(format!("vm-{number}")),
-            project: ProjectId::from_u128(id(3, run % PROJECTS)),
-            flavor: name(format!("f{flavor}")),
-            resources: FLAVORS[flavor].1,
-            image: ImageId::from_u128(id(4, (draw >> 24) % IMAGES)),
-            ssh_keys: Vec::new(),
-            user_data: Vec::new(),
-            mac: [2, mac[3], mac[4], mac[5], mac[6], mac[7]],
             zone: (kind < ZONED).then(|| name(format!("z{zone}"))),
             anti_affinity: in_group.then(|| name(format!("g{run}"))),
-            affinity: None,
-            setup: Default::default(),
-            hardware: Default::default(),
-            has_blank_disk: false,
-            restart: RestartPolicy::OnFailure,
-            power: Power::Running,
-            reboots: 0,
+            ..VmSpec::new(
+                name(format!("vm-{number}")),
+                ProjectId::from_u128(id(3, run % PROJECTS)),
+                name(format!("f{flavor}")),
+                FLAVORS[flavor].1,
+                ImageId::from_u128(id(4, (draw >> 24) % IMAGES)),
+                mac,
+            )
         };
         let id = VmId::from_u128(id(5, number));
         self.lead(Command::CreateVm(Box::new(CreateVm { id, spec, volumes: Vec::new(), attachments: None })));

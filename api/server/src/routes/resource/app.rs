@@ -101,18 +101,7 @@ impl Made for App {
             "is needed: upload one to /v1/packages/{id}",
         );
         invalid.check(body.settings.program.is_some(), "program", "is needed, with its runtime at least");
-        let template = Template {
-            package: ImageId::default(),
-            program: Program::default(),
-            env: BTreeMap::new(),
-            memory_mib: MEMORY_MIB,
-            vcpus: 1,
-            databases: BTreeMap::new(),
-            mounts: Vec::new(),
-            restarts: 0,
-            origin: None,
-            persistence: None,
-        };
+        let template = Template::new(ImageId::default(), MEMORY_MIB);
         let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
         Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
             .changed(look, &body.settings, invalid)

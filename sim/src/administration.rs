@@ -16,7 +16,7 @@ use scp_model::{
         SetLegalBasis, SetOvercommit, SetProtection, SetResourceQuota, SetTotp, SetTrashRetention,
         SetTunnelEncryption, SettingsChange, UpdateUser, UseSecondFactor, UsedCode,
     },
-    database::{Database, Engine, RESOURCES_MIN},
+    database::{Database, Durability, Engine, RESOURCES_MIN},
     directory::{Blob, Credential, Entry, EntryKind},
     label::LabelValue,
     network::{

@@ -44,6 +44,11 @@ pub fn plain_len(value: &[u8]) -> usize {
     }
 }
 
+/// The length that a limit applies to. Below level 4 nothing is sealed, and a value that only looks sealed counts in full.
+pub fn counted_len(level: crate::Level, value: &[u8]) -> usize {
+    if level >= crate::Level::FOURTH { plain_len(value) } else { value.len() }
+}
+
 /// The key of a project's secrets; without a project, of the city's.
 pub fn key_of(project: Option<ProjectId>) -> KeyName {
     KeyName { project: project.unwrap_or(CITY_KEY), resource: OF_PROJECT }

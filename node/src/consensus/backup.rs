@@ -107,7 +107,8 @@ pub async fn encrypted(state: &Arc<State>, passphrase: String) -> Result<Vec<u8>
 }
 
 fn key(passphrase: &str, salt: &[u8; SALT_BYTES]) -> Result<Digest, String> {
-    password::key(PasswordCost::default(), passphrase, salt).map(Digest)
+    // The file does not record the cost, so it must not follow that of logins.
+    password::key(PasswordCost { memory_kib: 64 << 10, passes: 3, lanes: 4 }, passphrase, salt).map(Digest)
 }
 
 /// Reads a backup, encrypted or not, and checks all of it.

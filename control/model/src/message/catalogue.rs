@@ -35,6 +35,11 @@ catalogue! {
     node_is_up(node) = "node {node} is up";
     shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
 
+    // Operations.
+    unknown_operation() = "is unknown";
+    other_runner() = "is another node";
+    too_many_operations(limit) = "running operations of one project: at most {limit}";
+
     // Keys and logins.
     ca_replaced() = "the CA was replaced meanwhile";
     secrets_changed() = "the secrets have changed";

@@ -63,7 +63,7 @@ impl Create for CreateVm {
         if change.state.trashed(subject).is_some() {
             return Err(Rejection::IdTaken { subject });
         }
-        spec_is_acceptable(spec)?;
+        spec_is_acceptable(change.state.level, spec)?;
         super::hardware::is_acceptable(change.state, spec, None)?;
         match &self.attachments {
             // Its volume is in the quota already, and keeps an image that has been deleted since.
@@ -119,9 +119,9 @@ fn same(existing: &VmSpec, asked: &VmSpec) -> bool {
     VmSpec { power, reboots, mac, ..asked.clone() } == *existing
 }
 
-fn spec_is_acceptable(spec: &VmSpec) -> Verdict {
+fn spec_is_acceptable(level: scp_model::Level, spec: &VmSpec) -> Verdict {
     resources_within_bounds(spec.resources)?;
-    let user_data_bytes = scp_model::secret::plain_len(&spec.user_data);
+    let user_data_bytes = scp_model::secret::counted_len(level, &spec.user_data);
     if user_data_bytes > USER_DATA_BYTES_MAX {
         let why = format!("has {user_data_bytes} bytes, at most {USER_DATA_BYTES_MAX} fit");
         return Err(invalid("user_data", why));

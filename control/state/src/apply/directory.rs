@@ -6,7 +6,7 @@ use scp_model::{
     EventKind, Rejection, Subject,
     command::ChangeDirectory,
     directory::{Entry, EntryKey, EntryKind, Registered, Target},
-    secret::plain_len,
+    secret::counted_len,
 };
 
 use super::{
@@ -61,7 +61,9 @@ fn check_bounds(state: &State, key: &EntryKey, entry: &Entry) -> Verdict {
     }
     let encoded = scp_codec::to_payload(&entry.redacted()).expect("what a log can hold encodes");
     bytes_within(key.kind.word(), encoded.len(), ENTRY_BYTES_MAX)?;
-    entry.blob().map_or(Ok(()), |blob| bytes_within("blob", plain_len(blob.0.as_bytes()), BLOB_BYTES_MAX))?;
+    entry.blob().map_or(Ok(()), |blob| {
+        bytes_within("blob", counted_len(state.level, blob.0.as_bytes()), BLOB_BYTES_MAX)
+    })?;
     let others = || state.entries(key.kind).filter(|(id, _)| *id != key.id);
     if let Some(name) = entry.unique_name() {
         line_within("name", name, ENTRY_ID_BYTES_MAX)?;

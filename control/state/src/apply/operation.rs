@@ -10,6 +10,7 @@ use scp_model::{
     Command, Epoch, Kind, NodeId, OperationId, Rejection, ResourceId, ResourceKey, Subject,
     command::{ChangeResource, DeleteArchive, DeleteImage, DeleteKeypair, DeleteResource, DeleteVm},
     database::Database,
+    message,
     operation::{
         ATTEMPTS_MAX, ChangeOperation, Operation, OperationChange, OperationError, OperationFence,
         OperationPhase, OperationProgress, OperationUpdate, Work,
@@ -18,10 +19,7 @@ use scp_model::{
     secret::plain_len,
 };
 
-use super::{
-    Change, Effect, Verdict,
-    check::{bytes_within, invalid, room_for},
-};
+use super::{Change, Effect, Verdict, check::coded_bytes_within};
 use crate::{
     State, audit,
     limits::{
@@ -38,7 +36,7 @@ impl Effect for ChangeOperation {
             _ => state.operations.get(id).map(|it| &it.work),
         };
         if work.is_none_or(|work| work.subject() != self.subject) {
-            return Err(invalid("operation", "is unknown"));
+            return Err(message::unknown_operation().invalid("operation"));
         }
         let (next, progress) = (Epoch(change.index), OperationProgress::default());
         let changed = match self.change.clone() {
@@ -67,7 +65,7 @@ impl Effect for ChangeOperation {
             }
             OperationChange::Fail { epoch, runner, error } => {
                 if let OperationError::Step(text) = &error {
-                    bytes_within("error", plain_len(text.as_bytes()), OPERATION_ERROR_BYTES_MAX)?;
+                    coded_bytes_within("error", plain_len(text.as_bytes()), OPERATION_ERROR_BYTES_MAX)?;
                 }
                 Operation { phase: OperationPhase::Failed(error), ..state.operation_of(id, epoch, runner)? }
             }
@@ -93,7 +91,9 @@ fn updated(mut operation: Operation, update: OperationUpdate) -> Result<Operatio
             (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
         }
     }
-    bytes_within("report", plain_len(operation.report.as_bytes()), OPERATION_REPORT_BYTES_MAX)?;
+    if !operation.report.is_empty() {
+        coded_bytes_within("report", plain_len(operation.report.as_bytes()), OPERATION_REPORT_BYTES_MAX)?;
+    }
     Ok(operation)
 }
 
@@ -112,7 +112,7 @@ impl State {
     fn operation_of(&self, id: OperationId, epoch: Epoch, runner: NodeId) -> Result<Operation, Rejection> {
         Some(self.operation_at(id, epoch)?)
             .filter(|it| it.runner == runner)
-            .ok_or_else(|| invalid("runner", "is another node"))
+            .ok_or_else(|| message::other_runner().invalid("runner"))
     }
 }
 
@@ -132,7 +132,9 @@ impl Change<'_> {
             return Err(Rejection::NameTaken { kind: "operation".into(), name: work.name().to_string() });
         }
         let running = operations.running.values().filter(|it| it.work.project() == work.project()).count();
-        room_for("running operations of one project", running, OPERATIONS_OF_PROJECT_MAX)?;
+        if running >= OPERATIONS_OF_PROJECT_MAX {
+            return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
+        }
         self.store_operation(Operation {
             id,
             actor: self.requester,

@@ -4,7 +4,7 @@ use scp_model::{
     EventKind, Level, Rejection, Subject,
     command::{EndSession, SetTotp, UseSecondFactor, UsedCode},
     message,
-    secret::plain_len,
+    secret::counted_len,
     tenancy::{SecondFactor, TotpSecret},
 };
 
@@ -30,7 +30,11 @@ impl Effect for EndSession {
 impl Effect for SetTotp {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let subject = Subject::User(self.user);
-        if self.secret.as_ref().is_some_and(|secret| !TotpSecret::BYTES.contains(&plain_len(&secret.0))) {
+        if self
+            .secret
+            .as_ref()
+            .is_some_and(|secret| !TotpSecret::BYTES.contains(&counted_len(change.state.level, &secret.0)))
+        {
             return Err(Rejection::Invalid { field: "secret".into(), why: "has 16 to 64 bytes".into() });
         }
         if self.recovery_codes.len() > SecondFactor::RECOVERY_CODES {

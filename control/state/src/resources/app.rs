@@ -14,7 +14,7 @@ use scp_model::{
     resource::Spec,
     root::{self, Recipe, Software},
     sandbox::Power,
-    secret::{HasSecrets, plain_len},
+    secret::{HasSecrets, counted_len},
     site::check_url_path,
 };
 
@@ -167,10 +167,8 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
 
 pub(crate) fn template_fits(level: Level, template: &Template) -> Result<(), Rejection> {
     let bytes = scp_codec::to_payload(template).map_or(usize::MAX, |bytes| bytes.len());
-    let sealing: usize = template.secrets().into_iter().map(|it| it.len() - plain_len(it)).sum();
-    // Below level 4 nothing is sealed, and a value that only looks sealed counts in full.
-    let plain_bytes = if level >= Level::FOURTH { bytes - sealing } else { bytes };
-    if plain_bytes > TEMPLATE_BYTES_MAX {
+    let sealing: usize = template.secrets().into_iter().map(|it| it.len() - counted_len(level, it)).sum();
+    if bytes - sealing > TEMPLATE_BYTES_MAX {
         let why = format!("and the other settings have more than {TEMPLATE_BYTES_MAX} bytes");
         return Err(invalid("env", why));
     }

@@ -133,12 +133,14 @@ pub(super) fn certificate(
     if texts.chain(asked.failure.iter().map(|(_, why)| why)).any(|text| text.len() > MESSAGE_BYTES_MAX) {
         return Err(invalid("challenge", format!("has more than {MESSAGE_BYTES_MAX} bytes")));
     }
-    asked.issued.iter().try_for_each(issued_fits)?;
+    asked.issued.iter().try_for_each(|it| issued_fits(state, it))?;
     Ok(asked)
 }
 
-pub(super) fn issued_fits(issued: &Issued) -> Result<(), Rejection> {
-    match issued.chain.len() + scp_model::secret::plain_len(issued.key.as_bytes()) + issued.issuer.len()
+pub(super) fn issued_fits(state: &State, issued: &Issued) -> Result<(), Rejection> {
+    match issued.chain.len()
+        + scp_model::secret::counted_len(state.level, issued.key.as_bytes())
+        + issued.issuer.len()
         > CA_BYTES_MAX
     {
         true => Err(invalid("chain", format!("and key have more than {CA_BYTES_MAX} bytes"))),

@@ -297,7 +297,8 @@ impl Call {
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
         let (annotations, fence) = (self.annotations.take(), self.fence);
-        if tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none() {
+        let is_plain = tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none();
+        if is_plain || matches!(command, Command::Amend(_)) {
             return Ok(command);
         }
         let subject = subject_of(&command);

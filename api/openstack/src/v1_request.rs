@@ -1,22 +1,15 @@
 //! Runs routes of `/v1` in this process, as the caller. Afterwards the caller's state includes the change.
 
 use axum::{
-    body::{Body, to_bytes},
-    extract::Request,
-    http::{HeaderValue, Method, header},
+    body::{Bytes, to_bytes},
+    http::Method,
     response::Response,
 };
-use scp_client::v1::{self, BODY_BYTES_MAX, Problem};
+use scp_client::v1::{self, BODY_BYTES_MAX};
 use scp_model::{Command, Subject, annotation::AnnotationChange};
-use scp_server::{
-    Code,
-    call::{Call, OnBehalfOf},
-    errors::internal,
-    frame,
-};
+use scp_server::{Code, call::Call, errors::internal};
 use scp_state::NameScope;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tower::ServiceExt;
 use uuid::Uuid;
 
 use super::{Fault, Os, Result, input, names};
@@ -30,13 +23,13 @@ const RESPONSE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 pub(super) struct V1 {
     method: Method,
     path: String,
-    body: Body,
+    body: Bytes,
     annotations: Option<AnnotationChange>,
     tag: Option<u64>,
 }
 
 impl V1 {
-    fn new(method: Method, path: impl Into<String>, body: Body) -> Self {
+    fn new(method: Method, path: impl Into<String>, body: Bytes) -> Self {
         Self { method, path: path.into(), body, annotations: None, tag: None }
     }
 
@@ -45,11 +38,11 @@ impl V1 {
     }
 
     pub(super) fn get(path: impl Into<String>) -> Self {
-        Self::new(Method::GET, path, Body::empty())
+        Self::new(Method::GET, path, Bytes::new())
     }
 
     pub(super) fn delete(path: impl Into<String>) -> Self {
-        Self::new(Method::DELETE, path, Body::empty())
+        Self::new(Method::DELETE, path, Bytes::new())
     }
 
     pub(super) fn post(path: impl Into<String>, body: &impl Serialize) -> Self {
@@ -91,22 +84,8 @@ impl Os {
     /// The route's successful response, with its body unread.
     pub(super) async fn send(&mut self, request: V1) -> Result<Response> {
         let V1 { method, path, body, annotations, tag } = request;
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
-            .extension(OnBehalfOf(self.step_with(annotations)?));
-        if let Some(tag) = tag {
-            request = request.header(header::IF_MATCH, format!("\"{tag:016x}\""));
-        }
-        let request = request.body(body).map_err(|error| internal(&error.to_string()))?;
-        let Ok(mut response) = self.v1.clone().oneshot(request).await;
-        if let Some(problem) = response.extensions_mut().remove::<Problem>() {
-            return Err(problem.into());
-        }
-        if !response.status().is_success() {
-            return Err(frame::foreign(&mut response).await.into());
-        }
+        let call = self.step_with(annotations)?.if_match(tag);
+        let response = call.send(&self.v1, method, &path, body).await?;
         let index = response.headers().get(v1::APPLIED_INDEX).and_then(|it| it.to_str().ok()?.parse().ok());
         self.catch_up(index.unwrap_or_default()).await?;
         Ok(response)

@@ -9,9 +9,10 @@ use std::{
 };
 
 use axum::{
-    body::Body,
-    extract::{ConnectInfo, FromRequestParts},
-    http::{HeaderValue, StatusCode, header, request::Parts},
+    Router,
+    body::{Body, Bytes},
+    extract::{ConnectInfo, FromRequestParts, Request},
+    http::{HeaderValue, Method, StatusCode, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use scp_cluster::{ByteStream, Cluster, ClusterError, Consistency, Snapshot};
@@ -28,6 +29,7 @@ use scp_state::{State, audit::subject_of};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tokio::time::timeout;
+use tower::ServiceExt;
 use uuid::Uuid;
 
 pub use self::proof::{Check, Proof, identify};
@@ -39,6 +41,7 @@ use super::{
     cities::Visit,
     credential::record_use,
     errors::internal,
+    frame,
     idempotency::{Key, idempotency_key},
     naming::Asked,
     problem::{Code, shown},
@@ -87,7 +90,7 @@ impl FromRequestParts<Server> for Call {
 
     async fn from_request_parts(parts: &mut Parts, server: &Server) -> Result<Self, Problem> {
         if let Some(OnBehalfOf(call)) = parts.extensions.remove() {
-            return Ok(Self { read: tag::read(&parts.headers)?, ..call });
+            return Ok(call);
         }
         if let Some(company) = parts.extensions.remove::<BatchContext>() {
             let BatchContext { call, proposals } = company;
@@ -268,6 +271,30 @@ impl Call {
     /// Another request of the same caller, which the server makes as a part of this one.
     pub fn step(&self) -> Self {
         Self { key: Key::fresh(), read: None, proposals: None, ..self.clone() }
+    }
+
+    /// The same request, whose commands [publish](scp_model::operation::Operation::is_published) its operation, if it has one.
+    pub fn publishing(mut self) -> Self {
+        self.fence.iter_mut().for_each(|it| it.publishes = true);
+        self
+    }
+
+    /// The same request, which is refused if its subject no longer has this [tag](State::tag).
+    pub fn if_match(self, tag: Option<u64>) -> Self {
+        Self { read: tag, ..self }
+    }
+
+    /// Runs a route in this process as this request. Returns its successful response, with the body unread.
+    pub async fn send(self, routes: &Router, method: Method, target: &str, json: Bytes) -> Answer {
+        let request =
+            Request::builder().method(method).uri(target).header(header::CONTENT_TYPE, "application/json");
+        let request = request.extension(OnBehalfOf(self)).body(Body::from(json));
+        let request = request.map_err(|error| internal(&error.to_string()))?;
+        let Ok(mut response) = routes.clone().oneshot(request).await;
+        if let Some(problem) = response.extensions_mut().remove::<Problem>() {
+            return Err(problem);
+        }
+        if response.status().is_success() { Ok(response) } else { Err(frame::foreign(&mut response).await) }
     }
 
     /// Continues with the current state, and with the caller's current roles.

@@ -11,9 +11,8 @@ use std::{
 use async_trait::async_trait;
 use axum::{
     Router,
-    body::{Body, Bytes, to_bytes},
-    extract::Request,
-    http::{Method, header},
+    body::{Bytes, to_bytes},
+    http::Method,
 };
 use futures::future::BoxFuture;
 use scp_client::client::{Client, Routes};
@@ -24,15 +23,9 @@ use scp_workflow::{
     job::{Job, Outcome},
 };
 use tokio::{sync::watch, time::sleep};
-use tower::ServiceExt;
 
 use super::{POLL_INTERVAL, Run, job, run::Live};
-use crate::{
-    call::{Call, OnBehalfOf},
-    errors::internal,
-    frame, routers,
-    v1::Problem,
-};
+use crate::{call::Call, errors::internal, routers, v1::Problem};
 
 /// A wait that ends undoes the operation, so it is longer than a client's.
 const WAIT_S: u64 = 900;
@@ -129,17 +122,7 @@ impl InProcess {
         body: Bytes,
     ) -> Result<Bytes, Problem> {
         call.renew(Consistency::Linearizable).await?;
-        let request =
-            Request::builder().method(method).uri(target).header(header::CONTENT_TYPE, "application/json");
-        let request = request.extension(OnBehalfOf(call)).body(Body::from(body));
-        let Ok(mut response) =
-            self.router.clone().oneshot(request.map_err(|it| internal(&it.to_string()))?).await;
-        if let Some(problem) = response.extensions_mut().remove() {
-            return Err(problem);
-        }
-        if !response.status().is_success() {
-            return Err(frame::foreign(&mut response).await);
-        }
+        let response = call.send(&self.router, method, target, body).await?;
         to_bytes(response.into_body(), usize::MAX).await.map_err(|error| internal(&error.to_string()))
     }
 }

@@ -110,9 +110,7 @@ impl Run {
 
     /// The same for commands that [publish](Operation::is_published) the operation.
     pub fn publishing_step(&self) -> Call {
-        let mut step = self.step();
-        step.fence.iter_mut().for_each(|it| it.publishes = true);
-        step
+        self.step().publishing()
     }
 
     /// Changes the record, if there is one. Fails if this attempt has been cancelled or replaced.

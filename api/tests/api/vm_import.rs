@@ -30,6 +30,8 @@ async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
     city.image("disk").await;
     let key = Uuid::now_v7().to_string();
     let import = || city.by("member", Method::POST, "/v1/vm-imports").header("idempotency-key", &key);
+    let started = import().header("prefer", "respond-async").json(order("payroll", 8)).send().await;
+    assert_eq!(started.expect(202)["kind"], "vm_import");
     let first = import().json(order("payroll", 8)).send().await.ok();
     let repeat = import().json(order("payroll", 8)).send().await.ok();
     assert_eq!(first["vm"]["id"], repeat["vm"]["id"]);

@@ -24,7 +24,7 @@ use scp_package::ovf::{
 };
 use sha2::{Digest, Sha256};
 
-use super::{hardware, image, label, resource::security_group::rules, vm::show};
+use super::{hardware, image, label, operation::follow, resource::security_group::rules, vm::show};
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
@@ -158,9 +158,9 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
 
 async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {
     let (client, name) = (app.client().await?, &request.vm.name);
-    let error = match client.import_vm(request).await {
+    let error = match follow(app, async |client| client.import_vm(request).await).await {
         Ok(imported) => return Ok(imported),
-        Err(error) => CliError::from(error),
+        Err(error) => error,
     };
     if &*error.code == "name_taken" && client.get_vm(name, app.project().as_deref()).await.is_ok() {
         let file = quoted(&order.file.to_string_lossy());

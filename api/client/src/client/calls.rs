@@ -371,7 +371,7 @@ impl Client {
     }
 
     pub async fn import_vm(&self, request: &crate::v1::VmImport) -> Result<crate::v1::VmImported> {
-        self.create(&["v1", "vm-imports"], request).await
+        self.operate(Call::new(Method::POST, &["v1", "vm-imports"]).body(request)).await
     }
 
     /// Changes what is given and leaves the rest.

@@ -20,6 +20,7 @@ use crate::{
     authorize::{Action, Scope},
     call::Call,
     errors::internal,
+    routes::vm_import,
     v1::{OperationReport, Problem},
 };
 
@@ -94,6 +95,9 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
 }
 
 async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    if work.kind == vm_import::KIND {
+        return vm_import::execute(run, work).await;
+    }
     let request: Request = open(run.call.cluster(), work.project, &work.parameters)?;
     Ok(request.run(&Runner::new(run, work)?).await?)
 }

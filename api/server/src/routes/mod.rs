@@ -45,7 +45,7 @@ mod user;
 mod vault;
 mod vm;
 pub mod vm_control;
-mod vm_import;
+pub(crate) mod vm_import;
 pub(crate) mod vm_snapshot;
 
 use utoipa_axum::{router::OpenApiRouter, routes};

@@ -1,21 +1,25 @@
-//! Imports a VM from the images of its disks.
+//! Imports a VM from the images of its disks, as an [operation](crate::operations).
 //!
 //! ```text
-//! dry run ─▶ a volume for each disk ─▶ VM ─▶ flatten the encrypted volumes, and delete their images
+//! request:    dry run ─▶ a second replica of each image ─▶ start
+//! operation:  a volume for each disk ─▶ VM, which publishes ─▶ flatten the encrypted volumes, and delete their images
 //! ```
-//! Images are not encrypted, and a VM keeps the image that it was created from, so an imported VM names none. Each step is a
-//! request of the caller. The VM's creation carries the Idempotency-Key, and the ids of the volumes follow from that key.
+//! Images are not encrypted, and a VM keeps the image that it was created from, so an imported VM names none. The ids of the
+//! operation, the VM and its volumes follow from the Idempotency-Key.
 
 use data_encoding::BASE64;
 use scp_cluster::Consistency;
 use scp_model::{
-    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
-    command::{DeleteImage, DeleteResource, MoveToTrash},
+    Command, ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
+    command::DeleteImage,
     image::Image,
+    operation::Workflow,
     volume::{Flattening, Volume},
 };
 use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
-use scp_state::{apply::root_volume_id, audit::subject_of};
+use scp_state::apply::root_volume_id;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use super::{image::action_for, resource, vm};
 use crate::{
@@ -23,11 +27,16 @@ use crate::{
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call, derived},
+    errors::internal,
     invalid::{Invalid, Unusable, valid},
+    operations::{self, Prefer, Run, files, workflow},
     reader::jobs::{DIGEST_MISMATCH, Job},
+    upload::upload_place,
     v1::{self, IMPORT_NAME_BYTES_MAX, Problem},
     view,
 };
+
+pub(crate) const KIND: &str = "vm_import";
 
 /// Read an OVF descriptor, and check it against its manifest. Nothing is created.
 #[utoipa::path(post, path = "/v1/vm-imports/descriptor", tag = "vms", request_body = v1::OvfRead,
@@ -54,30 +63,71 @@ pub(crate) async fn read_descriptor(call: Call, Body(body): Body<v1::OvfRead>) -
     responses(
         (status = 201, body = v1::VmImported),
         (status = 200, body = v1::VmImported, description = "a dry run found no obstacle"),
+        (status = 202, body = v1::Operation, description = "with the header Prefer: respond-async"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn import_vm(mut call: Call, Body(mut body): Body<v1::VmImport>) -> Answer {
+pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Body<v1::VmImport>) -> Answer {
     let project = call.project_for(Action::VmManage, body.vm.project.as_deref())?.id;
     call.may(Action::VmManage, Scope::Project(project))?;
     call.may(Action::ResourceManage, Scope::Project(project))?;
-    let id = VmId(call.made_id());
-    if let Some(answer) = call.repeated() {
+    let (id, operation, mut notes) = (VmId(call.made_id()), workflow::id(&call), Vec::new());
+    if let (None, Some(answer)) = (call.state.operations.get(operation), call.repeated()) {
         answer?;
-    } else {
+        notes = release_images(&mut call, id).await?;
+    } else if call.state.operations.get(operation).is_none() {
         let volumes = plan(&call, project, &mut body)?;
         check(&call, project, &body.vm, &volumes)?;
         if body.dry_run {
             return call.ok(&v1::VmImported::default());
         }
-        if let Err(problem) = create(&mut call, body.vm, &volumes).await {
-            return Err(remove_volumes(&call, &volumes, problem).await);
+        let vm = v1::VmCreate { id: Some(id.to_string()), project: Some(project.to_string()), ..body.vm };
+        let import = Import { id, vm, volumes };
+        if call.state.level < Level::FOURTH {
+            notes = steps(&mut call, import).await?;
+        } else {
+            // A task, because replication can take minutes, and the client has nothing left to contribute.
+            let started = tokio::spawn(start(call, project, import)).await;
+            call = started.map_err(|error| internal(&error.to_string()))??;
         }
     }
-    let notes = release_images(&mut call, id).await;
+    if call.state.operations.get(operation).is_some() {
+        if let Some(accepted) = operations::join(&mut call, operation, prefer).await? {
+            return Ok(accepted);
+        }
+        let sealed = &call.made(call.state.operations.get(operation))?.report;
+        let report: v1::OperationReport = workflow::open(call.cluster(), Some(project), sealed)?;
+        notes = serde_json::from_value(report.result["notes"].clone()).unwrap_or_default();
+    }
     let vm = view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?);
     call.created(&v1::VmImported { vm: Some(vm), notes })
 }
 
+/// Starts the operation once its images would survive the loss of a server. Returns the call with a state that has the record.
+async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Call, Problem> {
+    let _place = upload_place(&call)?;
+    let images: Vec<ImageId> = {
+        let named = import.volumes.iter().map(|it| &it.order.image).chain([&import.vm.hardware.cdrom]);
+        named.flatten().filter_map(|text| Some(call.state.find_image(project, text)?.id)).collect()
+    };
+    for image in images {
+        files::await_replica(&call, image).await;
+    }
+    let name = Name::new(&import.vm.name).expect("the plan has checked the name");
+    let lock = Some(format!("{KIND} {project} {name}"));
+    let work = Workflow { lock, ..workflow::new(&call, KIND, Subject::Project(project), name) };
+    workflow::perform(&mut call, work, &import, Prefer::RespondAsync).await?;
+    Ok(call)
+}
+
+/// The parameters of the operation.
+#[derive(Serialize, Deserialize)]
+struct Import {
+    id: VmId,
+    vm: v1::VmCreate,
+    volumes: Vec<NewVolume>,
+}
+
 /// A volume to create.
+#[derive(Serialize, Deserialize)]
 struct NewVolume {
     key: ResourceKey,
     order: v1::VolumeCreate,
@@ -147,6 +197,22 @@ fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolum
     }
 }
 
+pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem> {
+    let import = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+    let notes = steps(&mut run.step(), import).await?;
+    // The client may be gone, and `scpctl operation show` prints no result.
+    notes.iter().filter(|it| it.starts_with("warning")).for_each(|it| run.say(it.clone()));
+    Ok(json!({ "notes": notes }))
+}
+
+/// Skips what an earlier attempt has done. Returns the notes for the user.
+async fn steps(call: &mut Call, import: Import) -> Result<Vec<String>, Problem> {
+    if call.state.name_of(Subject::Vm(import.id)).is_none() {
+        create(call, import.vm, &import.volumes).await?;
+    }
+    release_images(call, import.id).await
+}
+
 async fn create(call: &mut Call, vm: v1::VmCreate, volumes: &[NewVolume]) -> Result<(), Problem> {
     for volume in volumes {
         if !call.state.resources.contains_key(&volume.key) {
@@ -158,26 +224,13 @@ async fn create(call: &mut Call, vm: v1::VmCreate, volumes: &[NewVolume]) -> Res
     let vm =
         v1::VmCreate { boot_volume: attached.next(), volumes: attached.collect(), disk_replicas: None, ..vm };
     let mut command = vm::creation(call, vm)?;
-    (command.spec.image, command.spec.has_blank_disk) = (scp_model::ImageId::default(), true);
+    (command.spec.image, command.spec.has_blank_disk) = (ImageId::default(), true);
+    *call = call.clone().publishing();
     call.commit(Command::CreateVm(Box::new(command))).await
 }
 
-/// After a refusal. After any other failure the VM may exist, and a repeat of the request continues with the volumes.
-async fn remove_volumes(call: &Call, volumes: &[NewVolume], mut problem: Problem) -> Problem {
-    let made = volumes.iter().filter(|it| problem.status < 500 && call.state.resources.contains_key(&it.key));
-    for NewVolume { key, order } in made.collect::<Vec<_>>() {
-        let for_good = Command::DeleteResource(DeleteResource { key: *key });
-        let to_trash = Command::MoveToTrash(MoveToTrash { subject: subject_of(&for_good) });
-        // Not everybody may bypass the trash.
-        if call.step().commit(for_good).await.is_err() && call.step().commit(to_trash).await.is_err() {
-            problem = problem.reason(format!("a new volume remains: scpctl volume delete {}", order.name));
-        }
-    }
-    problem
-}
-
-/// The VM works without this step, so a failure is only a warning.
-async fn release_images(call: &mut Call, vm: VmId) -> Vec<String> {
+/// The VM works without this step, so a refusal is only a warning. The step is repeated if the city is unavailable.
+async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
         let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
@@ -187,6 +240,7 @@ async fn release_images(call: &mut Call, vm: VmId) -> Vec<String> {
                 "Volume {name} copies its data from an unencrypted image, which is then removed. To wait for that: \
                  scpctl volume encrypt {name} --wait"
             ),
+            Err(problem) if problem.status == 503 => return Err(problem),
             Err(problem) => format!(
                 "warning: image {0} remains, and is not encrypted at rest ({1}). To remove it: \
                  scpctl volume encrypt {name} && scpctl image delete {0}",
@@ -194,7 +248,7 @@ async fn release_images(call: &mut Call, vm: VmId) -> Vec<String> {
             ),
         });
     }
-    notes
+    Ok(notes)
 }
 
 /// The city keeps a deleted image until the volume has all of its data. An image that was not uploaded for an import may have

@@ -32,8 +32,8 @@ const GOALS: Goals = &[
     ("upload_resent_percent", Goal::AtMost(10.0)),
 ];
 
-/// The kind of each operation, and the rate of the servers' links in Mbit/s until the power cut. At full speed the small guest
-/// would be imported before then.
+/// The kind of each operation, and the rate of the servers' links in Mbit/s until the power cut. At full speed the small guest's
+/// image would have its second replica by then even if the import did not wait for it.
 const IMPORTS: [(&str, Option<u32>); 2] = [("dump_import", None), ("vm_import", Some(20))];
 const CLIENT: &str = "10.77.0.200";
 const DUMP_MIB: u64 = 1024;

@@ -17,8 +17,8 @@ pub(super) type Reply = Result<Response>;
 pub(super) struct Fault {
     pub(super) message: String,
     status: u16,
-    /// The platform's error code, while that decides the status.
-    code: Option<Code>,
+    /// The platform's error, while that decides the status.
+    problem: Option<Box<Problem>>,
     /// Neutron's name for the error, such as `NetworkInUse`.
     error_type: Option<String>,
     retry_after_s: Option<u64>,
@@ -26,7 +26,7 @@ pub(super) struct Fault {
 
 impl Fault {
     pub(super) fn new(status: u16, message: impl Into<String>) -> Self {
-        Self { message: message.into(), status, code: None, error_type: None, retry_after_s: None }
+        Self { message: message.into(), status, problem: None, error_type: None, retry_after_s: None }
     }
 
     pub(super) fn bad_request(message: impl Into<String>) -> Self {
@@ -62,7 +62,7 @@ impl Fault {
     }
 
     pub(super) fn with_status(self, status: u16) -> Self {
-        Self { status, code: None, ..self }
+        Self { status, problem: None, ..self }
     }
 
     pub(super) fn of_type(self, error_type: &str) -> Self {
@@ -75,13 +75,13 @@ impl Fault {
 
     /// Whether a route of `/v1` failed with this code.
     pub(super) fn is(&self, code: Code) -> bool {
-        self.code == Some(code)
+        self.problem.as_ref().is_some_and(|it| it.code == code.text())
     }
 
     fn status(&self, service: Service) -> StatusCode {
-        let status = match (self.code, service) {
-            (Some(Code::QuotaExceeded), Service::Compute | Service::LoadBalancer) => 403,
-            (Some(Code::QuotaExceeded), Service::Image | Service::Volume | Service::Database) => 413,
+        let status = match (self.is(Code::QuotaExceeded), service) {
+            (true, Service::Compute | Service::LoadBalancer) => 403,
+            (true, Service::Image | Service::Volume | Service::Database) => 413,
             _ => self.status,
         };
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
@@ -150,8 +150,9 @@ impl From<Problem> for Fault {
         let code = Code::ALL.iter().copied().find(|code| code.text() == problem.code);
         let fields: Vec<_> = problem.invalid.iter().map(|it| format!("{}: {}", it.field, it.why)).collect();
         // The remedies of the other codes are about the headers and routes of /v1.
-        let remedy = problem.remedy.filter(|_| matches!(problem.status, 403 | 409 | 507));
+        let remedy = problem.remedy.as_ref().filter(|_| matches!(problem.status, 403 | 409 | 507));
         let message = match (code, remedy) {
+            (Some(Code::Failed), _) => problem.detail.clone(),
             (Some(Code::RouteUnknown | Code::MethodNotAllowed), _) => {
                 format!("This cloud does not implement the request: {}.", problem.detail)
             }
@@ -165,7 +166,18 @@ impl From<Problem> for Fault {
             412 => 409,
             status => status,
         };
-        Self { message, status, code, error_type: None, retry_after_s: problem.retry_after_s }
+        let retry_after_s = problem.retry_after_s;
+        Self { message, status, problem: Some(Box::new(problem)), error_type: None, retry_after_s }
+    }
+}
+
+/// For the record of an operation. The conversion back gives the same status and message.
+impl From<Fault> for Problem {
+    fn from(fault: Fault) -> Self {
+        match fault.problem {
+            Some(problem) => *problem,
+            None => Self { status: fault.status, ..Self::new(Code::Failed, fault.message) },
+        }
     }
 }
 

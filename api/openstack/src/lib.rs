@@ -5,6 +5,7 @@
 //!   X-Auth-Token ─▶ Os: the caller, limited to the token's project                            request.rs
 //!     reads   ─▶ the state, directly ─▶ filters, sorting, pages                               list.rs
 //!     changes ─▶ a /v1 route, in this process: validation, roles, quotas, residency, audit    v1_request.rs
+//!     copies, and servers with new volumes ─▶ an operation                                    operation.rs
 //!   any error ─▶ the service's error body                                                     fault.rs
 //! ```
 //!
@@ -14,7 +15,7 @@
 //! - Deletions use the trash, as in `/v1`. Its entries hold no name, quota or address, so clients see them as gone.
 //!
 //! # Caveats
-//! - A request that needs several commands is not atomic.
+//! - A request that needs several commands is not atomic. Unless it is an operation, it can end halfway.
 
 #![allow(clippy::result_large_err, reason = "a fault is the rare path, and becomes a response at once")]
 
@@ -30,6 +31,7 @@ mod load_balancer;
 mod metadata;
 mod names;
 mod network;
+mod operation;
 mod request;
 mod service;
 mod time;
@@ -44,7 +46,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use scp_client::v1::{BODY_BYTES_MAX, Problem, REQUEST_ID};
-use scp_server::{Server, Translation, errors::internal, frame, json_text};
+use scp_model::operation::Workflow;
+use scp_server::{
+    Server, Translation,
+    errors::internal,
+    frame, json_text,
+    operations::{Run, workflow},
+};
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
@@ -53,6 +61,7 @@ use self::{
     fault::{Fault, Reply, Result},
     input::Envelope,
     list::Query,
+    operation::Steps,
     request::{Id, Ids, Origin, Os},
     service::Service,
     v1_request::V1,
@@ -126,6 +135,15 @@ impl Translation for OpenStack {
         headers.insert(REQUEST_ID, value(id.to_owned()));
         service.add_headers(headers, value(format!("req-{id}")));
         response
+    }
+
+    fn executes(&self, kind: &str) -> bool {
+        [operation::SERVERS, operation::COPY].contains(&kind)
+    }
+
+    async fn execute(&self, run: &Run, work: &Workflow, v1: Router) -> Result<(), Problem> {
+        let steps: Steps = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+        Ok(steps.execute(run, v1, work.project.unwrap_or_default()).await?)
     }
 }
 

@@ -26,6 +26,11 @@ pub(super) fn free(state: &State, scope: NameScope, display_name: &str) -> Name 
     plain(display_name).into_iter().chain(suffixed).find(is_free).expect("the candidates do not end")
 }
 
+/// The names of operations need not be unique.
+pub(super) fn of_operation(display_name: &str) -> Name {
+    plain(display_name).unwrap_or_else(|| Name::new("unnamed").expect("it is a name"))
+}
+
 /// Whether the display name gives this name to a VM, unless it is taken.
 pub(super) fn gives_vm_name(display_name: &str, name: &Name) -> bool {
     plain(&host_label(display_name)).as_ref() == Some(name)

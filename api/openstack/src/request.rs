@@ -15,13 +15,13 @@ use scp_model::{
     vm::Vm,
 };
 use scp_server::{
-    Action, Scope,
+    Action, Code, Scope,
     call::{Call, Proof},
     credential::Credential,
     session, token,
     token_scope::TokenScope,
 };
-use scp_state::State;
+use scp_state::{State, approvals::requester};
 use tokio::time::{Instant, sleep};
 
 use super::{Cloud, Fault, Result, Service, hex};
@@ -30,7 +30,9 @@ const AUTH_TOKEN: &str = "x-auth-token";
 /// The project's id in the paths of Cinder and Trove.
 const PATH_PROJECT: &str = "token_project";
 /// A read of this node's state copies a pointer.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Long enough for a server to restart.
+pub(super) const QUORUM_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Dereferences to the [`Call`], for its state and permission checks.
 #[derive(Clone)]
@@ -47,6 +49,8 @@ pub(super) struct Os {
     pub(super) project: ProjectId,
     /// Until when the request may wait, and still be answered within its time limit.
     deadline: Instant,
+    /// For how long a step is repeated without a quorum. Zero where the client can repeat its request at little cost.
+    pub(super) quorum_wait: Duration,
 }
 
 impl Deref for Os {
@@ -97,7 +101,35 @@ impl Os {
             return Err(Fault::bad_request("The project in the URL is not the token's project."));
         }
         let Origin(origin) = Origin::of(parts);
-        Ok(Self { call, v1: cloud.v1.clone(), service, origin, uri, user, project, deadline })
+        let (v1, quorum_wait) = (cloud.v1.clone(), Duration::ZERO);
+        Ok(Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait })
+    }
+
+    /// For the steps of an operation. They write no response, so the service, the URL and the deadline are placeholders.
+    pub(super) fn of_operation(call: Call, v1: Router, project: ProjectId) -> Self {
+        let (service, origin, uri) = (Service::Compute, String::new(), Uri::default());
+        let (user, deadline) = (requester(call.actor()).unwrap_or_default(), Instant::now());
+        Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait: QUORUM_WAIT_MAX }
+    }
+
+    /// A copy whose commands [publish](Call::publishing) the operation.
+    pub(super) fn publishing(&self) -> Self {
+        Self { call: self.call.clone().publishing(), ..self.clone() }
+    }
+
+    /// Repeats an idempotent request while the city has no quorum, so that an election does not waste a finished copy.
+    pub(super) async fn persist<T, F: Future<Output = Result<T, Problem>>>(
+        &self,
+        request: impl Fn() -> F,
+    ) -> Result<T> {
+        let deadline = Instant::now() + self.quorum_wait;
+        loop {
+            match request().await.map_err(Fault::from) {
+                Err(fault) if fault.is(Code::NoQuorum) && Instant::now() < deadline => {}
+                outcome => return outcome,
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
     }
 
     /// The absolute URL of a path such as `/compute/v2.1/servers`.
@@ -159,7 +191,9 @@ impl Os {
 
     /// Continues with the newest state.
     pub(super) async fn refresh(&mut self) -> Result<()> {
-        self.read(Consistency::Linearizable).await
+        self.read(Consistency::Linearizable).await?;
+        // A step with an old epoch is refused as stale, and would otherwise be repeated like one that lost a race.
+        if self.is_fenced_off() { Err(Fault::conflict("The operation was interrupted.")) } else { Ok(()) }
     }
 
     /// Continues with a state that includes this index of the log.
@@ -169,7 +203,8 @@ impl Os {
     }
 
     async fn read(&mut self, consistency: Consistency) -> Result<()> {
-        let Snapshot { state, age_ms } = self.cluster().read(consistency).await.map_err(Problem::from)?;
+        let read = || async { self.cluster().read(consistency).await.map_err(Problem::from) };
+        let Snapshot { state, age_ms } = self.persist(read).await?;
         if state.index >= self.state.index {
             (self.call.state, self.call.age_ms) = (state, age_ms);
         }

@@ -85,7 +85,8 @@ impl Os {
     pub(super) async fn send(&mut self, request: V1) -> Result<Response> {
         let V1 { method, path, body, annotations, tag } = request;
         let call = self.step_with(annotations)?.if_match(tag);
-        let response = call.send(&self.v1, method, &path, body).await?;
+        let response =
+            self.persist(|| call.clone().send(&self.v1, method.clone(), &path, body.clone())).await?;
         let index = response.headers().get(v1::APPLIED_INDEX).and_then(|it| it.to_str().ok()?.parse().ok());
         self.catch_up(index.unwrap_or_default()).await?;
         Ok(response)
@@ -187,9 +188,13 @@ impl Os {
         command: Command,
         annotations: Option<AnnotationChange>,
     ) -> Result<()> {
-        let mut call = self.step_with(annotations)?;
-        call.commit(command).await?;
-        self.catch_up(call.state.index).await
+        let call = self.step_with(annotations)?;
+        let request = || {
+            let (mut call, command) = (call.clone(), command.clone());
+            async move { call.commit(command).await.map(|()| call.state.index) }
+        };
+        let index = self.persist(request).await?;
+        self.catch_up(index).await
     }
 }
 

@@ -279,6 +279,12 @@ impl Call {
         self
     }
 
+    /// Whether the request is a step of an attempt that has been cancelled or replaced.
+    pub fn is_fenced_off(&self) -> bool {
+        let running = &self.state.operations.running;
+        self.fence.is_some_and(|it| running.get(&it.operation).is_none_or(|now| now.epoch != it.epoch))
+    }
+
     /// The same request, which is refused if its subject no longer has this [tag](State::tag).
     pub fn if_match(self, tag: Option<u64>) -> Self {
         Self { read: tag, ..self }

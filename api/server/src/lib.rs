@@ -70,7 +70,7 @@ pub mod token_scope;
 mod totp;
 mod translation;
 mod unread;
-mod upload;
+pub mod upload;
 pub mod view;
 
 use axum::{

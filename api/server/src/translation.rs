@@ -2,8 +2,9 @@
 
 use async_trait::async_trait;
 use axum::{Router, http::Method, response::Response};
+use scp_model::operation::Workflow;
 
-use crate::Server;
+use crate::{Server, operations::Run, v1::Problem};
 
 /// Its requests pass the same middleware as those of `/v1`: limits, metrics and the audit of refusals.
 #[async_trait]
@@ -18,4 +19,8 @@ pub trait Translation: Send + Sync + 'static {
     fn error_message<'a>(&self, response: &'a Response) -> Option<&'a str>;
     /// Gives the response for a path that it [serves](Self::serves) this API's error body and headers.
     async fn finish(&self, path: &str, response: Response, request_id: &str) -> Response;
+    /// Whether operations of this kind are this API's.
+    fn executes(&self, kind: &str) -> bool;
+    /// Runs one attempt at such an operation.
+    async fn execute(&self, run: &Run, work: &Workflow, v1: Router) -> Result<(), Problem>;
 }

@@ -1,13 +1,21 @@
 //! Cinder.
 
+use std::time::Duration;
+
 use axum::http::Method;
-use scp_api::cluster::Consensus;
+use scp_api::{
+    cluster::Consensus,
+    server::{Api, Options},
+};
+use scp_model::Level;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 use uuid::Uuid;
 
 use crate::{
     city::{City, DEFAULT, OTHER},
     openstack::{Client, hex, password},
+    openstack_compute::settle,
     openstack_image::id_in,
 };
 
@@ -98,6 +106,49 @@ async fn a_clone_of_a_volume_in_use_gets_its_data() {
     assert_eq!(city.cluster.images.lock().unwrap()[&image], "disk");
     assert_eq!(os.get(&clone).await.expect(200)["volume"]["bootable"], "false");
     assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clone_outlasts_its_runner_and_leaves_nothing_when_it_is_cancelled() {
+    let city = City::risen().await;
+    let (os, vm) = (city.openstack("member").await, city.vm("web").await);
+    let volume = os.made("volume", json!({ "name": "endless", "size": 1 })).await;
+    os.act(&volume, json!({ "os-attach": { "instance_uuid": vm } }), 202).await;
+    city.place(&vm);
+    let runner = tokio::spawn(city.api.run_operations(Default::default()));
+    let clone = os.post(VOLUMES, json!({ "volume": { "source_volid": id_in(&volume) } })).await.expect(202);
+    let clone = format!("{VOLUMES}/{}", clone["volume"]["id"].as_str().unwrap());
+    runner.abort();
+    tokio::spawn(Api::new(city.cluster.clone(), Options::default()).run_operations(Default::default()));
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(os.get(&clone).await.expect(200)["volume"]["status"], "creating");
+    let operation = city.get("member", "/v1/operations").await.ok()["items"][0].take();
+    assert_eq!(operation["attempts"], 2);
+
+    let cancel = format!("/v1/operations/{}/cancel", operation["id"].as_str().unwrap());
+    assert_eq!(city.post("member", &cancel, json!({})).await.ok()["created"], json!([]));
+    os.get(&clone).await.expect(404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_with_a_new_volume_gives_an_image_and_a_snapshot_also_during_an_upgrade() {
+    for level in [Level::THIRD, Level::FOURTH] {
+        let city = City::risen().await;
+        city.cluster.state.lock().unwrap().level = level;
+        let (os, image) = (city.openstack("member").await, city.image("debian").await);
+        let disk =
+            json!({ "boot_index": 0, "source_type": "image", "destination_type": "volume", "uuid": image });
+        let server =
+            json!({ "name": "web", "flavorRef": Uuid::from_u128(1), "block_device_mapping_v2": [disk] });
+        let created = os.post("/compute/v2.1/servers", json!({ "server": server })).await.expect(202);
+        let id = created["server"]["id"].as_str().unwrap();
+        settle(&city, id);
+        let action = format!("/compute/v2.1/servers/{id}/action");
+        os.post(&action, json!({ "createImage": { "name": "copy" } })).await.expect(202);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(os.get("/image/v2/images?name=copy").await.expect(200)["images"][0]["status"], "active");
+        assert_eq!(os.get(SNAPSHOTS).await.expect(200)["snapshots"][0]["status"], "available");
+    }
 }
 
 #[tokio::test]

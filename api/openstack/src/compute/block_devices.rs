@@ -2,7 +2,7 @@
 
 use scp_client::v1::VmVolume;
 use scp_model::{ImageId, ResourceId, Subject, image::Image};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Fault, Os, Result, image, input,
@@ -48,20 +48,20 @@ enum Destination {
     Volume,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 enum Contents {
     Existing(ResourceId),
     New { source: Source, size_gib: Option<u64> },
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 struct Device {
     contents: Contents,
     is_deleted_with_server: bool,
 }
 
 /// The disks of one server, with everything looked up.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Disks {
     /// The image of its own disk. None: it boots from `boot`.
     pub(super) image: Option<ImageId>,
@@ -202,11 +202,15 @@ impl Disks {
         self.boot.iter().chain(&self.others).any(|device| matches!(device.contents, Contents::Existing(_)))
     }
 
+    pub(super) fn has_new_volume(&self) -> bool {
+        self.boot.iter().chain(&self.others).any(|device| matches!(device.contents, Contents::New { .. }))
+    }
+
     /// The boot volume and the others. Volumes that are created for them are added to `created`, also when it fails.
     pub(super) async fn provide(
         &self,
         os: &mut Os,
-        created: &mut Vec<ResourceId>,
+        created: &mut Vec<Subject>,
     ) -> Result<(Option<VmVolume>, Vec<VmVolume>)> {
         let mut volumes = Vec::new();
         let devices: Vec<Device> = self.boot.iter().chain(&self.others).copied().collect();
@@ -216,7 +220,7 @@ impl Disks {
                 Contents::New { source, size_gib } => {
                     let id =
                         volume::create(os, NewVolume { source, size_gib, ..NewVolume::default() }).await?;
-                    created.push(id);
+                    created.push(volume::subject(id));
                     id
                 }
             };

@@ -1,6 +1,7 @@
-//! Creates servers. Each is one command; its new volumes are created before it, and deleted again if it is refused.
+//! Creates servers. Each is one command, with its new ports; its new volumes are created before it, and deleted again if it is
+//! refused. A request with several commands is an [operation](crate::operation), which its first server publishes.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, time::Duration};
 
 use axum::{
     Extension,
@@ -8,14 +9,14 @@ use axum::{
 };
 use scp_client::v1::{VmCreate, VmPort};
 use scp_model::{
-    ResourceId, VmId,
+    ResourceId, Subject, VmId,
     annotation::AnnotationChange,
     network::spec::{Network, Port},
     vm_control::{GroupPolicy, ServerGroup},
 };
-use scp_server::{Action, Code, Scope, errors::internal, frame::RequestId};
+use scp_server::{Action, Code, Scope, frame::RequestId};
 use scp_state::NameScope;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -25,10 +26,12 @@ use super::{
     servers::Described,
     view::{self, CREATE_REQUEST, KEY_NAME, RESERVATION},
 };
-use crate::{Envelope, Fault, Os, Reply, Result, V1, accepted, input, network::ensure_default_group};
+use crate::{Envelope, Fault, Os, Reply, Result, Steps, V1, accepted, input, network::ensure_default_group};
 
 /// Servers of one request: each takes a commit, and the request has a time limit.
 const COUNT_MAX: u32 = 100;
+/// A node removes a VM within seconds, and only then are its volumes free.
+const DELETED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -86,7 +89,13 @@ struct Hints {
 }
 
 /// What all servers of a request share.
-struct Plan {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Plan {
+    /// The server that the response names.
+    pub(crate) first: VmId,
+    name: String,
+    min: u32,
+    max: u32,
     template: VmCreate,
     annotations: AnnotationChange,
     disks: Disks,
@@ -116,7 +125,8 @@ impl NewServer {
         self.metadata.as_ref().map_or(Ok(()), metadata::check)
     }
 
-    async fn plan(self, os: &mut Os, described: &Described, hints: Hints) -> Result<Plan> {
+    async fn plan(self, os: &mut Os, name: String, described: &Described, hints: Hints) -> Result<Plan> {
+        let (min, max) = self.counts()?;
         self.check()?;
         let annotations = described.annotations()?;
         let flavor = flavors::find(os, &super::reference_id(&self.flavor)).map_err(invalid)?.id;
@@ -140,7 +150,7 @@ impl NewServer {
         template.ports = ports(os, self.networks, &self.security_groups).await?;
         let annotations =
             annotations.attribute(KEY_NAME, key_name).merge_metadata(self.metadata.unwrap_or_default());
-        Ok(Plan { template, annotations, disks })
+        Ok(Plan { first: VmId(Uuid::now_v7()), name, min, max, template, annotations, disks })
     }
 }
 
@@ -196,9 +206,10 @@ impl Plan {
         self.disks.has_existing_volume() || self.template.ports.iter().any(is_fixed)
     }
 
-    async fn create(&self, os: &mut Os, name: &str, volumes: &mut Vec<ResourceId>) -> Result<VmId> {
-        let (boot_volume, volumes) = self.disks.provide(os, volumes).await?;
-        let mut body = VmCreate { boot_volume, volumes, ..self.template.clone() };
+    async fn create(&self, os: &mut Os, number: u32, created: &mut Vec<Subject>) -> Result<()> {
+        let (boot_volume, volumes) = self.disks.provide(os, created).await?;
+        let id = if number == 1 { self.first } else { VmId(Uuid::now_v7()) };
+        let mut body = VmCreate { id: Some(id.to_string()), boot_volume, volumes, ..self.template.clone() };
         hardware::from_properties(&os.state, &mut body);
         for port in body.ports.iter_mut().filter(|port| port.port.is_none()) {
             port.id = Some(Uuid::now_v7().to_string());
@@ -206,45 +217,59 @@ impl Plan {
         let request = |_: &Os, name: String| {
             Ok(V1::post("/v1/vms", &VmCreate { name, ..body.clone() }).annotations(self.annotations.clone()))
         };
-        os.create(NameScope::Vms(os.project), name, request).await.map(VmId)
+        let name = if self.max == 1 { self.name.clone() } else { format!("{}-{number}", self.name) };
+        os.publishing().create(NameScope::Vms(os.project), &name, request).await?;
+        created.push(Subject::Vm(id));
+        os.catch_up(0).await
     }
 
-    /// Between `min` and `max` servers, as far as the quota allows, or none.
-    async fn create_all(&self, os: &mut Os, name: &str, min: u32, max: u32) -> Result<VmId> {
-        let (mut vms, mut volumes) = (Vec::new(), Vec::new());
-        for number in 1..=max {
-            let name = if max == 1 { name.to_owned() } else { format!("{name}-{number}") };
-            let mut own = Vec::new();
-            match self.create(os, &name, &mut own).await {
-                Ok(vm) => {
-                    vms.push(vm);
-                    volumes.append(&mut own);
-                }
-                Err(fault) if number > min && fault.is(Code::QuotaExceeded) => {
-                    roll_back(os, &[], &own).await;
-                    break;
-                }
-                Err(fault) => {
-                    volumes.append(&mut own);
-                    roll_back(os, &vms, &volumes).await;
-                    return Err(fault);
-                }
+    /// Between `min` and `max` servers, as far as the quota allows, or none. `created` has the objects of earlier attempts.
+    pub(crate) async fn execute(&self, os: &mut Os, mut created: Vec<Subject>) -> Result<()> {
+        roll_back(os, unattached(&created)).await;
+        let outcome = self.create_rest(os, &mut created).await;
+        roll_back(os, if outcome.is_ok() { unattached(&created) } else { &created }).await;
+        outcome
+    }
+
+    async fn create_rest(&self, os: &mut Os, created: &mut Vec<Subject>) -> Result<()> {
+        let done = vms(created);
+        // An earlier attempt may have been rolling back.
+        if done.iter().any(|id| os.state.compute.vms.get(id).is_none_or(|vm| vm.is_deleting())) {
+            return Err(Fault::conflict("A server of the request was deleted before all were created."));
+        }
+        for number in (1..=self.max).skip(done.len()) {
+            match self.create(os, number, created).await {
+                Err(fault) if number > self.min && fault.is(Code::QuotaExceeded) => break,
+                outcome => outcome?,
             }
         }
-        Ok(*vms.first().expect("the first server was created, or the request has failed"))
+        Ok(())
     }
 }
 
+fn vms(created: &[Subject]) -> Vec<VmId> {
+    created.iter().filter_map(|it| if let Subject::Vm(id) = it { Some(*id) } else { None }).collect()
+}
+
+/// The volumes that were created after the last server.
+fn unattached(created: &[Subject]) -> &[Subject] {
+    created.rsplit(|it| matches!(it, Subject::Vm(_))).next().unwrap_or_default()
+}
+
 /// What cannot be deleted stays visible to its owner.
-async fn roll_back(os: &mut Os, vms: &[VmId], volumes: &[ResourceId]) {
-    for vm in vms {
+async fn roll_back(os: &mut Os, created: &[Subject]) {
+    let vms = vms(created);
+    for vm in &vms {
         let _ = os.run(V1::delete(format!("/v1/vms/{vm}?purge=true"))).await;
     }
-    if !volumes.is_empty() {
-        let _ = os.wait(|state| vms.iter().all(|vm| !state.compute.vms.contains_key(vm))).await;
+    if created.len() > vms.len() {
+        let _ =
+            os.wait_at_most(DELETED_WITHIN, |it| !vms.iter().any(|vm| it.compute.vms.contains_key(vm))).await;
     }
-    for volume in volumes {
-        let _ = os.run(V1::delete(format!("/v1/volumes/{volume}?purge=true"))).await;
+    for subject in created {
+        if let Subject::Resource(volume) = subject {
+            let _ = os.run(V1::delete(format!("/v1/volumes/{}?purge=true", volume.id))).await;
+        }
     }
 }
 
@@ -261,9 +286,9 @@ pub(super) async fn create(
     let described = Described::take(&mut fields, &Described::FIELDS)?;
     let name = described.name.clone().ok_or_else(|| Fault::bad_request("The server needs a name."))?;
     let server: NewServer = input::typed("server", fields)?;
-    let ((min, max), wants_reservation) = (server.counts()?, server.return_reservation_id == Some(true));
-    let mut plan = server.plan(&mut os, &described, hints).await?;
-    if max > 1 && plan.is_for_one_server() {
+    let wants_reservation = server.return_reservation_id == Some(true);
+    let mut plan = server.plan(&mut os, name.clone(), &described, hints).await?;
+    if plan.max > 1 && plan.is_for_one_server() {
         return Err(Fault::bad_request("Several servers cannot share a port, a fixed IP or a volume."));
     }
     let reservation = format!("r-{:08x}", rand::random::<u32>());
@@ -271,11 +296,12 @@ pub(super) async fn create(
         .annotations
         .attribute(RESERVATION, wants_reservation.then(|| reservation.clone()))
         .attribute(CREATE_REQUEST, Some(request));
-    // A task of its own finishes or rolls back also when the client has gone, or the request has timed out.
-    let creation =
-        tokio::spawn(async move { plan.create_all(&mut os, &name, min, max).await.map(|id| (os, id)) });
-    let (os, id) = creation.await.map_err(|error| internal(&error.to_string()))??;
-    let id = id.to_string();
+    let (id, project) = (plan.first.to_string(), Subject::Project(os.project));
+    if plan.max > 1 || plan.disks.has_new_volume() {
+        Steps::Servers(plan).start(&mut os, project, &name).await?;
+    } else {
+        plan.execute(&mut os, Vec::new()).await?;
+    }
     if wants_reservation {
         return accepted(&json!({ "reservation_id": reservation }));
     }

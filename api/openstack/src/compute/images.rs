@@ -1,14 +1,21 @@
 //! Images of servers, and Nova's view of Glance's images, which Terraform still reads.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use axum::http::{HeaderValue, StatusCode, header};
-use scp_model::{ImageId, ResourceId, Subject, image::Image, vm::Vm};
+use scp_model::{
+    ImageId, Subject, annotation::AnnotationChange, command::ImageChange, image::Image, vm::Vm,
+    volume::Volume,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{MIB_PER_GIB, block_devices::IMAGE_PROPERTY, links, metadata, status::Status, view};
-use crate::{Fault, Id, Os, Query, Reply, Result, empty, image, input, ok, time, volume};
+use crate::{
+    Fault, Id, Os, Query, Reply, Result, Steps, empty,
+    image::{self, Layout, VolumeCopy},
+    input, ok, time, volume,
+};
 
 /// Properties of an image that was taken from a server.
 const SERVER: &str = "instance_uuid";
@@ -102,8 +109,8 @@ pub(super) struct NewImage {
 
 /// The action `createImage`.
 pub(super) async fn create(os: &mut Os, vm: &Vm, body: NewImage) -> Reply {
-    let id = take(os, vm, body).await?;
-    located(os, id)
+    let copies = plan(os, vm, &body.name, body.metadata.unwrap_or_default())?;
+    start(os, vm, &body.name, Steps::Images(copies)).await
 }
 
 #[derive(Deserialize)]
@@ -125,38 +132,28 @@ pub(super) async fn back_up(os: &mut Os, vm: &Vm, body: NewBackup) -> Reply {
     }
     let mut metadata = body.metadata.unwrap_or_default();
     metadata.extend([(TYPE.into(), "backup".into()), (BACKUP_TYPE.into(), body.backup_type)]);
-    let id = take(os, vm, NewImage { name: body.name, metadata: Some(metadata) }).await?;
-    let own = os.clone();
-    tokio::spawn(async move {
-        if let Err(fault) = rotate(own, id, rotation).await {
-            tracing::warn!(image = %id, %fault, "older backups of a server were not deleted");
-        }
-    });
-    located(os, id)
+    let copies = plan(os, vm, &body.name, metadata)?;
+    start(os, vm, &body.name, Steps::Backup(copies, rotation)).await
 }
 
 /// Nothing is deleted unless the new backup is complete, and only complete ones count.
-async fn rotate(mut os: Os, new: ImageId, kept: usize) -> Result<()> {
-    while image::status(&os, image::find(&os, &new.to_string())?) == "saving" {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        // Without a leader the next round tries again.
-        let _ = os.refresh().await;
-    }
+pub(crate) async fn rotate_backups(os: &mut Os, new: ImageId, kept: usize) -> Result<()> {
     let series = |image: &Image| {
         let metadata = &os.state.annotations(Subject::Image(image.id)).metadata;
         let properties = [SERVER, TYPE, BACKUP_TYPE].map(|key| metadata.get(key));
-        (image::status(&os, image) == "active").then_some((image.project, properties))
+        (image::status(os, image) == "active").then_some((image.project, properties))
     };
-    let Some(own) = series(image::find(&os, &new.to_string())?) else { return Ok(()) };
-    let backups = image::visible(&os).filter(|image| series(image) == Some(own));
+    let Some(own) = series(image::find(os, &new.to_string())?) else { return Ok(()) };
+    let backups = image::visible(os).filter(|image| series(image) == Some(own));
     let backups: BTreeSet<_> = backups.map(|image| (image.created_at, image.id)).collect();
     for (_, id) in backups.into_iter().rev().skip(kept) {
-        image::delete(&mut os, id).await?;
+        image::delete(os, id).await?;
     }
     Ok(())
 }
 
-fn located(os: &Os, id: ImageId) -> Reply {
+async fn start(os: &mut Os, vm: &Vm, name: &str, steps: Steps) -> Reply {
+    let id = steps.start(os, Subject::Vm(vm.id), name).await?;
     let location = HeaderValue::try_from(os.url(&format!("/image/v2/images/{id}"))).ok();
     let mut response = empty(StatusCode::ACCEPTED)?;
     response.headers_mut().extend(location.map(|url| (header::LOCATION, url)));
@@ -164,31 +161,30 @@ fn located(os: &Os, id: ImageId) -> Reply {
 }
 
 /// The image of a server with a boot volume also names a snapshot of each of its volumes, from which the volumes of a new
-/// server are created.
-async fn take(os: &mut Os, vm: &Vm, body: NewImage) -> Result<ImageId> {
-    super::check_name(&body.name)?;
-    let mut properties = body.metadata.unwrap_or_default();
+/// server are created. The image is the last copy, and has the requirements of the disk's own image.
+fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Result<Vec<VolumeCopy>> {
+    super::check_name(name)?;
     metadata::check(&properties)?;
     Status::of(&os.state, vm).allows("createImage", &["ACTIVE", "SHUTOFF", "PAUSED"])?;
     let root = os.state.root_of(vm.id).ok_or_else(|| Fault::unsupported("An image of an ephemeral disk"))?;
     is_not_being_saved(os, vm, "createImage")?;
     properties.entry(TYPE.into()).or_insert_with(|| "snapshot".into());
     properties.insert(SERVER.into(), vm.id.to_string());
-    let mut snapshots = Vec::new();
-    let taken = async {
-        if os.state.boot_volume_of(vm.id).is_some() {
-            properties
-                .insert(IMAGE_PROPERTY.into(), snapshot_volumes(os, vm, &body.name, &mut snapshots).await?);
-        }
-        // The boot volume's snapshot is the first.
-        image::from_volume(os, root, snapshots.first().copied(), &body.name, properties).await
-    };
-    let taken = taken.await;
-    for snapshot in snapshots.into_iter().filter(|_| taken.is_err()) {
-        // What cannot be deleted stays visible to its owner.
-        let _ = image::delete(os, snapshot).await;
+    let annotations = AnnotationChange::default().display_name(Some(name.to_owned()));
+    let (mut new, mut copies) = (image::NewImage::private(vm.spec.project, annotations), Vec::new());
+    if os.state.boot_volume_of(vm.id).is_some() {
+        properties.insert(IMAGE_PROPERTY.into(), plan_snapshots(os, vm, &new, &mut copies)?);
     }
-    taken
+    new.annotations = new.annotations.merge_metadata(properties);
+    let base = os.state.spec_of::<Volume>(root).and_then(|it| os.state.compute.images.get(&it.image?));
+    if let Some(base) = base {
+        let (disk, memory) = (base.settings.min_disk_mib, base.settings.min_memory_mib);
+        new.changes = vec![ImageChange::MinDiskMib(disk), ImageChange::MinMemoryMib(memory)];
+    }
+    // The boot volume's snapshot is the first.
+    let layout = copies.first().map_or(Layout::Compact, |it| Layout::Like(it.image.id));
+    copies.push(VolumeCopy::new(os, root, new, layout));
+    Ok(copies)
 }
 
 /// Refuses an action that would interrupt the copy of the server's disk.
@@ -204,14 +200,16 @@ pub(super) fn is_not_being_saved(os: &Os, vm: &Vm, action: &str) -> Result<()> {
 }
 
 /// The mappings as JSON. The volumes are taken one after another, not at one instant.
-async fn snapshot_volumes(os: &mut Os, vm: &Vm, name: &str, taken: &mut Vec<ImageId>) -> Result<String> {
-    let volumes: Vec<ResourceId> = view::attached_volumes(&os.state, vm).collect();
+fn plan_snapshots(os: &Os, vm: &Vm, new: &image::NewImage, copies: &mut Vec<VolumeCopy>) -> Result<String> {
     let mut mappings = Vec::new();
-    for id in volumes {
+    for (id, number) in view::attached_volumes(&os.state, vm).zip(1_u128..) {
         let (resource, spec) = volume::find(os, &id.to_string())?;
         let (is_root, is_own) = (spec.is_root, resource.made_for == Some(vm.id));
-        let snapshot = volume::take_snapshot(os, id, name).await?;
-        taken.push(snapshot);
+        // The ids of an operation's images differ only in their last 32 bits.
+        let snapshot = ImageId::from_u128(new.id.0.as_u128() ^ number);
+        let mut copy = volume::snapshots::plan(os, id, new.annotations.clone())?;
+        copy.image.id = snapshot;
+        copies.push(copy);
         mappings.push(json!({
             "source_type": "snapshot",
             "destination_type": "volume",

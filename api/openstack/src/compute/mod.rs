@@ -35,6 +35,7 @@ use scp_model::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
+pub(super) use self::{create::Plan, images::rotate_backups};
 use super::{Cloud, Fault, Id, Os, Reply, Result, image, input, metadata, ok, volume};
 
 const MIB_PER_GIB: u64 = 1 << 10;

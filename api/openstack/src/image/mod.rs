@@ -3,6 +3,7 @@
 //! Properties and tags are annotations. Snapshots of volumes are images on the platform too; they belong to Cinder and are not
 //! shown here.
 
+mod copy;
 mod data;
 mod declared;
 mod fields;
@@ -27,7 +28,8 @@ use serde_json::{Value, json};
 
 use self::fields::Edit;
 pub(super) use self::{
-    data::{Layout, NewImage, from_volume, is_quorum_back, start_copy},
+    copy::{Copying, Layout, VolumeCopy},
+    data::NewImage,
     fields::check_property,
 };
 use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, hex, ok, time};
@@ -91,7 +93,7 @@ pub(super) fn status(os: &Os, image: &Image) -> &'static str {
         None if image.settings.is_deactivated => "deactivated",
         None => "active",
         Some(Pending::Queued) => "queued",
-        Some(Pending::Saving { node, since }) if !data::is_abandoned(os, *node, *since) => "saving",
+        Some(Pending::Saving { node, since }) if !data::is_abandoned(os, image.id, *node, *since) => "saving",
         Some(Pending::Saving { .. } | Pending::Failed { .. }) => "killed",
     }
 }

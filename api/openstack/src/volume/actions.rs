@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Envelope, Fault, Id, Os, Reply, Result, V1, accepted, empty,
-    image::{self, Layout, NewImage},
+    image::{self, Layout, NewImage, VolumeCopy},
     input::{self, typed},
     ok,
 };
@@ -204,8 +204,7 @@ async fn upload(os: &mut Os, id: &str, body: Upload) -> Reply {
     let (view, volume) = (basic_view(os, resource, volume), resource.id);
     let annotations = AnnotationChange::default().display_name(Some(body.image_name.clone()));
     let new = NewImage::private(project_of(resource), annotations);
-    let image = new.id;
-    image::start_copy(os, volume, new, Layout::Raw).await?;
+    let image = VolumeCopy::new(os, volume, new, Layout::Raw).start(os).await?;
     accepted(&json!({ "os-volume_upload_image": {
         "id": view["id"],
         "status": "uploading",

@@ -1,35 +1,35 @@
 //! Creates a volume: blank, from an image or a snapshot, or as a clone.
 //!
-//! A clone of a volume that was written to starts blank. Its source is copied into an image in the background, the clone is
-//! reverted to that image, and the image is deleted.
+//! A clone of a volume that was written to starts blank. An [operation](crate::operation) copies its source into an image,
+//! reverts the clone to that image, and deletes the image.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, slice};
 
 use scp_client::problem::shown;
 use scp_model::{
-    Command, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject,
+    Command, ImageId, Kind, ResourceId, Subject,
     annotation::AnnotationChange,
     command::{ImageChange, SetDataClass},
     image::{Image, ImageSource},
     volume::{Contents, Volume},
 };
-use scp_server::errors::internal;
+use scp_server::operations::Run;
 use scp_state::NameScope;
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};
-use tokio::task::JoinHandle;
 
 use super::{
     BOOTABLE, CLONE_IMAGE, IMAGE_PREFIX, SNAPSHOT, SOURCE_VOLUME, ZONE, basic_view, find, info, inherited,
-    is_bootable, must_be, project_of, snapshots,
+    is_bootable, must_be, project_of, snapshots, subject,
 };
 use crate::{
-    Envelope, Fault, Os, Reply, Result, V1, accepted,
-    image::{self, Layout, NewImage},
+    Envelope, Fault, Os, Reply, Result, Steps, V1, accepted,
+    image::{self, Copying, Layout, NewImage, VolumeCopy},
     input,
+    operation::created_before,
 };
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) enum Source {
     #[default]
     Blank,
@@ -115,12 +115,22 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
     })
 }
 
-fn is_untouched(os: &Os, id: ResourceId) -> bool {
+pub(crate) fn is_untouched(os: &Os, id: ResourceId) -> bool {
     os.state.storage.volumes.get(&id).is_some_and(|status| status.contents == Contents::Untouched)
 }
 
-/// The volume is `available` on return, unless it is a clone.
-pub(crate) async fn create(os: &mut Os, new: NewVolume) -> Result<ResourceId> {
+/// A volume with everything looked up.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VolumePlan {
+    pub(crate) id: ResourceId,
+    size_mib: u64,
+    replicas: Option<u8>,
+    image: Option<ImageId>,
+    annotations: AnnotationChange,
+}
+
+/// Also returns the copy through which a clone is filled.
+fn plan(os: &Os, new: NewVolume) -> Result<(VolumePlan, Option<VolumeCopy>)> {
     let Start { image, copy_of, size_mib_min, replicas, annotations } =
         start(os, new.source, new.annotations)?;
     let least_gib = size_mib_min.div_ceil(1 << 10);
@@ -131,87 +141,96 @@ pub(crate) async fn create(os: &mut Os, new: NewVolume) -> Result<ResourceId> {
             least_gib.max(1)
         )));
     }
-    let (project, copy) = (os.project, ImageId(uuid::Uuid::now_v7()));
-    let annotations = annotations.attribute(CLONE_IMAGE, copy_of.map(|_| copy.to_string()));
-    let scope = NameScope::Resources(Kind::Volume, Some(project));
-    let request = |_: &Os, name: String| {
-        let body = json!({
-            "name": name,
-            "project": project.to_string(),
-            "size_mib": size_gib.saturating_mul(1 << 10),
-            "replicas": new.replicas.or(replicas),
-            "image": image.map(|id| id.to_string()),
-        });
-        Ok(V1::post("/v1/volumes", &body).annotations(annotations.clone()))
-    };
-    let id =
-        ResourceId(os.create(scope, annotations.display_name.as_deref().unwrap_or_default(), request).await?);
-    let Source::Volume(volume) = new.source else { return Ok(id) };
-    let source = ImageSource { volume, size_mib: size_mib_min, clone: Some(id) };
-    let image = copy_of.map(|_| copy_for(project, copy, source));
-    // A task, so that a client that disconnects cannot leave a clone that never gets its data.
-    let mut own = os.clone();
-    let started = tokio::spawn(async move {
-        let Err(fault) = start_clone(&mut own, id, volume, image).await else { return Ok(own.state.index) };
-        own.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await.and(Err(fault))
+    let (id, size_mib) = (ResourceId(uuid::Uuid::now_v7()), size_gib.saturating_mul(1 << 10));
+    let copy = copy_of.map(|volume| {
+        let name = AnnotationChange::default().display_name(Some(format!("clone-of-{volume}")));
+        let source = ImageSource { volume, size_mib: size_mib_min, clone: Some(id) };
+        let image =
+            NewImage { changes: vec![ImageChange::Source(source)], ..NewImage::private(os.project, name) };
+        VolumeCopy::new(os, volume, image, Layout::Compact)
     });
-    os.catch_up(started.await.map_err(|error| internal(&error.to_string()))??).await?;
-    Ok(id)
+    let annotations = annotations.attribute(CLONE_IMAGE, copy.as_ref().map(|it| it.image.id.to_string()));
+    Ok((VolumePlan { id, size_mib, replicas: new.replicas.or(replicas), image, annotations }, copy))
 }
 
-/// Gives a clone the data class of its source, and starts to fill it through `image` if it needs one.
-async fn start_clone(os: &mut Os, id: ResourceId, source: ResourceId, image: Option<NewImage>) -> Result<()> {
-    if let Some(class) = os.state.class_of_copy(source) {
-        let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id });
-        os.commit(Command::SetDataClass(SetDataClass { subject, class: Some(class) }), None).await?;
+impl VolumePlan {
+    async fn create(&self, os: &mut Os) -> Result<ResourceId> {
+        let request = |os: &Os, name: String| {
+            let body = json!({
+                "id": self.id.to_string(),
+                "name": name,
+                "project": os.project.to_string(),
+                "size_mib": self.size_mib,
+                "replicas": self.replicas,
+                "image": self.image.map(|id| id.to_string()),
+            });
+            Ok(V1::post("/v1/volumes", &body).annotations(self.annotations.clone()))
+        };
+        let scope = NameScope::Resources(Kind::Volume, Some(os.project));
+        let name = self.annotations.display_name.as_deref().unwrap_or_default();
+        os.create(scope, name, request).await.map(ResourceId)
     }
-    let Some(image) = image else { return Ok(()) };
-    let copy = image.id;
-    let copying = image::start_copy(os, source, image, Layout::Compact).await?;
-    tokio::spawn(finish_clone(os.clone(), id, copy, copying));
-    Ok(())
 }
 
-fn copy_for(project: ProjectId, id: ImageId, source: ImageSource) -> NewImage {
-    let annotations = AnnotationChange::default().display_name(Some(format!("clone-of-{}", source.volume)));
-    NewImage { id, changes: vec![ImageChange::Source(source)], ..NewImage::private(project, annotations) }
+/// Creates a volume that is not a clone. It is `available` on return.
+pub(crate) async fn create(os: &mut Os, new: NewVolume) -> Result<ResourceId> {
+    let (volume, _) = plan(os, new)?;
+    volume.create(os).await
 }
 
-/// A clone that is not reverted when its image is gone has the status `error`.
-async fn finish_clone(mut os: Os, id: ResourceId, copy: ImageId, copying: JoinHandle<Result<()>>) {
-    let revert = |os: &Os| {
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ClonePlan {
+    source: ResourceId,
+    pub(crate) volume: VolumePlan,
+    pub(crate) copy: Option<VolumeCopy>,
+}
+
+impl ClonePlan {
+    /// A clone that is not reverted when its image is gone has the status `error`.
+    pub(crate) async fn execute(&self, os: &mut Os, run: &Run) -> Result<()> {
+        let id = self.volume.id;
+        if !created_before(run).contains(&subject(id)) {
+            self.volume.create(os).await?;
+        }
+        let begun = self.begin(os, run).await;
+        if begun.is_err() && run.record().is_none() {
+            os.run(V1::delete(format!("/v1/volumes/{id}?purge=true"))).await?;
+        }
+        let Some((image, copying)) = begun? else { return Ok(()) };
+        let filled = copying.fill(os, run).await;
+        let os = &mut os.publishing();
+        let reverted = if filled.is_ok() { revert(os, id, image).await } else { filled };
+        if os.state.compute.images.get(&image).is_some_and(|it| !it.is_deleted) {
+            return reverted.and(image::delete(os, image).await);
+        }
+        reverted
+    }
+
+    /// Gives the clone the data class of its source, and registers its image if it needs one.
+    async fn begin(&self, os: &mut Os, run: &Run) -> Result<Option<(ImageId, Copying<'_>)>> {
+        if let Some(class) = os.state.class_of_copy(self.source) {
+            let set = SetDataClass { subject: subject(self.volume.id), class: Some(class) };
+            os.commit(Command::SetDataClass(set), None).await?;
+        }
+        let Some(copy) = &self.copy else { return Ok(None) };
+        Ok(Some((copy.image.id, Copying::begin(os, run, slice::from_ref(copy)).await?)))
+    }
+}
+
+async fn revert(os: &mut Os, id: ResourceId, image: ImageId) -> Result<()> {
+    os.refresh().await?;
+    if os.state.spec_of::<Volume>(id).is_some_and(|volume| volume.image == Some(image)) {
+        return Ok(());
+    }
+    let request = |os: &Os| {
         if !is_untouched(os, id) {
             return Err(Fault::conflict("The clone was attached before its data arrived."));
         }
-        let tag = os.state.tag(Subject::Resource(ResourceKey { kind: Kind::Volume, id }));
-        let request = V1::patch(format!("/v1/volumes/{id}"), &json!({ "image": copy.to_string() }));
+        let tag = os.state.tag(subject(id));
+        let request = V1::patch(format!("/v1/volumes/{id}"), &json!({ "image": image.to_string() }));
         Ok(request.if_match(tag).annotations(AnnotationChange::default().remove_attribute(CLONE_IMAGE)))
     };
-    let filled = async {
-        copying.await.map_err(|error| internal(&error.to_string()))??;
-        loop {
-            let reverted = match os.refresh().await {
-                Ok(()) => os.change(revert).await,
-                failed => failed,
-            };
-            if !image::is_quorum_back(&mut os, &reverted).await {
-                return reverted;
-            }
-            if os.state.spec_of::<Volume>(id).is_some_and(|volume| volume.image == Some(copy)) {
-                return Ok(());
-            }
-        }
-    };
-    let filled = filled.await;
-    let deleted = loop {
-        let deleted = image::delete(&mut os, copy).await;
-        if !image::is_quorum_back(&mut os, &deleted).await {
-            break deleted;
-        }
-    };
-    if let Err(fault) = filled.and(deleted) {
-        tracing::warn!(volume = %id, %fault, "a volume's clone was not completed");
-    }
+    os.change(request).await
 }
 
 #[derive(Deserialize)]
@@ -286,7 +305,14 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
         .display_name(body.name)
         .description(body.description)
         .merge_metadata(metadata);
-    let id = create(&mut os, NewVolume { source, size_gib: body.size, replicas, annotations }).await?;
+    let (volume, copy) = plan(&os, NewVolume { source, size_gib: body.size, replicas, annotations })?;
+    let id = volume.id;
+    if let Source::Volume(source) = source {
+        let name = volume.annotations.display_name.clone().unwrap_or_default();
+        Steps::Clone(ClonePlan { source, volume, copy }).start(&mut os, subject(source), &name).await?;
+    } else {
+        volume.create(&mut os).await?;
+    }
     let (resource, volume) = find(&os, &id.to_string())?;
     accepted(&json!({ "volume": basic_view(&os, resource, volume) }))
 }

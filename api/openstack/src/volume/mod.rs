@@ -15,18 +15,15 @@ use axum::{
     routing::{get, post},
 };
 use scp_model::{
-    ImageId, ProjectId, ResourceId, Subject, VmId, annotation::AnnotationChange, hardware::DiskBus,
-    resource::Resource, volume::Volume,
+    ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId, annotation::AnnotationChange,
+    hardware::DiskBus, resource::Resource, volume::Volume,
 };
 use scp_server::{Action, Scope, derived};
 use scp_state::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub(super) use self::{
-    create::{NewVolume, Source, create},
-    snapshots::take_snapshot,
-};
+pub(super) use self::create::{ClonePlan, NewVolume, Source, create, is_untouched};
 use super::{
     Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, image, input, metadata, ok, time,
 };
@@ -72,6 +69,10 @@ fn find_own<'a>(os: &'a Os, id: &str) -> Result<(&'a Resource, &'a Volume)> {
     let found = find(os, id)?;
     os.may(Action::ResourceManage, Scope::Project(project_of(found.0)))?;
     Ok(found)
+}
+
+pub(super) fn subject(id: ResourceId) -> Subject {
+    Subject::Resource(ResourceKey { kind: Kind::Volume, id })
 }
 
 fn project_of(volume: &Resource) -> ProjectId {

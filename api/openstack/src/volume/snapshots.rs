@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, accepted, empty, hex,
-    image::{self, Layout, NewImage},
+    image::{self, Layout, NewImage, VolumeCopy},
     input,
     list::select,
     ok, time,
@@ -99,20 +99,15 @@ async fn show(os: Os, Id(id): Id) -> Reply {
     ok(&json!({ "snapshot": view(&os, image, source) }))
 }
 
-/// Its contents are those of this moment. It is `creating` until they are copied.
-pub(crate) async fn take_snapshot(os: &mut Os, volume: ResourceId, name: &str) -> Result<ImageId> {
-    take(os, volume, AnnotationChange::default().display_name(Some(name.to_owned()))).await
-}
-
-async fn take(os: &mut Os, id: ResourceId, annotations: AnnotationChange) -> Result<ImageId> {
+/// The copy that becomes a snapshot of the volume.
+pub(crate) fn plan(os: &Os, id: ResourceId, annotations: AnnotationChange) -> Result<VolumeCopy> {
     let (resource, volume) = find_own(os, &id.to_string())?;
     let annotations = inherited(&os.state, Subject::Resource(resource.key()), annotations)
         .attribute(BOOTABLE, Some(is_bootable(&os.state, resource, volume).to_string()));
     let changes =
         vec![ImageChange::Source(ImageSource { volume: id, size_mib: volume.size_mib, clone: None })];
     let new = NewImage { changes, ..NewImage::private(project_of(resource), annotations) };
-    let snapshot = new.id;
-    image::start_copy(os, id, new, Layout::Compact).await.map(|_| snapshot)
+    Ok(VolumeCopy::new(os, id, new, Layout::Compact))
 }
 
 #[derive(Deserialize)]
@@ -138,8 +133,7 @@ pub(crate) async fn take_requested(os: &mut Os, body: Envelope) -> Result<ImageI
         if force == Some(true) { &["available", "in-use"] } else { &["available"] },
     )?;
     let annotations = Update { name: Some(name), description: Some(description), metadata }.change()?;
-    let volume = resource.id;
-    take(os, volume, annotations).await
+    plan(os, resource.id, annotations)?.start(os).await
 }
 
 async fn create(mut os: Os, body: Envelope) -> Reply {

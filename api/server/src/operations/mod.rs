@@ -80,7 +80,7 @@ async fn execute(run: &mut Run, work: &Work) -> Result<(), Problem> {
 }
 
 /// Starts an operation, unless a repeated request has, and continues as [`join`].
-pub(crate) async fn perform(
+pub async fn perform(
     call: &mut Call,
     id: OperationId,
     work: Work,

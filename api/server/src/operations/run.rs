@@ -92,7 +92,7 @@ impl Run {
     }
 
     /// For a city that cannot store operations yet.
-    pub(super) fn unrecorded(call: Call) -> Self {
+    pub fn unrecorded(call: Call) -> Self {
         Self { call, fence: None, live: watch::Sender::default(), unrecorded: Vec::new() }
     }
 

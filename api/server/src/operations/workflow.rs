@@ -20,6 +20,7 @@ use crate::{
     authorize::{Action, Scope},
     call::Call,
     errors::internal,
+    routers,
     routes::vm_import,
     v1::{OperationReport, Problem},
 };
@@ -28,7 +29,7 @@ use crate::{
 const UNLOCKED_WITHIN_S: u32 = 120;
 
 /// The form in which an operation's record holds a value.
-pub(crate) async fn seal(
+pub async fn seal(
     cluster: &dyn Cluster,
     project: Option<ProjectId>,
     value: &(impl Serialize + Sync),
@@ -97,6 +98,11 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
 async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if work.kind == vm_import::KIND {
         return vm_import::execute(run, work).await;
+    }
+    let server = &run.call.server;
+    if server.shared.translation.executes(&work.kind) {
+        let v1 = routers::V1.0.clone().with_state(server.clone());
+        return server.shared.translation.execute(run, work, v1).await.map(|()| Value::Null);
     }
     let request: Request = open(run.call.cluster(), work.project, &work.parameters)?;
     Ok(request.run(&Runner::new(run, work)?).await?)

@@ -25,7 +25,6 @@ use scp_package::ovf::manifest::Digest;
 use scp_state::{NameScope, feasibility};
 
 use super::pull;
-pub use crate::upload::{bounded, upload_place};
 use crate::{
     Code,
     authorize::{Action, Scope},

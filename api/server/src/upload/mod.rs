@@ -27,12 +27,21 @@ pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
 
 /// The bytes of an upload, and its place among the node's uploads.
 pub(crate) fn receive(call: &Call, request: Request) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
-    let (length, place) = (content_length(&request)?, upload_place(call)?);
+    let length = content_length(&request)?;
+    receive_within(call, request, length..=length)
+}
+
+/// The same for a client that need not know the length.
+pub fn receive_within(
+    call: &Call,
+    request: Request,
+    length: RangeInclusive<u64>,
+) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
     let idle = request
         .extensions()
         .get()
         .map_or(call.server.shared.options.idle_timeout, |Resumable| RESUMED_WITHIN);
-    Ok((place, Box::pin(bounded(request.into_body(), length..=length, idle))))
+    Ok((upload_place(call)?, Box::pin(bounded(request.into_body(), length, idle))))
 }
 
 pub fn upload_place(call: &Call) -> Result<OwnedSemaphorePermit, Problem> {
@@ -58,7 +67,7 @@ pub(crate) fn content_length(request: &Request) -> Result<u64, Problem> {
 }
 
 /// The body as it arrives. It ends with an error if it stalls, breaks off, or has a length outside the range.
-pub fn bounded(
+fn bounded(
     body: Body,
     length: RangeInclusive<u64>,
     idle: Duration,

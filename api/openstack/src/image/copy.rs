@@ -1,0 +1,194 @@
+//! Copies volumes into new images, as steps of an [operation](crate::operation).
+//!
+//! ```text
+//! open each volume, which fixes its contents ─▶ register the images as `saving` ─▶ fill each, or record its failure
+//! ```
+//! A new attempt keeps the registered images, and reads the volumes of the unfinished ones again.
+
+use std::time::Duration;
+
+use axum::body::Bytes;
+use futures::{StreamExt, future::join_all, stream};
+use scp_client::v1::Problem;
+use scp_cluster::{ByteStream, ClusterError};
+use scp_model::{
+    ImageId, ResourceId, Subject,
+    command::{Access, ImageChange},
+    image::{Image, ImageFormat, Pending},
+    volume::Volume,
+};
+use scp_server::{Action, Scope, operations::Run, routes::image::volume_may_be_here, upload::upload_place};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep},
+};
+
+use super::data::{Data, NewImage, POLL_INTERVAL, Transfer, claim, read_image, register};
+use crate::{
+    Fault, Os, Result, Steps,
+    operation::created_before,
+    volume::{self, is_untouched},
+};
+
+/// Less than a client's timeout of a minute.
+const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
+/// The lost runner may have served the volume too, or still have it open there.
+const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(240);
+static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
+
+/// What the copy of a volume has to look like.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Layout {
+    /// Any format, and it may omit zeros at the end.
+    Compact,
+    /// Every byte of the volume.
+    Raw,
+    /// The data of another copy of the volume in the same operation, so that the volume is read once.
+    Like(ImageId),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct VolumeCopy {
+    volume: ResourceId,
+    pub(crate) image: NewImage,
+    layout: Layout,
+    /// All attempts share it; the operation's epoch fences them.
+    claim: Pending,
+}
+
+impl VolumeCopy {
+    pub(crate) fn new(os: &Os, volume: ResourceId, mut image: NewImage, layout: Layout) -> Self {
+        image.changes.push(ImageChange::ClassOf(volume));
+        Self { volume, image, layout, claim: claim(os) }
+    }
+
+    /// Starts an operation with only this copy. On return the image is registered, and its contents are fixed.
+    pub(crate) async fn start(self, os: &mut Os) -> Result<ImageId> {
+        let name = self.image.annotations.display_name.clone().unwrap_or_default();
+        let subject = volume::subject(self.volume);
+        Steps::Images(vec![self]).start(os, subject, &name).await.map(ImageId)
+    }
+
+    fn is_resumed(&self, run: &Run) -> bool {
+        created_before(run).contains(&Subject::Image(self.image.id))
+    }
+
+    fn awaits_data(&self, os: &Os) -> bool {
+        os.state.compute.images.get(&self.image.id).is_some_and(|it| it.pending.as_ref() == Some(&self.claim))
+    }
+
+    /// A volume that no VM has opened equals its image, or is zeros, so no replica has to be read.
+    async fn read(&self, os: &Os, run: &Run) -> Result<Data> {
+        if self.is_resumed(run) {
+            // An earlier attempt may have stored the data of another instant.
+            os.cluster().discard_image(self.image.id).await.map_err(Problem::from)?;
+        }
+        if let Layout::Like(other) = self.layout {
+            let image = complete(os, other)?;
+            return Ok(Data {
+                bytes: run.counted(read_image(os, image).await?),
+                format: image.content.format,
+            });
+        }
+        let (resource, volume) = os.resource::<Volume>("Volume", &self.volume.to_string())?;
+        os.may(Action::ResourceManage, resource.project.map_or(Scope::City, Scope::Project))?;
+        volume_may_be_here(os, resource)?;
+        os.look(Access::Content, Subject::Resource(resource.key())).await?;
+        let base = volume.image.and_then(|id| os.state.compute.images.get(&id));
+        let (bytes, format): (ByteStream, _) = match base {
+            Some(image) if is_untouched(os, self.volume) && self.layout == Layout::Compact => {
+                (read_image(os, image).await?, image.content.format)
+            }
+            None if is_untouched(os, self.volume) => {
+                let mib = if self.layout == Layout::Raw { volume.size_mib } else { 1 };
+                (Box::pin(stream::iter(0..mib).map(|_| Ok(Bytes::from_static(&ZEROS)))), ImageFormat::Raw)
+            }
+            Some(_) | None => (self.read_replica(os, run).await?, ImageFormat::Raw),
+        };
+        Ok(Data { bytes: run.counted(bytes), format })
+    }
+
+    /// Waits a while for an earlier copy, and for a replica that is still being created: a new volume is `available` at once.
+    async fn read_replica(&self, os: &Os, run: &Run) -> Result<ByteStream> {
+        let may_appear = self.is_resumed(run) || is_untouched(os, self.volume);
+        let deadline =
+            Instant::now() + if self.is_resumed(run) { TAKEOVER_WAIT_MAX } else { REPLICA_WAIT_MAX };
+        loop {
+            match os.cluster().read_volume(self.volume).await {
+                Ok((_, bytes)) => return Ok(bytes),
+                Err(error)
+                    if Instant::now() < deadline
+                        && (may_appear || matches!(error, ClusterError::VolumeBusy)) =>
+                {
+                    sleep(POLL_INTERVAL).await;
+                }
+                Err(error) => return Err(Problem::from(error).into()),
+            }
+        }
+    }
+
+    fn transfer(&self) -> Transfer {
+        Transfer::of_copy(self.image.id, self.claim.clone())
+    }
+}
+
+fn complete(os: &Os, id: ImageId) -> Result<&Image> {
+    let image = os.state.compute.images.get(&id).filter(|image| image.pending.is_none());
+    image.ok_or_else(|| Fault::conflict(format!("Snapshot {id} has failed or was deleted.")))
+}
+
+/// Copies whose images are registered.
+pub(crate) struct Copying<'a> {
+    copies: &'a [VolumeCopy],
+    opened: Vec<(Transfer, Result<Data>)>,
+    _place: OwnedSemaphorePermit,
+}
+
+impl<'a> Copying<'a> {
+    pub(crate) async fn begin(os: &mut Os, run: &Run, copies: &'a [VolumeCopy]) -> Result<Self> {
+        let (place, mut opened) = (upload_place(os)?, Vec::new());
+        for copy in copies {
+            let data = match copy.layout {
+                Layout::Like(_) => continue,
+                _ if !copy.is_resumed(run) => Ok(copy.read(os, run).await?),
+                // The client has its response, so an error becomes the image's status.
+                _ if copy.awaits_data(os) => copy.read(os, run).await,
+                _ => continue,
+            };
+            opened.push((copy.transfer(), data));
+        }
+        for (at, copy) in copies.iter().enumerate() {
+            if copy.is_resumed(run) {
+                continue;
+            }
+            let registered = register(os, copy.image.clone(), copy.claim.clone()).await;
+            if registered.is_err() && run.record().is_none() {
+                for earlier in &copies[..at] {
+                    // What cannot be deleted stays visible to its owner.
+                    let _ = super::delete(os, earlier.image.id).await;
+                }
+            }
+            registered?;
+        }
+        let volumes = copies.iter().filter_map(|it| os.state.spec_of::<Volume>(it.volume));
+        run.expect_bytes(volumes.map(|it| it.size_mib << 20).sum());
+        Ok(Self { copies, opened, _place: place })
+    }
+
+    /// Succeeds if all images are complete. The failure of one does not stop the others.
+    pub(crate) async fn fill(self, os: &mut Os, run: &Run) -> Result<()> {
+        let transfers: Vec<_> = self.opened.into_iter().map(|(it, data)| it.run(os.clone(), data)).collect();
+        let mut outcomes = join_all(transfers).await;
+        os.catch_up(0).await?;
+        for copy in self.copies {
+            if matches!(copy.layout, Layout::Like(_)) && copy.awaits_data(os) {
+                let data = copy.read(os, run).await;
+                outcomes.push(copy.transfer().run(os.clone(), data).await);
+                os.catch_up(0).await?;
+            }
+            outcomes.push(complete(os, copy.image.id).map(drop));
+        }
+        outcomes.into_iter().collect()
+    }
+}

@@ -1,0 +1,115 @@
+//! Requests of Nova and Cinder that are [operations](scp_server::operations).
+//!
+//! A handler checks its request and plans the [`Steps`]. It answers when they have ended, or when they have registered the
+//! image that they go on to fill. Until then their error is the request's.
+//!
+//! # Caveats
+//! A city below level 4 stores no operation. There the same steps run in a task, which is lost with its server.
+
+use std::pin::pin;
+
+use axum::Router;
+use scp_model::{
+    ImageId, Level, OperationId, ProjectId, Subject,
+    operation::{Work, Workflow},
+};
+use scp_server::{
+    Action, Scope,
+    errors::internal,
+    operations::{self, Prefer, Run, workflow},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use crate::{
+    Os, Result, compute,
+    image::{Copying, VolumeCopy},
+    names,
+    request::POLL_INTERVAL,
+    volume,
+};
+
+pub(crate) const SERVERS: &str = "openstack_servers";
+pub(crate) const COPY: &str = "openstack_copy";
+
+/// The parameters of an operation. A server of the next release may have to read them.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Steps {
+    Servers(compute::Plan),
+    Images(Vec<VolumeCopy>),
+    /// A server's image, and how many backups of its type are kept.
+    Backup(Vec<VolumeCopy>, usize),
+    Clone(volume::ClonePlan),
+}
+
+/// The objects that earlier attempts have created.
+pub(crate) fn created_before(run: &Run) -> &[Subject] {
+    run.record().map(|it| it.created.as_slice()).unwrap_or_default()
+}
+
+impl Steps {
+    /// The id of the first server, or of the last image: a node retains uncommitted data only under its operation's id.
+    fn id(&self) -> Uuid {
+        match self {
+            Self::Servers(plan) => plan.first.0,
+            Self::Images(copies) | Self::Backup(copies, _) => {
+                copies.last().expect("there is something to copy").image.id.0
+            }
+            Self::Clone(plan) => plan.copy.as_ref().map_or(plan.volume.id.0, |it| it.image.id.0),
+        }
+    }
+
+    /// Returns the operation's [id](Self::id) when the request can be answered. `subject` is what is read, or else the project.
+    pub(crate) async fn start(self, os: &mut Os, subject: Subject, display_name: &str) -> Result<Uuid> {
+        let kind = if matches!(self, Self::Servers(_)) { SERVERS } else { COPY };
+        let (id, work) = (self.id(), workflow::new(os, kind, subject, names::of_operation(display_name)));
+        // The runner has all roles of the user, so the scope of the token is checked here.
+        os.may(Action::ResourceManage, work.project.map_or(Scope::City, Scope::Project))?;
+        let image = Subject::Image(ImageId(id));
+        let mut performed = pin!(self.perform(os.clone(), work));
+        loop {
+            let ended = timeout(POLL_INTERVAL, &mut performed).await;
+            os.catch_up(0).await?;
+            let record = os.state.operations.get(OperationId(id));
+            if os.state.name_of(image).is_some() || record.is_some_and(|it| it.created.contains(&image)) {
+                return Ok(id);
+            }
+            if let Ok(outcome) = ended {
+                return outcome.map(|()| id);
+            }
+        }
+    }
+
+    /// Starts the steps, and waits for their end. They continue if this future is dropped.
+    async fn perform(self, os: Os, mut work: Workflow) -> Result<()> {
+        let (id, mut call) = (OperationId(self.id()), os.step());
+        if os.state.level < Level::FOURTH {
+            let (run, v1, project) = (Run::unrecorded(call), os.v1, os.project);
+            let task = tokio::spawn(async move {
+                let outcome = self.execute(&run, v1, project).await;
+                outcome.inspect_err(|fault| tracing::info!(%id, %fault, "a request's steps have failed"))
+            });
+            return task.await.map_err(|error| internal(&error.to_string()))?;
+        }
+        work.parameters = workflow::seal(call.cluster(), work.project, &self).await?;
+        operations::perform(&mut call, id, Work::Workflow(work), Prefer::Wait).await?;
+        Ok(())
+    }
+
+    pub(crate) async fn execute(&self, run: &Run, v1: Router, project: ProjectId) -> Result<()> {
+        let os = &mut Os::of_operation(run.step(), v1, project);
+        match self {
+            Self::Servers(plan) => plan.execute(os, created_before(run).to_vec()).await,
+            Self::Clone(plan) => plan.execute(os, run).await,
+            Self::Images(copies) | Self::Backup(copies, _) => {
+                let copying = Copying::begin(os, run, copies).await?;
+                // An image that is complete, or that shows its error, is not undone.
+                let os = &mut os.publishing();
+                copying.fill(os, run).await?;
+                let Self::Backup(_, kept) = self else { return Ok(()) };
+                compute::rotate_backups(os, ImageId(self.id()), *kept).await
+            }
+        }
+    }
+}

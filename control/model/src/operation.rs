@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Actor, Command, Epoch, ImageId, Kind, Name, NodeId, OperationId, ProjectId, ResourceId, ResourceKey,
     Subject, Timestamp, VmId,
+    command::SetNodeSchedulable,
     image::{Firmware, Origin, Visibility},
 };
 
@@ -37,6 +38,10 @@ pub struct Operation {
     pub created: Vec<Subject>,
     /// Users that the operation has added to databases. An undo removes them.
     pub database_users: Vec<(ResourceId, String)>,
+    /// The node that the operation has drained for a restart, with its setting from before. After a failure: it stays drained.
+    pub drained: Option<SetNodeSchedulable>,
+    /// The database whose upgrade the operation has ordered. An undo cancels it, and the new version publishes the operation.
+    pub upgraded: Option<ResourceId>,
     /// The result may be in use, so the operation is neither cancelled nor undone any more.
     pub is_published: bool,
     /// What an attempt has saved for the later ones.

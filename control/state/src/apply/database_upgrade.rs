@@ -218,6 +218,7 @@ impl Change<'_> {
             status.upgrade.as_ref().map(|it| it.to.clone())
         });
         self.set_upgrade_phase(id, UpgradePhase::Resyncing);
+        self.publish_upgrade(id);
         self.respec(ResourceKey { kind: Kind::Database, id }, Spec::Database(database));
     }
 }

@@ -77,6 +77,7 @@ mod liveness;
 mod migration;
 mod node;
 mod operation;
+mod operation_maintenance;
 mod outside;
 mod permit;
 mod placement;

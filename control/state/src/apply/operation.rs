@@ -5,6 +5,7 @@
 //! - The last command and the success are one commit, so a cancellation never removes a finished result.
 //! - A failure or cancellation deletes what the operation has created in the same commit. That needs no runner and no role.
 //! - A published operation only goes forward.
+//! - A restart that fails ends its drain, unless the server is down after the order to reboot.
 
 use scp_model::{
     Command, Epoch, Kind, NodeId, OperationId, Rejection, ResourceId, ResourceKey, Subject,
@@ -73,7 +74,9 @@ impl Effect for ChangeOperation {
                 let Some(operation) = state.operations.running.get(&id).filter(|it| !it.is_published) else {
                     return Ok(());
                 };
-                Operation { phase: OperationPhase::Cancelled, ..Operation::clone(operation) }
+                let operation = Operation::clone(operation);
+                change.cancel_upgrade_of(&operation)?;
+                Operation { phase: OperationPhase::Cancelled, ..operation }
             }
         };
         change.store_operation(changed);
@@ -145,6 +148,8 @@ impl Change<'_> {
             progress: OperationProgress::default(),
             created: Vec::new(),
             database_users: Vec::new(),
+            drained: None,
+            upgraded: None,
             is_published: false,
             checkpoints: Default::default(),
             report: String::new(),
@@ -172,6 +177,9 @@ impl Change<'_> {
             let added = new.users.keys().filter(|name| !old.users.contains_key(*name));
             operation.database_users.extend(added.map(|name| (it.id, name.to_string())));
         }
+        if let Some(command) = command {
+            self.note_maintenance(&mut operation, command);
+        }
         step(self)?;
         operation.is_published |= fence.publishes;
         if fence.is_last {
@@ -189,6 +197,7 @@ impl Change<'_> {
             self.undo(&mut operation);
         }
         if operation.phase != OperationPhase::Running {
+            self.end_maintenance(&mut operation);
             operation.ended_at = Some(self.now());
             operation.checkpoints.clear();
             if let Work::Workflow(work) = &mut operation.work {

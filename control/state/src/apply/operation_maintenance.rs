@@ -1,0 +1,69 @@
+//! Ties a node's drain and a database's upgrade to the operation that has ordered them, so that they end in the same commit.
+
+use scp_model::{
+    Command, ResourceId,
+    command::{DatabaseStep, SetNodeSchedulable, StepDatabase},
+    operation::{Operation, OperationPhase},
+};
+
+use super::{Change, Effect, Verdict};
+
+impl Change<'_> {
+    /// Records a fenced command before it is applied.
+    pub(super) fn note_maintenance(&self, operation: &mut Operation, command: &Command) {
+        match command {
+            Command::DrainNode(it) => {
+                if let Some(node) = self.state.nodes.get(&it.node).filter(|node| !node.draining) {
+                    operation.drained =
+                        Some(SetNodeSchedulable { node: node.id, schedulable: node.schedulable });
+                }
+            }
+            Command::StepDatabase(it)
+                if matches!(it.step, DatabaseStep::Upgrade { .. } | DatabaseStep::Revert) =>
+            {
+                operation.upgraded = Some(it.database);
+                operation.is_published |= it.step == DatabaseStep::Revert;
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends the drain or the upgrade of an operation that has not succeeded.
+    pub(super) fn end_maintenance(&mut self, operation: &mut Operation) {
+        let drained = operation.drained.take();
+        if operation.phase == OperationPhase::Succeeded {
+            return;
+        }
+        if !operation.is_published {
+            // A conversion that cannot be cancelled finishes without its operation.
+            let _ = self.cancel_upgrade_of(operation);
+        }
+        let Some(before) = drained else { return };
+        // Otherwise the drain has ended, or somebody has made it a full one.
+        let Some(node) = self.state.nodes.get(&before.node).filter(|it| it.keeps_data) else { return };
+        if operation.is_published && !node.is_up() {
+            operation.drained = Some(before);
+            return;
+        }
+        // Only an uncordon ends a drain.
+        let uncordon = SetNodeSchedulable { node: before.node, schedulable: true };
+        uncordon.apply(self).and_then(|()| before.apply(self)).expect("the node was found above");
+    }
+
+    /// Refused during a conversion from which no replica can take over.
+    pub(super) fn cancel_upgrade_of(&mut self, operation: &Operation) -> Verdict {
+        let is_running = |id: &ResourceId| {
+            self.state.storage.databases.get(id).is_some_and(|it| it.upgrade_in_progress().is_some())
+        };
+        let Some(database) = operation.upgraded.filter(is_running) else { return Ok(()) };
+        StepDatabase { database, step: DatabaseStep::Cancel }.apply(self)
+    }
+
+    /// The database has its new version, so its operation can no longer be cancelled.
+    pub(super) fn publish_upgrade(&mut self, database: ResourceId) {
+        let found = self.state.operations.running.values().find(|it| it.upgraded == Some(database)).cloned();
+        if let Some(operation) = found {
+            self.state.operations.store(Operation { is_published: true, ..Operation::clone(&operation) });
+        }
+    }
+}

@@ -1,22 +1,23 @@
 //! `--wait`: waits until an operation is complete. The wait is level-triggered: an event or a short timeout only triggers
 //! another check, so a lost event costs only a second.
 
-mod drain;
-
 use std::time::Duration;
 
 use scp_client::{
-    client::{Client, Watch, collect},
+    client::{Client, Watch},
     v1::{self, VmPhase},
 };
 use scp_workflow::wait::{LOOK, Looked, Progress, SLOW_WORK_S, probe};
-pub use scp_workflow::wait::{database, timeout, volume, works};
+pub use scp_workflow::wait::{
+    database,
+    drain::{drained, warn_of_forced_stops},
+    timeout, volume, works,
+};
 use tokio::time::{Instant, timeout_at};
 
-pub use self::drain::{drained, emptied, migrated, warn_of_forced_stops};
 use crate::{
     app::App,
-    commands::{explain, restart, vm::known_phase},
+    commands::{explain, vm::known_phase},
     error::{CliError, Exit, Result},
 };
 
@@ -191,22 +192,9 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
     .await
 }
 
-/// Waits until volumes and databases can do without a node.
-pub async fn level_elsewhere(app: &App, client: &Client, name: &str, id: &str) -> Result<()> {
-    app.extend_wait(SLOW_WORK_S);
-    until(app, name, "scpctl status says what is on too few servers", async || {
-        let volumes = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
-        let databases = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
-        let needed = restart::needed(id, &volumes, &databases);
-        Ok(if needed.is_empty() { Ok(()) } else { Err(format!("needed for {}", needed.join(", "))) })
-    })
-    .await
-}
-
 /// Waits until a server that was told to restart has done so.
 pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant) -> Result<()> {
-    app.extend_wait(SLOW_WORK_S);
-    until(app, name, "check the server's console", async || {
+    scp_workflow::wait::until(app, name, "check the server's console", || async {
         let node = client.get_node(name).await?;
         let is_new = node.live.as_ref().is_some_and(|live| began_within(live, ordered.elapsed()));
         Ok((is_new && node.phase != v1::NodePhase::Down).then_some(()).ok_or("restarting".into()))
@@ -291,8 +279,19 @@ pub async fn backups(
         .remedy(format!("fix that, then: scpctl backup run {} --wait", asked.name)))
 }
 
-fn to_usize(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
+/// Waits until the live migration with this epoch has ended, in whichever way.
+pub async fn migrated(app: &App, client: &Client, id: &str, epoch: u64) -> Result<v1::Vm> {
+    use v1::MigrationPhase::{Done, Failed};
+    app.extend_wait(SLOW_WORK_S);
+    let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
+    until(app, "the migration", &format!("scpctl vm migrate {id} --cancel ends it"), async || {
+        let vm = client.get_vm(id, None).await?;
+        let pending =
+            vm.migration.as_ref().filter(|it| it.epoch == epoch && !matches!(it.phase, Done | Failed));
+        let pending = pending.map(|it| crate::commands::vm_migrate::describe(it));
+        Ok(pending.map_or(Ok(vm), Err))
+    })
+    .await
 }
 
 /// [`scp_workflow::wait::until`] for an async closure.

@@ -166,6 +166,10 @@ requests! {
         [80] ShutDown { within_ms: u64 } -> Result<(), String>;
         /// The time of the oldest entry in the node's audit log.
         [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
+        /// A value that changes when the server boots, and not when only `scpd` restarts.
+        [83] GetBootId {} -> Result<String, String>;
+        /// As `Reboot`, but does nothing if the server has booted since it reported this id.
+        [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
         /// Creates a new CA, and has the voters store its key. The reply is the command that puts it in force.

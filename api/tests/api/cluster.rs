@@ -74,6 +74,8 @@ pub struct TestCluster {
     fault: Mutex<Option<Fault>>,
     meeting: Mutex<Option<Arc<Barrier>>>,
     pub proposals: AtomicU64,
+    /// The number of reboots, which is also the boot id of every server.
+    pub reboots: AtomicU64,
     /// Receives all proposals, and answers them in place of the cluster.
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
     pub images: Mutex<BTreeMap<ImageId, Bytes>>,
@@ -116,6 +118,7 @@ impl TestCluster {
             fault: Mutex::new(None),
             meeting: Mutex::new(None),
             proposals: AtomicU64::new(0),
+            reboots: AtomicU64::new(0),
             interceptor: OnceLock::new(),
             images: Mutex::default(),
             quorum: Mutex::new(true),
@@ -301,6 +304,11 @@ impl Nodes for TestCluster {
             NodeRequest::ShutDown(it) => it.reply(&Ok(())),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&None),
             NodeRequest::Reboot(it) => it.reply(&Err("this server cannot be restarted".into())),
+            NodeRequest::GetBootId(it) => it.reply(&Ok(self.reboots.load(Ordering::Relaxed).to_string())),
+            NodeRequest::RebootOnce(it) => {
+                self.reboots.fetch_max(it.boot_id.parse::<u64>().expect("a boot id") + 1, Ordering::Relaxed);
+                it.reply(&Ok(()))
+            }
             NodeRequest::GetHistory(it) => {
                 let rows = self.history.lock().expect("no panic").get(&node).cloned();
                 let Some(rows) = rows.unwrap_or(Some(Vec::new())) else {

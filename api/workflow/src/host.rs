@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use scp_client::client::Client;
+use scp_client::{client::Client, v1::Node};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     Result,
     job::{Job, Outcome},
+    restart::{NodeRestart, Reboot},
 };
 
 /// One attempt at an operation.
@@ -32,6 +33,8 @@ pub trait Host: Sync {
     fn wait_limit(&self) -> Duration;
     /// Extends that limit for work that is known to be slow.
     fn extend_wait(&self, seconds: u64);
+    /// Reboots a server once, however many attempts call this, and waits until it is back. Publishes the operation.
+    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;
     /// `file` is the job's input. For an output it is the path in `scpctl`, and a runner ignores it.
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome>;
 

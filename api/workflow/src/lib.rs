@@ -17,6 +17,7 @@ mod host;
 pub mod job;
 pub mod problem;
 pub mod push;
+pub mod restart;
 pub mod text;
 pub mod wait;
 
@@ -34,6 +35,7 @@ pub use self::{
 #[serde(rename_all = "snake_case")]
 #[schema(as = OperationStart)]
 pub enum Request {
+    NodeRestart(restart::NodeRestart),
     Push(push::AppPush),
     DumpImport(dump::DumpImport),
     DumpExport(dump::DumpExport),
@@ -43,6 +45,7 @@ impl Request {
     /// The files that the steps read: ids from `PUT /v1/files`, or paths if `scpctl` is the host.
     pub fn files(&mut self) -> Vec<&mut String> {
         match self {
+            Self::NodeRestart(_) => Vec::new(),
             Self::Push(it) => {
                 it.databases.iter_mut().filter_map(|it| Some(&mut it.dump.as_mut()?.file)).collect()
             }
@@ -54,6 +57,7 @@ impl Request {
     /// Executes the steps, and returns the operation's result.
     pub async fn run(&self, host: &dyn Host) -> Result<Value> {
         Ok(match self {
+            Self::NodeRestart(it) => restart::run(it, host).await.map(|()| Value::Null)?,
             Self::Push(it) => json!(push::run(it, host).await?),
             Self::DumpImport(it) => json!(dump::import(it, host).await?),
             Self::DumpExport(it) => json!(dump::export(it, host).await?),

@@ -131,6 +131,14 @@ pub(crate) async fn follow<T>(
     })
 }
 
+/// Follows an operation although the city may be unavailable for a whole wait, as when one of two servers restarts.
+pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> Result<Operation> {
+    // A client gives up after four of its deadlines.
+    let deadline = app.deadline().max(app.wait_limit() / 4);
+    follow(app, async |client| client.clone().with_deadline(deadline).wait_for_operation(operation).await)
+        .await
+}
+
 /// Adds what has become of the operation.
 fn explained(mut error: CliError, operation: &Operation) -> CliError {
     if operation.phase == OperationPhase::Running {

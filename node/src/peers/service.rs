@@ -331,6 +331,8 @@ impl Parts {
                 &self.vaults()?.ask(&it.partner, &it.request).await.map_err(|error| error.to_string()),
             ),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
+            NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),
+            NodeRequest::RebootOnce(it) => it.reply(&reboot::once(proposer, &it.boot_id, it.vms).await),
             NodeRequest::ShutDown(it) => it.reply(&self.power.start_with_city(it.within_ms).await),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&self.audit.as_ref().and_then(|it| it.oldest())),
             NodeRequest::CheckAudit(it) => it.reply(

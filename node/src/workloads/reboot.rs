@@ -21,6 +21,23 @@ const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(15);
 /// What libvirt's own service is told to do with guests.
 const GUESTS: &str = "/etc/default/libvirt-guests";
 
+/// A symbolic link to a random id, which a boot removes. The kernel's own id would not change when a container restarts.
+const BOOT_ID: &str = "/run/scp-boot-id";
+
+pub(crate) fn boot_id() -> Result<String, String> {
+    // Only the first call after a boot creates the link.
+    let created = std::os::unix::fs::symlink(uuid::Uuid::new_v4().to_string(), BOOT_ID);
+    match fs::read_link(BOOT_ID) {
+        Ok(id) => Ok(id.display().to_string()),
+        Err(error) => Err(format!("{BOOT_ID}: {}", created.err().unwrap_or(error))),
+    }
+}
+
+/// Ignores an order from before the last boot.
+pub(crate) async fn once(proposer: &Proposer, ordered_for: &str, vms: LeftVms) -> Result<(), String> {
+    if boot_id()? == ordered_for { reboot(proposer, vms).await } else { Ok(()) }
+}
+
 /// Returns when systemd has taken the order; why it has not.
 pub async fn reboot(proposer: &Proposer, vms: LeftVms) -> Result<(), String> {
     if let Some(why) = guests_begin_by_themselves() {

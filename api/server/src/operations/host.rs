@@ -21,11 +21,12 @@ use scp_model::operation::{OperationUpdate, Workflow};
 use scp_workflow::{
     Attempt, Host,
     job::{Job, Outcome},
+    restart::{NodeRestart, Reboot},
 };
 use tokio::{sync::watch, time::sleep};
 
 use super::{POLL_INTERVAL, Run, job, run::Live};
-use crate::{call::Call, errors::internal, routers, v1::Problem};
+use crate::{call::Call, errors::internal, routers, v1::{Node, Problem}};
 
 /// A wait that ends undoes the operation, so it is longer than a client's.
 const WAIT_S: u64 = 900;
@@ -74,6 +75,10 @@ impl Host for Runner<'_> {
 
     fn extend_wait(&self, seconds: u64) {
         self.extra_wait_s.fetch_max(seconds, Ordering::Relaxed);
+    }
+
+    async fn reboot(&self, server: &Node, restart: &NodeRestart) -> scp_workflow::Result<Reboot> {
+        super::restart::reboot(self.run, self, server, restart).await.map(|()| Reboot::Complete)
     }
 
     async fn run_job(&self, job: Job, file: &str) -> scp_workflow::Result<Outcome> {

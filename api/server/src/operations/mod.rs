@@ -19,6 +19,7 @@ mod copy_image;
 pub(crate) mod files;
 mod host;
 mod job;
+mod restart;
 mod run;
 mod runner;
 mod snapshot_vm;

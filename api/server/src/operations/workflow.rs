@@ -119,6 +119,7 @@ pub(crate) struct Admitted {
 pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Problem> {
     let mut output_bytes = 0;
     let work = match request {
+        Request::NodeRestart(it) => super::restart::admit(call, it)?,
         Request::Push(push) => {
             let project = call.project_for(Action::ResourceManage, push.project.as_deref())?.id;
             call.may(Action::ResourceManage, Scope::Project(project))?;

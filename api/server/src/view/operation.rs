@@ -57,6 +57,16 @@ fn name(state: &State, subject: Subject) -> String {
 
 /// Why an operation has ended without its result.
 pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
+    let mut problem = cause(call, operation)?;
+    if let Some(drained) = &operation.drained {
+        let node = name(&call.state, Subject::Node(drained.node));
+        let earlier = problem.reason.take().map(|it| it + "\n").unwrap_or_default();
+        problem.reason = Some(format!("{earlier}{node} stays cordoned until: scpctl node uncordon {node}"));
+    }
+    Some(problem)
+}
+
+fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
     let ended = |why: String| Problem::new(Code::WrongState, why);
     let servers = "Check the servers, and repeat the command: scpctl status";
     Some(match &operation.phase {

@@ -1,5 +1,6 @@
 //! Waits until an object has reached a state, and shows what is missing meanwhile.
 
+pub mod drain;
 pub mod probe;
 
 use std::time::Duration;

@@ -1,0 +1,102 @@
+//! A runner's part in the [restart of a server](scp_workflow::restart).
+//!
+//! The server's boot id is saved before the first order to reboot. Each order names it, so a repeated or late order does nothing
+//! after the reboot. The server is back when it reports another id.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use scp_cluster::{
+    ClusterError, LeftVms,
+    requests::{GetBootId, QUICK, RebootOnce},
+};
+use scp_model::{
+    NodeId, Subject,
+    node::Node,
+    operation::{OperationUpdate, Workflow},
+};
+use scp_workflow::{
+    Error, Host,
+    restart::{NodeRestart, may_restart},
+    wait::until,
+};
+
+use super::{Run, workflow};
+use crate::{
+    authorize::{Action, Scope},
+    call::Call,
+    v1::{self, Problem},
+};
+
+/// A node that has rejoined gossips every two seconds.
+const HEARD_WITHIN_MS: u64 = 5000;
+
+pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {
+    let node = find(call, &restart.node)?;
+    restart.node = node.id.to_string();
+    let work = workflow::new(call, "node_restart", Subject::Node(node.id), node.profile.name.clone());
+    // One lock for all servers: two restarts could take the quorum, or both replicas of a volume.
+    Ok(Workflow { lock: Some("node restart".into()), ..work })
+}
+
+fn find<'a>(call: &'a Call, text: &str) -> Result<&'a Node, Problem> {
+    call.may(Action::NodeManage, Scope::City)?;
+    call.state.find_node(text).ok_or_else(|| Problem::not_found("node", text))
+}
+
+pub(super) async fn reboot(
+    run: &Run,
+    host: &dyn Host,
+    server: &v1::Node,
+    restart: &NodeRestart,
+) -> Result<(), Error> {
+    let (client, node) = (host.client().await?, find(&run.call, &server.id)?.id);
+    let before = match host.checkpoint("boot") {
+        Some(saved) if host.was_published() => saved,
+        _ => {
+            let current = boot_id(run, node).await?;
+            host.save("boot", &current).await?;
+            current
+        }
+    };
+    let vms = if restart.leave_vms { LeftVms::Wait } else { LeftVms::StartElsewhere };
+    let request = RebootOnce { boot_id: before, vms };
+    let is_confirmed = !host.was_published() && order(run, node, &server.name, &request).await?;
+    let is_confirmed = AtomicBool::new(is_confirmed);
+    until(host, &server.name, "check the server's console", || async {
+        let seen = client.get_node(&server.id).await?;
+        let is_up =
+            seen.phase != v1::NodePhase::Down && seen.live.is_none_or(|it| it.heard_ms_ago < HEARD_WITHIN_MS);
+        let has_booted = boot_id(run, node).await.ok().map(|id| id != request.boot_id);
+        if has_booted == Some(false) && !is_confirmed.load(Ordering::Relaxed) {
+            let again = async {
+                may_restart(client, server).await?;
+                order(run, node, &server.name, &request).await.map_err(Error::from)
+            };
+            match again.await {
+                Ok(confirmed) => is_confirmed.store(confirmed, Ordering::Relaxed),
+                // The earlier order may have arrived, so a refusal does not end the operation.
+                Err(error) => return Ok(Err(error.why.into_iter().next().unwrap_or(error.what))),
+            }
+        }
+        Ok(if has_booted == Some(true) && is_up { Ok(()) } else { Err("restarting".into()) })
+    })
+    .await
+}
+
+async fn boot_id(run: &Run, node: NodeId) -> Result<String, Problem> {
+    Ok(run.call.cluster().call(node, GetBootId {}, QUICK).await?.map_err(ClusterError::refused)?)
+}
+
+/// Returns whether the server has confirmed the order. It may go down before it has answered.
+async fn order(run: &Run, node: NodeId, name: &str, request: &RebootOnce) -> Result<bool, Problem> {
+    // A cancelled or replaced attempt fails here.
+    run.update(OperationUpdate::Publish).await?;
+    let Ok(reply) = run.call.cluster().call(node, request.clone(), QUICK).await else { return Ok(false) };
+    reply.map_err(ClusterError::refused)?;
+    run.say(scp_workflow::restart::ordered_note(name));
+    // A client on that server cannot wait for the next periodic report, which also makes up for a failure here.
+    let report = run.live.borrow().report.clone();
+    let sealed = workflow::seal(run.call.cluster(), None, &report).await?;
+    let _ = run.update(OperationUpdate::Report(sealed)).await;
+    Ok(true)
+}

@@ -1,0 +1,233 @@
+//! The restart of a server.
+//!
+//! ```text
+//! checks ─▶ drain ─▶ replicas elsewhere are in sync ─▶ reboot ─▶ uncordon ─▶ its replicas have resynced
+//! ```
+//! The order to reboot publishes the operation. If the operation fails, the state ends the drain.
+
+use scp_client::{
+    client::{Client, ClientError, collect},
+    v1::{self, Database, NodePhase, NodeRole, Volume},
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    Error, Exit, Host, Result,
+    wait::{SLOW_WORK_S, drain, until},
+};
+
+/// Bounds the checkpoint. The restart waits for further replicas that were stale before it.
+const STALE_MAX: usize = 1000;
+
+/// Drains a node, reboots its server, and returns it to service.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeRestart {
+    /// The node's id or name.
+    pub node: String,
+    /// Do not drain the node: its VMs are off until it is back.
+    #[serde(default)]
+    pub leave_vms: bool,
+}
+
+/// How [`Host::reboot`] has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Reboot {
+    Complete,
+    /// The host is `scpctl` on that server, and ends with it.
+    Ordered,
+}
+
+/// What the first attempt has found, before it changed anything.
+#[derive(Serialize, Deserialize)]
+struct Before {
+    was_cordoned: bool,
+    has_others: bool,
+    /// The volumes and databases whose replica on the node was not in sync.
+    stale: Vec<String>,
+}
+
+pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
+    host.extend_wait(SLOW_WORK_S);
+    let client = host.client().await?;
+    let server = client.get_node(&restart.node).await?;
+    let (name, before) = (&server.name, before(host, client, &server).await?);
+    let drains = before.has_others && !restart.leave_vms;
+    let steps = async {
+        if before.has_others && !host.was_published() {
+            vacate(restart, host, client, &server).await?;
+        }
+        let reboot = host.reboot(&server, restart).await?;
+        if reboot == Reboot::Complete && drains && !before.was_cordoned {
+            client.uncordon_node(&server.id).await?;
+        }
+        Ok::<_, Error>(reboot)
+    };
+    let cordoned = format!("{name} takes no VMs until: scpctl node uncordon {name}");
+    let reboot = match steps.await {
+        // Without an operation, nothing ends the drain.
+        Err(error) if drains && host.attempt().is_none() => return Err(error.because(cordoned)),
+        outcome => outcome?,
+    };
+    if reboot == Reboot::Complete {
+        wait_for_resync(host, client, &server, &before.stale).await?;
+        host.say(format!("{name} is back."));
+    }
+    if before.was_cordoned || drains && reboot == Reboot::Ordered {
+        host.say(cordoned);
+    }
+    Ok(())
+}
+
+/// The note that systemd has taken the order.
+pub fn ordered_note(name: &str) -> String {
+    format!("{name} restarts.")
+}
+
+async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<Before> {
+    if let Some(saved) = host.checkpoint("before").and_then(|it| serde_json::from_str::<Before>(&it).ok()) {
+        return Ok(saved);
+    }
+    let has_others = has_others(&may_restart(client, server).await?, &server.id);
+    let mut stale = stale_on(client, &server.id).await?;
+    stale.truncate(STALE_MAX);
+    let before = Before { was_cordoned: !server.schedulable, has_others, stale };
+    let json = serde_json::json!(before).to_string();
+    host.save("before", &json).await.map(|()| before)
+}
+
+/// Returns when the others can do without the server.
+async fn vacate(restart: &NodeRestart, host: &dyn Host, client: &Client, server: &v1::Node) -> Result<()> {
+    if !restart.leave_vms {
+        let preview = client.preview_drain(&server.id).await?;
+        client.drain_node_for_restart(&server.id).await?;
+        drain::emptied(host, client, &server.name, &preview).await?;
+        drain::warn_of_forced_stops(host, client, &server.id).await?;
+    }
+    until(host, &server.name, "scpctl status says what is on too few servers", || async {
+        let (volumes, databases) = replicated(client).await?;
+        let needed = needed(&server.id, &volumes, &databases);
+        Ok(if needed.is_empty() { Ok(()) } else { Err(format!("needed for {}", needed.join(", "))) })
+    })
+    .await?;
+    // Minutes may have passed.
+    may_restart(client, server).await.map(drop)
+}
+
+/// A server keeps its replicas during a restart. The next server may restart only when they have resynced.
+async fn wait_for_resync(
+    host: &dyn Host,
+    client: &Client,
+    server: &v1::Node,
+    ignored: &[String],
+) -> Result<()> {
+    until(host, &server.name, "scpctl status", || async {
+        let stale = stale_on(client, &server.id).await?;
+        Ok(match stale.iter().filter(|id| !ignored.contains(id)).count() {
+            0 => Ok(()),
+            count => Err(format!("replicas left to resync: {count}")),
+        })
+    })
+    .await
+}
+
+type Replicated = (Vec<v1::Resource<Volume>>, Vec<v1::Resource<Database>>);
+
+async fn replicated(client: &Client) -> std::result::Result<Replicated, ClientError> {
+    let volumes = collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?;
+    Ok((volumes, collect(v1::ListQuery::default(), |query| client.list_resources(query)).await?))
+}
+
+/// The volumes and databases whose replica on a node is not in sync, by id.
+async fn stale_on(client: &Client, node: &str) -> std::result::Result<Vec<String>, ClientError> {
+    let (volumes, databases) = replicated(client).await?;
+    let volumes = volumes
+        .into_iter()
+        .filter(|it| it.spec.replicas.iter().any(|replica| replica.node.id == node && !replica.in_sync));
+    let databases = databases.into_iter().filter(|it| {
+        let is_primary = it.spec.primary.as_ref().is_some_and(|primary| primary.id == node);
+        !is_primary && it.spec.members.iter().any(|member| member.node.id == node && !member.confirmed)
+    });
+    Ok(volumes.map(|it| it.id).chain(databases.map(|it| it.id)).collect())
+}
+
+/// Refuses a restart that would harm the city. Returns all nodes.
+pub async fn may_restart(client: &Client, server: &v1::Node) -> Result<Vec<v1::Node>> {
+    let name = &server.name;
+    let refused = || Error::new(Exit::Refused, "not_restarted", format!("{name} is not restarted"));
+    let starts_guests = format!("libvirt_starts_guests:{name}");
+    if let Some(warning) = client.status().await?.warnings.into_iter().find(|it| it.id == starts_guests) {
+        return Err(refused().because(warning.message).remedy(warning.remedy.unwrap_or_default()));
+    }
+    let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await?;
+    let down = voters(&nodes).find(|voter| voter.phase == NodePhase::Down);
+    match down.filter(|_| is_needed_to_agree(&nodes, &server.id)) {
+        Some(down) => Err(refused()
+            .because(format!("{} is down: without {name}, too, the city would have no quorum", down.name))
+            .remedy(format!("bring {0} back first. See why it is down: scpctl node explain {0}", down.name))),
+        None => Ok(nodes),
+    }
+}
+
+fn voters(nodes: &[v1::Node]) -> impl Iterator<Item = &v1::Node> {
+    nodes.iter().filter(|node| matches!(node.role, NodeRole::Leader | NodeRole::Voter))
+}
+
+/// Whether the voters that are up are no majority without this node.
+pub fn is_needed_to_agree(nodes: &[v1::Node], id: &str) -> bool {
+    let left = voters(nodes).filter(|voter| voter.id != id && voter.phase != NodePhase::Down);
+    voters(nodes).any(|voter| voter.id == id) && left.count() * 2 <= voters(nodes).count()
+}
+
+/// Whether another node takes workloads.
+pub fn has_others(nodes: &[v1::Node], id: &str) -> bool {
+    nodes.iter().any(|it| it.id != id && it.phase == NodePhase::Up)
+}
+
+/// The volumes and databases that have no replica in sync on another node.
+fn needed(node: &str, volumes: &[v1::Resource<Volume>], databases: &[v1::Resource<Database>]) -> Vec<String> {
+    let volumes = volumes.iter().filter(|volume| {
+        let copies = &volume.spec.replicas;
+        // Of what has one copy only no other is made.
+        copies.iter().any(|copy| copy.node.id == node)
+            && volume.spec.wanted_replicas > 1
+            && !copies.iter().any(|copy| copy.node.id != node && copy.up && copy.in_sync)
+    });
+    let databases = databases.iter().filter(|database| {
+        let members = &database.spec.members;
+        let primary = database.spec.primary.as_ref().map(|primary| &primary.id);
+        let is_level = |it: &&v1::DatabaseMember| it.confirmed || Some(&it.node.id) == primary;
+        members.iter().any(|member| member.node.id == node)
+            && database.spec.wanted_members > 1
+            && !members.iter().filter(is_level).any(|member| member.node.id != node && member.up)
+    });
+    let volumes = volumes.map(|volume| format!("volume {}", volume.name));
+    volumes.chain(databases.map(|database| format!("database {}", database.name))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_volume_waits_for_a_level_copy_on_another_server_that_is_up() {
+        let volume = |copies: &[(&str, bool, bool)]| {
+            let copy = |(node, up, in_sync): &(&str, bool, bool)| {
+                json!({ "node": { "id": node, "name": node }, "up": up, "in_sync": in_sync,
+                        "since": "2026-01-01T00:00:00Z" })
+            };
+            let volume = json!({
+                "id": "v", "name": "disk", "generation": 1, "created_at": "2026-01-01T00:00:00Z", "size_mib": 1,
+                "wanted_replicas": 2, "replicas": copies.iter().map(copy).collect::<Vec<_>>(), "boots": false,
+            });
+            [serde_json::from_value::<v1::Resource<Volume>>(volume).expect("a volume")]
+        };
+        let waits = |copies| !needed("a", &volume(copies), &[]).is_empty();
+        assert!(waits(&[("a", true, true)]) && waits(&[("a", true, true), ("b", true, false)]));
+        assert!(waits(&[("a", true, true), ("b", false, true)]));
+        assert!(!waits(&[("a", true, true), ("b", true, true)]) && !waits(&[("b", true, true)]));
+    }
+}

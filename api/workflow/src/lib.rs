@@ -19,6 +19,7 @@ pub mod problem;
 pub mod push;
 pub mod restart;
 pub mod text;
+pub mod upgrade;
 pub mod wait;
 
 use serde::{Deserialize, Serialize};

@@ -240,7 +240,7 @@ fn row(it: &Operation) -> [String; 6] {
     ]
 }
 
-fn show(it: &Operation) -> String {
+pub(crate) fn show(it: &Operation) -> String {
     let error = it.error.as_ref().filter(|_| it.phase == OperationPhase::Failed);
     let further = [
         ("project", it.project.as_ref().map(|it| it.name.clone())),

@@ -346,7 +346,7 @@ impl Client {
         &self,
         database: &str,
         request: &crate::v1::DatabaseUpgradeRequest,
-    ) -> Result<Resource<crate::v1::Database>> {
+    ) -> Result<crate::v1::Operation> {
         self.json(Call::new(Method::POST, &["v1", "databases", database, "upgrade"]).body(request)).await
     }
 

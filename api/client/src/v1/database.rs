@@ -380,6 +380,4 @@ pub struct DatabaseUpgradeRequest {
     pub to: Option<String>,
     /// Return to the version and the data from before the last upgrade. Later writes remain only in the backups.
     pub revert: bool,
-    /// End an upgrade that has not changed the version yet.
-    pub cancel: bool,
 }

@@ -23,6 +23,7 @@ mod restart;
 mod run;
 mod runner;
 mod snapshot_vm;
+mod upgrade;
 pub mod workflow;
 
 use std::{convert::Infallible, time::Duration};

@@ -104,6 +104,9 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         let v1 = routers::V1.0.clone().with_state(server.clone());
         return server.shared.translation.execute(run, work, v1).await.map(|()| Value::Null);
     }
+    if work.kind == "db_upgrade" {
+        return super::upgrade::steps(run, work).await;
+    }
     let request: Request = open(run.call.cluster(), work.project, &work.parameters)?;
     Ok(request.run(&Runner::new(run, work)?).await?)
 }

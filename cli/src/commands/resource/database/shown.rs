@@ -63,7 +63,7 @@ impl Shown for Database {
         vec![
             ("engine", format!("{} ({})", self.engine, self.product)),
             ("ready", yes_no(self.ready)),
-            ("upgrade", self.upgrade.as_ref().map(super::upgrade::describe).unwrap_or_default()),
+            ("upgrade", self.upgrade.as_ref().map(scp_workflow::upgrade::describe).unwrap_or_default()),
             (
                 "write error",
                 self.members.iter().filter(is_primary).filter_map(|it| it.write_error.clone()).collect(),

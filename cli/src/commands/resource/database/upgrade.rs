@@ -1,16 +1,13 @@
 //! `scpctl db upgrade`: a later major version of a database's engine, and the way back.
 
-use scp_client::v1::{self, Database, DatabaseUpgrade, DatabaseUpgradeRequest, Resource};
+use scp_client::v1::{self, Database, DatabaseUpgradeRequest, Resource};
 
 use super::find;
 use crate::{
     app::App,
+    commands::operation,
     error::{CliError, Result},
-    wait,
 };
-
-/// The upgrade of a large database takes hours.
-const UPGRADE_S: u64 = 48 * 3600;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("step").required(true))]
@@ -34,67 +31,31 @@ pub struct Args {
     no_wait: bool,
 }
 
-/// What an upgrade is doing, for people.
-pub fn describe(it: &DatabaseUpgrade) -> String {
-    let doing = match it.phase.as_str() {
-        "rehearsing" => "rehearsing on a test restore; the database serves",
-        "ready" => "waiting until all members run; the database serves",
-        "converting" => "converting the primary; clients wait",
-        "resyncing" => "copying the replicas, and making a full backup",
-        phase => phase,
-    };
-    let message = it.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    format!("from {} to {}: {doing}{message}", it.from, it.to)
-}
-
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     let (client, database) = (app.client().await?, find(&args.name, app).await?);
     if args.revert && !args.yes {
         return Err(unconfirmed(&database));
     }
-    let request = DatabaseUpgradeRequest { to: args.to.clone(), revert: args.revert, cancel: args.cancel };
+    let name = &database.name;
+    if args.cancel {
+        let (project, phase) = (database.project.map(|it| it.id), Some("running".into()));
+        let query = v1::ListQuery { name: Some(name.clone()), project, phase, ..Default::default() };
+        let running =
+            client.list_operations(query).await?.items.into_iter().find(|it| it.kind == "db_upgrade");
+        let running =
+            running.ok_or_else(|| CliError::usage(format!("no upgrade of {name} is in progress")))?;
+        return app.out.data(&client.cancel_operation(&running.id).await?, operation::show);
+    }
+    let request = DatabaseUpgradeRequest { to: args.to.clone(), revert: args.revert };
     let started = client.upgrade_database(&database.id, &request).await?;
-    if args.cancel || args.no_wait {
-        return app.out.data(&started, super::super::show);
+    if args.no_wait {
+        return app.out.data(&started, operation::show);
     }
-    app.extend_wait(UPGRADE_S);
-    let (name, client) = (&database.name, client.clone().with_consistency(v1::Consistency::Linearizable));
-    let remedy = format!("scpctl db show {name}");
-    let ended = wait::until(app, "the upgrade", &remedy, async || {
-        let spec = client.get_resource::<Database>(&database.id, None).await?.spec;
-        let obstacles = obstacles(&spec);
-        Ok(match (spec.upgrade, spec.awaited_runtime) {
-            (Some(it), _) if ["done", "failed"].contains(&it.phase.as_str()) => Ok(it),
-            (_, Some(runtime)) => {
-                Err(format!("building {runtime} from Debian's packages; the database serves"))
-            }
-            (upgrade, None) => Err(upgrade.as_ref().map(describe).unwrap_or_default() + &obstacles),
-        })
-    });
-    let ended = ended.await?;
-    if let Some(why) = ended.message {
-        return Err(CliError::failed(format!("{name} keeps version {}", ended.from))
-            .because(why)
-            .remedy(format!("correct that, and repeat the command. See its state: scpctl db show {name}")));
-    }
-    let upgraded = wait::database(app, &client, &database.id).await?;
-    app.out.talk(format!("{name} has version {}.", ended.to));
+    operation::follow_through_outages(started, app).await?;
     if !args.revert {
         app.out.talk(format!("The way back, for seven days: scpctl db upgrade {name} --revert"));
     }
-    app.out.data(&upgraded, super::super::show)
-}
-
-/// What keeps the members from running, as a continuation of a line of progress.
-fn obstacles(database: &Database) -> String {
-    let failing = database.members.iter().filter(|it| it.phase == "failing" || !it.up).map(|it| {
-        format!(
-            "on {}, {}",
-            it.node.name,
-            it.message.as_deref().filter(|_| it.up).unwrap_or("the server is down")
-        )
-    });
-    failing.chain(database.obstacle.clone()).flat_map(|why| ["; ".into(), why]).collect()
+    app.out.data(&client.get_resource::<Database>(&database.id, None).await?, super::super::show)
 }
 
 fn unconfirmed(database: &Resource<Database>) -> CliError {

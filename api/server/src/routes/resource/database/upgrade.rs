@@ -1,6 +1,6 @@
 //! The versions of a database: that of a new one, and major upgrades.
 
-use axum::extract::Path;
+use axum::{extract::Path, http::StatusCode};
 use scp_model::{
     Command, Kind, Level, Subject,
     command::{DatabaseStep, StepDatabase},
@@ -8,15 +8,17 @@ use scp_model::{
         Database, DatabaseStatus, Engine,
         upgrade::{Upgrade, UpgradePhase},
     },
+    operation::Workflow,
     root::{Recipe, Software},
 };
 use scp_state::State;
 
-use super::super::{scope, shown_as};
+use super::super::scope;
 use crate::{
     authorize::Action,
     body::{Body, Params},
     call::{Answer, Call},
+    operations::{Prefer, workflow},
     v1::{self, Problem},
 };
 
@@ -58,11 +60,11 @@ pub(super) fn awaited(
         .then_some(recipe)
 }
 
-/// Start a major upgrade, revert the last one, or cancel one. The database's `upgrade` shows the progress.
+/// Start a major upgrade, or revert the last one. Cancel the operation to end an upgrade that has not changed the version yet.
 #[utoipa::path(post, path = "/v1/databases/{name}/upgrade", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery), request_body = v1::DatabaseUpgradeRequest,
     responses(
-        (status = 200, body = ref("#/components/schemas/DatabaseResource")),
+        (status = 202, body = v1::Operation),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn upgrade_database(
     mut call: Call,
@@ -72,17 +74,20 @@ pub(crate) async fn upgrade_database(
 ) -> Answer {
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(database.project))?;
-    let key = database.key();
-    let step = match (body.to, body.revert, body.cancel) {
-        (Some(to), false, false) => DatabaseStep::Upgrade { to },
-        (None, true, false) => DatabaseStep::Revert,
-        (None, false, true) => DatabaseStep::Cancel,
-        _ => return Err(Problem::invalid_field("to", "give exactly one of to, revert and cancel")),
+    let step = match (body.to, body.revert) {
+        (Some(to), false) => DatabaseStep::Upgrade { to },
+        (None, true) => DatabaseStep::Revert,
+        _ => return Err(Problem::invalid_field("to", "give exactly one of to and revert")),
     };
-    match call.repeated() {
-        Some(answer) => answer?,
-        None => call.commit(Command::StepDatabase(Box::new(StepDatabase { database: key.id, step }))).await?,
+    let (id, order) = (workflow::id(&call), StepDatabase { database: database.id, step });
+    if call.state.operations.get(id).is_none() {
+        call.needs_level(Level::FOURTH)?;
+        call.try_out(Command::StepDatabase(Box::new(order.clone())))?;
+        let work =
+            workflow::new(&call, "db_upgrade", Subject::Resource(database.key()), database.name.clone());
+        let work = Workflow { lock: Some(format!("upgrade {}", order.database)), ..work };
+        workflow::perform(&mut call, work, &order, Prefer::RespondAsync).await?;
     }
-    let database = call.made(call.state.resources.get(&key))?;
-    call.one(Subject::Resource(key), &shown_as::<Database>(&call.state, database))
+    let operation = call.made(call.state.operations.get(id))?;
+    call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
 }

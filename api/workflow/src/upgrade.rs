@@ -1,0 +1,59 @@
+//! Follows a database's major upgrade or its revert. The scheduler and the members do the work.
+
+use scp_client::v1::{Database, DatabaseUpgrade};
+
+use crate::{Error, Host, Result, wait};
+
+/// The upgrade of a large database takes hours.
+const UPGRADE_S: u64 = 48 * 3600;
+
+/// Returns when the upgrade that was ordered last is done, and the database answers.
+pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
+    host.extend_wait(UPGRADE_S);
+    let (client, remedy) = (host.client().await?, format!("scpctl db show {name}"));
+    let ended = wait::until(host, "the upgrade", &remedy, || async {
+        let spec = client.get_resource::<Database>(id, None).await?.spec;
+        let obstacles = obstacles(&spec);
+        Ok(match (spec.upgrade, spec.awaited_runtime) {
+            (Some(it), _) if ["done", "failed"].contains(&it.phase.as_str()) => Ok(it),
+            (_, Some(runtime)) => {
+                Err(format!("building {runtime} from Debian's packages; the database serves"))
+            }
+            (upgrade, None) => Err(upgrade.as_ref().map(describe).unwrap_or_default() + &obstacles),
+        })
+    });
+    let ended = ended.await?;
+    if let Some(why) = ended.message {
+        return Err(Error::failed(format!("{name} keeps version {}", ended.from))
+            .because(why)
+            .remedy(format!("correct that, and repeat the command. See its state: scpctl db show {name}")));
+    }
+    wait::database(host, client, id).await?;
+    host.say(format!("{name} has version {}.", ended.to));
+    Ok(())
+}
+
+/// What an upgrade is doing, for people.
+pub fn describe(it: &DatabaseUpgrade) -> String {
+    let doing = match it.phase.as_str() {
+        "rehearsing" => "rehearsing on a test restore; the database serves",
+        "ready" => "waiting until all members run; the database serves",
+        "converting" => "converting the primary; clients wait",
+        "resyncing" => "copying the replicas, and making a full backup",
+        phase => phase,
+    };
+    let message = it.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("from {} to {}: {doing}{message}", it.from, it.to)
+}
+
+/// What keeps the members from running, as a continuation of a line of progress.
+fn obstacles(database: &Database) -> String {
+    let failing = database.members.iter().filter(|it| it.phase == "failing" || !it.up).map(|it| {
+        format!(
+            "on {}, {}",
+            it.node.name,
+            it.message.as_deref().filter(|_| it.up).unwrap_or("the server is down")
+        )
+    });
+    failing.chain(database.obstacle.clone()).flat_map(|why| ["; ".into(), why]).collect()
+}

@@ -59,7 +59,9 @@ export async function createVm(admin) {
 
 function archive(version) {
   const directory = mkdtempSync(join(tmpdir(), "scp-console-"));
-  const page = `<?php error_log("${MARKUP}"); if (isset($_POST["to"])) mail($_POST["to"], "Hello", "Hello"); echo "Guestbook ${version}";`;
+  const page = `<?php error_log("${MARKUP}"); if (isset($_POST["to"])) mail($_POST["to"], "Hello", "Hello");
+    $db = @pg_connect(getenv("DATABASE_URL") ?: "");
+    echo "Guestbook ${version} of ", $db ? pg_fetch_result(pg_query($db, "SELECT name FROM guests"), 0, 0) : "nobody";`;
   writeFileSync(join(directory, "index.php"), page);
   execFileSync("zip", ["-q", "guestbook.zip", "index.php"], { cwd: directory });
   const bytes = [...readFileSync(join(directory, "guestbook.zip"))];
@@ -84,7 +86,7 @@ async function opensAs(admin, version) {
   ]);
   await until(`the application shows version ${version}`, async () => {
     await opened.reload();
-    return (await opened.locator("body").innerText()) === `Guestbook ${version}`;
+    return (await opened.locator("body").innerText()) === `Guestbook ${version} of Rita`;
   });
   await opened.close();
 }
@@ -94,8 +96,15 @@ export async function deploy(admin) {
   await dropArchive(admin, 1);
   await admin.main.getByRole("table").getByText(/mail/i).first().waitFor();
   await admin.inspect("apps-advice");
-  const command = await admin.submit("Deploy", { Name: "guestbook" });
-  assert.equal(command, "scpctl app push guestbook.zip --name guestbook --project default");
+  const buffer = Buffer.from("CREATE TABLE guests (name text);\nINSERT INTO guests VALUES ('Rita');\n");
+  const dump = { name: "guests.sql", mimeType: "application/sql", buffer };
+  const command = await admin.submit("Deploy", { Name: "guestbook", Database: "records", "Database dump": dump });
+  assert.equal(
+    command,
+    "scpctl app push guestbook.zip --name guestbook --db records --import guests.sql --project default",
+  );
+  await admin.dialog.getByText("Imported the dump into").waitFor();
+  await admin.dialog.getByRole("button", { name: "Close" }).click();
   await admin.main.getByRole("heading", { name: "guestbook", exact: true }).waitFor();
   await admin.inspect("apps-rollout");
   await admin.badge(/Running|Degraded/);

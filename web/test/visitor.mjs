@@ -96,6 +96,7 @@ export class Visitor {
       const field = this.dialog.getByLabel(label, { exact: true });
       if (!(await field.isVisible())) await this.dialog.locator(".more summary").click();
       if (value === true) await field.check();
+      else if (value.buffer) await field.setInputFiles(value);
       else if (await field.evaluate((it) => it.tagName === "SELECT")) await field.selectOption(value);
       else await field.fill(value);
     }

@@ -73,17 +73,55 @@ export const isUncertain = ({ problem }: ApiError) => ["unreachable", "no_quorum
 /** The idempotency keys of the open form's changes whose outcome is uncertain, by their requests. */
 export const unanswered = new Map<string, string>();
 
-/** A repeat of a change whose outcome is uncertain has the same key, so the city makes that change once. */
-export async function send<T = unknown>(method: Method, path: string, body?: unknown): Promise<T> {
+type OnOperation = (operation: Api["Operation"]) => void;
+
+const OFFLINE_MS_MAX = 300_000;
+const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** Returns the operation when it has ended. It outlasts a restart of this server, and so does the wait. */
+async function follow(started: Api["Operation"], onOperation: OnOperation): Promise<Api["Operation"]> {
+  let operation = started;
+  for (let seenAt = Date.now(); ; ) {
+    onOperation(operation);
+    if (operation.phase !== "running") return operation;
+    await sleep(500);
+    try {
+      operation = await get<Api["Operation"]>(`/v1/operations/${operation.id}`);
+      seenAt = Date.now();
+    } catch (error) {
+      if (!isUncertain(asApiError(error)) || Date.now() - seenAt > OFFLINE_MS_MAX) throw error;
+    }
+  }
+}
+
+/**
+ * A repeat of a change whose outcome is uncertain has the same key, so the city makes that change once. `onOperation` gets each
+ * state of the operation that the request starts.
+ */
+export async function send<T = unknown>(
+  method: Method,
+  path: string,
+  body?: unknown,
+  onOperation?: OnOperation,
+): Promise<T> {
   const change = JSON.stringify([method, path, body]);
   const key = unanswered.get(change) ?? orderedUuid();
   unanswered.delete(change);
   const headers = new Headers({ "X-CSRF-Token": session.get()?.csrf_token ?? "", "Idempotency-Key": key });
   if (body !== undefined) headers.set("Content-Type", "application/json");
-  const response = await request(path, { method, headers, body: JSON.stringify(body) }).catch((error) => {
+  if (onOperation) headers.set("Prefer", "respond-async");
+  const keepKey = (error: unknown): never => {
     if (isUncertain(asApiError(error))) unanswered.set(change, key);
     throw error;
-  });
+  };
+  const submit = () => request(path, { method, headers, body: JSON.stringify(body) }).catch(keepKey);
+  let response = await submit();
+  if (onOperation && response.status === 202) {
+    const { error } = await follow(await response.json(), onOperation).catch(keepKey);
+    if (error) throw new ApiError(error);
+    // A repeat of the request returns the result.
+    response = await submit();
+  }
   const text = await response.text();
   return text ? JSON.parse(text) : (undefined as T);
 }
@@ -106,12 +144,11 @@ function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onS
 }
 
 const isCut = (error: unknown) => ["unreachable", "slow_body"].includes(asApiError(error).problem.code);
-const OFFLINE_MS_MAX = 300_000;
 
 /** Waits until the server answers again. 0: it has lost the upload. */
 async function receivedBytes(id: string): Promise<number> {
   for (const end = Date.now() + OFFLINE_MS_MAX; Date.now() < end; ) {
-    await new Promise((resolve) => setTimeout(resolve, 1000));
+    await sleep(1000);
     try {
       return (await get<Api["UploadStatus"]>(`/v1/uploads/${id}`)).received_bytes;
     } catch (error) {

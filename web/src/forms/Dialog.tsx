@@ -1,4 +1,5 @@
 // The modal dialog that shows a form: fields, what will be lost, the equivalent command, and the API's refusal.
+import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, asApiError, isUncertain, session, unanswered } from "../api/client";
 import { city, isPaused, refresh } from "../api/live";
@@ -80,7 +81,9 @@ function fieldsOf(form: Form): [string, Field][] {
 function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
   const initial = Object.entries(form.fields ?? {}).map(([name, field]) => [name, field ? (field.initial ?? "") : ""]);
   const [values, setValues] = useState<Values>(Object.fromEntries(initial));
-  const [state, setState] = useState<{ busy?: true; progress?: number; error?: ApiError }>({});
+  const [state, setState] = useState<{ busy?: true; progress?: number; status?: ComponentChildren; error?: ApiError }>(
+    {},
+  );
   const file = useRef<File>();
   const set = (name: string) => (value: string, chosen?: File) => {
     file.current = chosen ?? file.current;
@@ -92,7 +95,7 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
     setState({ busy: true });
     isPaused.set(form.loses !== undefined);
     try {
-      const onProgress = (progress: number) => setState({ busy: true, progress });
+      const onProgress = (progress?: number, status?: ComponentChildren) => setState({ busy: true, progress, status });
       const result = await form.run(values, { file: file.current, onProgress });
       onDone(result instanceof Next ? result.outcome : {});
     } catch (thrown) {
@@ -143,7 +146,7 @@ function Waiting() {
 }
 
 function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcome): void; onCancel(): void }) {
-  const { values, set, submit, busy, progress, error } = useSubmission(form, onDone);
+  const { values, set, submit, busy, progress, status, error } = useSubmission(form, onDone);
   const input = ([name, field]: [string, Field]) => {
     const invalid = invalidIn(error, [name, field]);
     const why = invalid && [invalid.why, invalid.remedy].filter(Boolean).join(". ");
@@ -177,6 +180,11 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
         {error && <Refusal form={form} error={error} />}
       </div>
       <div class="dialog-buttons">
+        {status && (
+          <div class="dialog-status" role="status">
+            {status}
+          </div>
+        )}
         {busy && <Waiting />}
         {busy && <progress value={progress} aria-label={t("Working…")} />}
         <button type="button" onClick={onCancel}>

@@ -43,7 +43,8 @@ export interface Field {
 
 export interface Context {
   file?: File;
-  onProgress(share: number): void;
+  /** Without a share the bar is indeterminate. `status` is shown above the bar. */
+  onProgress(share: number | undefined, status?: ComponentChildren): void;
 }
 
 export interface Outcome {

@@ -16,8 +16,7 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Η μετάφραση γράφτηκε από γλωσσικό μοντέλο. Τα μηνύματα των διακομιστών είναι στα αγγλικά.",
   "A lower quota stops nothing that exists already.": "Ένα χαμηλότερο όριο δεν σταματά τίποτα που υπάρχει ήδη.",
-  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
-    "Μια νέα βάση είναι κενή και χρειάζεται περίπου ένα λεπτό. Για φόρτωση δεδομένων, εκτελέστε αντί αυτού την παρακάτω εντολή με --import DUMP.",
+  "A new database takes about a minute.": "Μια νέα βάση χρειάζεται περίπου ένα λεπτό.",
   "A new release starts without this variable.": "Ξεκινά νέα έκδοση χωρίς αυτή τη μεταβλητή.",
   "A new size: {size}": "Νέο μέγεθος: {size}",
   "A policy forbids some of the data here.": "Μια πολιτική απαγορεύει εδώ ορισμένα από τα δεδομένα.",
@@ -249,6 +248,7 @@ export const catalog: Catalog = {
   "Data controller": "Υπεύθυνος επεξεργασίας",
   "Data residency": "Τόπος τήρησης δεδομένων",
   Database: "Βάση δεδομένων",
+  "Database dump": "Αρχείο dump της βάσης δεδομένων",
   "Database backup": "Αντίγραφο ασφαλείας βάσης",
   "Database member": "Μέλος βάσης δεδομένων",
   Databases: "Βάσεις δεδομένων",
@@ -389,6 +389,7 @@ export const catalog: Catalog = {
   Internal: "Εσωτερικά",
   "Invite a city": "Πρόσκληση πόλης",
   "It can only grow.": "Μπορεί μόνο να μεγαλώσει.",
+  "It is imported if the database has no tables.": "Εισάγεται αν η βάση δεδομένων δεν έχει πίνακες.",
   "It is then reachable from outside the city.": "Τότε είναι προσβάσιμη εκτός της πόλης.",
   "It was deleted, or you have no role in its project.": "Διαγράφηκε ή δεν έχετε ρόλο στο έργο του.",
   "It was in {network}.": "Ήταν στο {network}.",

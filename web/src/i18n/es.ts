@@ -16,8 +16,7 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Un modelo de lenguaje escribió esta traducción. Los mensajes de los servidores están en inglés.",
   "A lower quota stops nothing that exists already.": "Una cuota menor no detiene nada de lo que ya existe.",
-  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
-    "Una base de datos nueva está vacía y tarda cerca de un minuto. Para cargar un volcado, ejecute en su lugar el comando de abajo con --import DUMP.",
+  "A new database takes about a minute.": "Una base de datos nueva tarda cerca de un minuto.",
   "A new release starts without this variable.": "Se inicia una nueva versión sin esta variable.",
   "A new size: {size}": "Un tamaño nuevo: {size}",
   "A policy forbids some of the data here.": "Una política prohíbe aquí algunos de estos datos.",
@@ -247,6 +246,7 @@ export const catalog: Catalog = {
   "Data controller": "Responsable del tratamiento",
   "Data residency": "Residencia de los datos",
   Database: "Base de datos",
+  "Database dump": "Volcado de la base de datos",
   "Database backup": "Copia de seguridad de base de datos",
   "Database member": "Miembro de base de datos",
   Databases: "Bases de datos",
@@ -387,6 +387,7 @@ export const catalog: Catalog = {
   Internal: "Interno",
   "Invite a city": "Invitar a una ciudad",
   "It can only grow.": "Solo puede crecer.",
+  "It is imported if the database has no tables.": "Se importa si la base de datos no tiene tablas.",
   "It is then reachable from outside the city.": "Así es accesible desde fuera de la ciudad.",
   "It was deleted, or you have no role in its project.": "Se eliminó, o usted no tiene un rol en su proyecto.",
   "It was in {network}.": "Estaba en {network}.",

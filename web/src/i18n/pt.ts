@@ -16,8 +16,7 @@ export const catalog: Catalog = {
   "A language model wrote this translation. Messages from the servers are in English.":
     "Esta tradução foi escrita por um modelo de linguagem. As mensagens dos servidores estão em inglês.",
   "A lower quota stops nothing that exists already.": "Uma quota menor não interrompe nada do que já existe.",
-  "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.":
-    "Uma base de dados nova está vazia e demora cerca de um minuto. Para carregar um dump, execute antes o comando abaixo com --import DUMP.",
+  "A new database takes about a minute.": "Uma base de dados nova demora cerca de um minuto.",
   "A new release starts without this variable.": "Arranca uma nova versão sem esta variável.",
   "A new size: {size}": "Um novo tamanho: {size}",
   "A policy forbids some of the data here.": "Uma política proíbe aqui alguns destes dados.",
@@ -247,6 +246,7 @@ export const catalog: Catalog = {
   "Data controller": "Responsável pelo tratamento",
   "Data residency": "Localização dos dados",
   Database: "Base de dados",
+  "Database dump": "Dump da base de dados",
   "Database backup": "Cópia de segurança de base de dados",
   "Database member": "Membro de base de dados",
   Databases: "Bases de dados",
@@ -387,6 +387,7 @@ export const catalog: Catalog = {
   Internal: "Interno",
   "Invite a city": "Convidar uma cidade",
   "It can only grow.": "Só pode crescer.",
+  "It is imported if the database has no tables.": "É importado se a base de dados não tiver tabelas.",
   "It is then reachable from outside the city.": "Fica então acessível de fora da cidade.",
   "It was deleted, or you have no role in its project.": "Foi eliminado, ou não tem função no respetivo projeto.",
   "It was in {network}.": "Estava em {network}.",

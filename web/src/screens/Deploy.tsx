@@ -8,12 +8,14 @@ import { Input } from "../forms/Input";
 import {
   action,
   advanced,
+  type Context,
   type Field,
   nameField,
   numberField,
   objectField,
   projectField,
   thenOpen,
+  thenShow,
 } from "../forms/model";
 import { type Label, t } from "../i18n";
 import { bytes } from "../i18n/format";
@@ -47,9 +49,7 @@ function databaseField({ project, existing, advice, settings }: Staged): Field {
     optional: true,
     choices: [{ value: "", text: isDecided ? t("As configured") : t("None") }, ...created],
     initial: isDecided ? "" : (advice.database?.engine ?? ""),
-    hint: t(
-      "A new database is empty, and takes about a minute. To load a dump, run the command below with --import DUMP instead.",
-    ),
+    hint: t("A new database takes about a minute."),
   };
 }
 
@@ -80,6 +80,43 @@ function changedShared(staged: Staged, text: string): string[] | undefined {
   return String(paths) === String(sharedOf(staged)) ? undefined : paths;
 }
 
+/** The ids of dumps that the city has, so that a corrected or repeated form does not upload its dump again. */
+const uploaded = new WeakMap<File, string>();
+/** The form shows only the last notes while it waits, so that its buttons stay in view. */
+const RECENT_NOTES = 3;
+
+const paragraphs = (texts: string[]) =>
+  texts.map((text) => (
+    <p key={text}>
+      <Said text={text} />
+    </p>
+  ));
+
+async function push(staged: Staged, { file, onProgress }: Context, settings: Api["PackageDeploy"]) {
+  if (file && !uploaded.has(file)) {
+    const path = url(`/v1/files/${crypto.randomUUID()}`, { project: staged.project.id });
+    const stored = await upload<Api["Reference"]>("PUT", path, file, (share) => onProgress(share, t("Uploading…")));
+    uploaded.set(file, stored.id);
+    onProgress(undefined);
+  }
+  let notes: string[] = [];
+  const show = ({ report, progress, obstacle, error }: Api["Operation"]) => {
+    notes = report.notes ?? [];
+    // A failed operation deletes its dump.
+    if (file && error) uploaded.delete(file);
+    const lines = notes.slice(-RECENT_NOTES).concat(obstacle?.detail ?? report.waiting_for ?? []);
+    onProgress(progress ? progress.done_bytes / progress.total_bytes : undefined, paragraphs(lines));
+  };
+  const body = { ...settings, dump: file && uploaded.get(file) } satisfies Api["PackageDeploy"];
+  const app = await send<App>("POST", `/v1/packages/${staged.id}/deploy`, body, show).catch((error) => {
+    if (file && asApiError(error).problem.status === 404) uploaded.delete(file);
+    throw error;
+  });
+  // Only the notes say whether the dump was skipped or adapted.
+  const isNoteworthy = notes.some((note) => file || note.startsWith("warning: "));
+  return isNoteworthy ? thenShow(paragraphs(notes), "apps", app.id) : thenOpen("apps", app.id);
+}
+
 const deploy = (staged: Staged) =>
   action(t("Deploy"), () => ({
     title: `${t("Deploy")}: ${staged.file}`,
@@ -89,6 +126,12 @@ const deploy = (staged: Staged) =>
     fields: {
       name: nameField(staged.name ?? ""),
       database: databaseField(staged),
+      dump: {
+        label: t("Database dump"),
+        type: "file",
+        optional: true,
+        hint: t("It is imported if the database has no tables."),
+      },
       shared: {
         label: t("Shared directories"),
         optional: true,
@@ -118,6 +161,7 @@ const deploy = (staged: Staged) =>
         fileArgument(staged.file),
         option("--name", it.name),
         option("--db", it.database),
+        option("--import", fileArgument(it.dump)),
         option("--instances", it.instances),
       ],
       [
@@ -131,21 +175,23 @@ const deploy = (staged: Staged) =>
       ],
       inProject(staged.project.id),
     ],
-    async run(it) {
-      const app = await send<App>("POST", `/v1/packages/${staged.id}/deploy`, {
-        name: it.name,
-        database: it.database || undefined,
-        instances: Number(it.instances) || undefined,
-        memory_mib: Number(it.memory_mib) || undefined,
-        runtime: it.runtime || undefined,
-        command: it.command || undefined,
-        shared: changedShared(staged, it.shared),
-        persistent: true,
-        conflicts: it.conflicts || undefined,
-        env: readPairs(it.env),
-      } satisfies Api["PackageDeploy"]);
-      return thenOpen("apps", app.id);
-    },
+    run: (it, { file, onProgress }) =>
+      push(
+        staged,
+        { file: it.dump ? file : undefined, onProgress },
+        {
+          name: it.name,
+          database: it.database || undefined,
+          instances: Number(it.instances) || undefined,
+          memory_mib: Number(it.memory_mib) || undefined,
+          runtime: it.runtime || undefined,
+          command: it.command || undefined,
+          shared: changedShared(staged, it.shared),
+          persistent: true,
+          conflicts: it.conflicts || undefined,
+          env: readPairs(it.env),
+        },
+      ),
   }));
 
 function Findings({ findings }: { findings: Api["AdviceFinding"][] }) {

@@ -68,6 +68,9 @@ pub(crate) async fn deploy_package(
         call.may(Action::ResourceManage, Scope::Project(project))?;
         let accepted =
             if started.is_some() { operations::join(&mut call, operation, prefer).await? } else { None };
+        if let (None, Ok((id, _))) = (&accepted, staged(&call, &id)) {
+            call.server.shared.staging.remove(id);
+        }
         return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
     }
     let (id, staged) = staged(&call, &id)?;

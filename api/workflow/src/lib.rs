@@ -15,6 +15,7 @@ pub mod dump;
 pub mod error;
 mod host;
 pub mod job;
+pub mod logs;
 pub mod problem;
 pub mod push;
 pub mod restart;

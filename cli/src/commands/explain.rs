@@ -4,7 +4,7 @@ use scp_client::v1;
 
 use crate::{
     app::App,
-    error::{CliError, Exit, Result},
+    error::{Exit, Result},
     output::{clean, table},
 };
 
@@ -44,13 +44,6 @@ pub async fn warn_if_unplaceable<T: v1::ResourceKind>(id: &str, app: &App) {
     {
         app.out.talk(render_copies(&explanation).trim_end());
     }
-}
-
-/// For a wait that has ended because no node is feasible.
-pub fn as_error(what: String, it: &v1::CopiesExplanation) -> CliError {
-    let mut error = CliError::new(Exit::Refused, "unplaceable", what).because(&it.summary);
-    error.why.extend(it.nodes.iter().filter_map(|it| Some(format!("{} {}", it.node.name, it.why.as_ref()?))));
-    CliError { remedy: it.remedy.clone(), ..error }
 }
 
 fn render_copies(it: &v1::CopiesExplanation) -> String {

@@ -2,6 +2,7 @@
 
 pub mod drain;
 pub mod probe;
+pub mod rollout;
 
 use std::time::Duration;
 

@@ -9,7 +9,6 @@ mod persistent;
 pub mod pipe;
 mod pull;
 mod push;
-pub mod rollout;
 mod route;
 mod runtime;
 mod services;
@@ -21,6 +20,7 @@ mod transfer;
 use std::process::Stdio;
 
 use scp_client::v1::{self, Resource, ResourceKind};
+pub use scp_workflow::wait::rollout;
 
 use self::change::Named;
 pub use self::transfer::save_to;

@@ -1,28 +1,10 @@
 //! How an application is shown.
 
 use scp_client::v1;
+use scp_workflow::wait::rollout::{healthy, instance};
 
 use super::super::{Shown, name, names, yes_no};
 use crate::output::{mib, table};
-
-/// The web instances of the live release that are not being taken away.
-pub fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
-    it.instances.iter().filter(|instance| {
-        Some(instance.release) == it.release
-            && instance.name.starts_with("web")
-            && instance.phase != "draining"
-    })
-}
-
-pub fn healthy(it: &v1::App) -> usize {
-    serving(it).filter(|instance| instance.phase == "healthy").count()
-}
-
-pub fn instance(it: &v1::AppInstance) -> String {
-    let load = it.load.as_ref().map(|load| format!(", {load} load")).unwrap_or_default();
-    let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
-    format!("{} of release {} on {}: {}{load}{message}", it.name, it.release, it.node.name, it.phase)
-}
 
 fn database(it: &v1::AppDatabase) -> String {
     let login = if it.any_login { ", any login" } else { "" };

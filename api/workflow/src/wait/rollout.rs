@@ -12,17 +12,13 @@ use scp_client::{
 use scp_model::app::PLACEMENT_MINUTES_MAX;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    Application,
-    logs::{self, Tail},
-    shown,
-};
 use crate::{
-    app::App,
-    commands::explain,
-    error::{CliError, Exit, Result},
-    wait::{self, Verdict},
+    Error, Exit, Host, Result,
+    logs::{self, Tail},
+    wait,
 };
+
+type Application = v1::Resource<v1::App>;
 
 /// Short, because a rollback has five seconds.
 const POLL: Duration = Duration::from_millis(150);
@@ -30,13 +26,39 @@ const POLL: Duration = Duration::from_millis(150);
 const UNPLACEABLE_FOR: Duration = Duration::from_secs(10);
 const FAILURE_LINES: u64 = 30;
 
+#[derive(PartialEq, Eq)]
+enum Verdict {
+    Reached,
+    Waiting(String),
+    Hopeless(String),
+}
+
+/// The web instances of the live release that are not being taken away.
+fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
+    it.instances.iter().filter(|instance| {
+        Some(instance.release) == it.release
+            && instance.name.starts_with("web")
+            && instance.phase != "draining"
+    })
+}
+
+pub fn healthy(it: &v1::App) -> usize {
+    serving(it).filter(|instance| instance.phase == "healthy").count()
+}
+
+pub fn instance(it: &v1::AppInstance) -> String {
+    let load = it.load.as_ref().map(|load| format!(", {load} load")).unwrap_or_default();
+    let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
+    format!("{} of release {} on {}: {}{load}{message}", it.name, it.release, it.node.name, it.phase)
+}
+
 /// `release` is the one that the change has created.
 fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
     let Some(number) = release else {
         let wanted = usize::from(it.wanted_instances);
         return match it.phase {
             AppPhase::Stopped => Verdict::Reached,
-            AppPhase::Running if shown::serving(it).count() == wanted => Verdict::Reached,
+            AppPhase::Running if serving(it).count() == wanted => Verdict::Reached,
             AppPhase::Failed => Verdict::Hopeless(it.message.clone().unwrap_or("no release works".into())),
             AppPhase::Stopping => Verdict::Waiting("stopping".into()),
             _ => Verdict::Waiting(health(it)),
@@ -65,25 +87,25 @@ fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
 
 /// Whether further instances of the live release are starting, and none has failed.
 fn is_completing(it: &v1::App) -> bool {
-    let is_starting = shown::serving(it).any(|instance| instance.phase == "starting");
+    let is_starting = serving(it).any(|instance| instance.phase == "starting");
     is_starting && it.phase == AppPhase::Degraded && it.message.is_none()
 }
 
 fn health(it: &v1::App) -> String {
-    format!("{} of {} instances are healthy", shown::healthy(it), it.wanted_instances)
+    format!("{} of {} instances are healthy", healthy(it), it.wanted_instances)
 }
 
 /// Waits for the application as a change has returned it, and returns its last state.
-pub async fn follow(changed: Application, app: &App) -> Result<Application> {
-    let client = app.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
+pub async fn follow(changed: Application, host: &dyn Host) -> Result<Application> {
+    let client = host.client().await?.clone().with_consistency(v1::Consistency::Linearizable);
     let is_stopped = matches!(changed.spec.phase, AppPhase::Stopped | AppPhase::Stopping);
     let (id, release) = (changed.id.clone(), changed.spec.next_release.filter(|_| !is_stopped));
     let start = Instant::now();
-    let (mut now, mut progress) = (changed, Progress::new(&id, release, app));
+    let (mut now, mut progress) = (changed, Progress::new(&id, release, host));
     // The release may have been staged already.
     progress.read_at = release.and(now.spec.persistent_share.as_ref()).map(|_| start);
     // Why the last request got no answer, such as a city without a leader.
-    let mut outage: Option<CliError> = None;
+    let mut outage: Option<Error> = None;
     loop {
         let verdict = match &outage {
             Some(error) => Verdict::Waiting(error.what.clone()),
@@ -95,25 +117,25 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
         if outage.is_none()
             && (now.spec.awaited_runtime.is_some() || now.spec.instances.iter().any(is_preparing))
         {
-            app.extend_wait(start.elapsed().as_secs());
+            host.extend_wait(start.elapsed().as_secs());
         }
         match verdict {
             Verdict::Reached => {
-                warn_if_degraded(&now, app);
-                wait::works(app, &client, &now).await?;
+                warn_if_degraded(&now, host);
+                wait::works(host, &client, &now).await?;
                 now.spec.next_release.take_if(|next| Some(*next) == release);
                 return Ok(now);
             }
             Verdict::Hopeless(why) => return Err(failure(&now, release, why, &client).await),
-            Verdict::Waiting(what) if start.elapsed() >= app.wait_limit() => {
-                let error = wait::timeout(app, &what);
+            Verdict::Waiting(what) if start.elapsed() >= host.wait_limit() => {
+                let error = wait::timeout(host, &what);
                 return Err(match outage {
-                    Some(outage) => CliError { remedy: outage.remedy, ..error },
+                    Some(outage) => Error { remedy: outage.remedy, ..error },
                     None => now
                         .spec
                         .message
                         .iter()
-                        .fold(error, CliError::because)
+                        .fold(error, Error::because)
                         .remedy(format!("scpctl app show {0}; scpctl app logs {0}", now.name)),
                 });
             }
@@ -121,7 +143,7 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
             Verdict::Waiting(_) => progress.check_placement(&now, &client).await?,
         }
         sleep(POLL).await;
-        match client.get_resource(&id, None).await.map_err(CliError::from) {
+        match client.get_resource(&id, None).await.map_err(Error::from) {
             Ok(found) => (now, outage) = (found, None),
             Err(error) if error.exit == Exit::Unavailable => outage = Some(error),
             Err(error) => return Err(error),
@@ -129,22 +151,18 @@ pub async fn follow(changed: Application, app: &App) -> Result<Application> {
     }
 }
 
-fn warn_if_degraded(now: &Application, app: &App) {
+fn warn_if_degraded(now: &Application, host: &dyn Host) {
     if matches!(now.spec.phase, AppPhase::Degraded | AppPhase::Unavailable) {
         let why = now.spec.message.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        app.out.talk(format!(
-            "warning: {}{why}. See why: scpctl app explain {}",
-            health(&now.spec),
-            now.name
-        ));
+        host.say(format!("warning: {}{why}. See why: scpctl app explain {}", health(&now.spec), now.name));
     }
 }
 
-async fn failure(now: &Application, release: Option<u64>, why: String, client: &Client) -> CliError {
+async fn failure(now: &Application, release: Option<u64>, why: String, client: &Client) -> Error {
     let name = &now.name;
     let what = release.map_or(format!("{name} does not run"), |it| format!("release {it} of {name} failed"));
-    let mut error = CliError::failed(match now.spec.release {
-        Some(live) if shown::healthy(&now.spec) > 0 => format!("{what}; release {live} keeps serving"),
+    let mut error = Error::failed(match now.spec.release {
+        Some(live) if healthy(&now.spec) > 0 => format!("{what}; release {live} keeps serving"),
         Some(live) if now.spec.persistent_share.is_some() => format!("{what}; release {live} starts again"),
         _ => what,
     });
@@ -166,8 +184,15 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
     error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
 }
 
+/// For a wait that has ended because no node is feasible.
+fn unplaceable(what: String, it: &v1::CopiesExplanation) -> Error {
+    let mut error = Error::new(Exit::Refused, "unplaceable", what).because(&it.summary);
+    error.why.extend(it.nodes.iter().filter_map(|it| Some(format!("{} {}", it.node.name, it.why.as_ref()?))));
+    Error { remedy: it.remedy.clone(), ..error }
+}
+
 struct Progress<'a> {
-    app: &'a App,
+    host: &'a dyn Host,
     release: Option<u64>,
     said: String,
     /// The phase of each instance that was printed last, by epoch.
@@ -180,25 +205,30 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn new(id: &'a str, release: Option<u64>, app: &'a App) -> Self {
+    fn new(id: &'a str, release: Option<u64>, host: &'a dyn Host) -> Self {
         let query = AppLogQuery { lines: Some(logs::LINES_MAX), release, ..AppLogQuery::default() };
         let (tail, now) = (Tail::new(v1::App::PATH, id, query), Instant::now());
         let (said, phases) = (String::new(), BTreeMap::new());
-        Self { app, release, said, phases, tail, read_at: None, explained_at: now, placeable_at: now }
+        Self { host, release, said, phases, tail, read_at: None, explained_at: now, placeable_at: now }
     }
 
     async fn print(&mut self, now: &Application, verdict: &Verdict) {
+        // An operation has little room for notes, and needs it for its warnings.
+        if self.host.attempt().is_some() {
+            let what = if let Verdict::Waiting(what) = verdict { Some(what) } else { None };
+            return self.host.waiting(what.map(|what| format!("{}: {what}", now.name)));
+        }
         let release = now.spec.releases.iter().find(|it| Some(it.number) == self.release);
         let is_preparing = release.is_some_and(|it| matches!(it.phase.as_str(), "building" | "preparing"));
         if self.read_at.is_some_and(|at| at.elapsed() >= logs::POLL || *verdict == Verdict::Reached) {
             // The rollout does not depend on its log.
-            let lines = self.tail.next(self.app).await.unwrap_or_default();
+            let lines = self.tail.next(self.host).await.unwrap_or_default();
             let is_shown = |line: &&v1::AppLogLine| match line.source.as_str() {
                 "stage" => line.text.contains("warning: "),
                 source => ["build", "release"].contains(&source),
             };
             for line in lines.iter().filter(is_shown) {
-                self.app.out.talk(format!("  {}", logs::brief(line)));
+                self.host.say(format!("  {}", logs::brief(line)));
             }
             self.read_at = None;
         }
@@ -208,12 +238,12 @@ impl<'a> Progress<'a> {
         if let Verdict::Waiting(what) = verdict
             && *what != self.said
         {
-            self.app.out.talk(format!("{}: {what}", now.name));
+            self.host.say(format!("{}: {what}", now.name));
             self.said.clone_from(what);
         }
         for it in now.spec.instances.iter().filter(|it| Some(it.release) == self.release) {
             if self.phases.insert(it.epoch, it.phase.clone()).as_ref() != Some(&it.phase) {
-                self.app.out.talk(format!("  {}", shown::instance(it)));
+                self.host.say(format!("  {}", instance(it)));
             }
         }
     }
@@ -242,7 +272,7 @@ impl<'a> Progress<'a> {
                     ),
                     None => "the rollout continues in the background when one can".into(),
                 };
-                let mut error = explain::as_error(what, &explanation).because(outlook);
+                let mut error = unplaceable(what, &explanation).because(outlook);
                 if explanation.nodes.iter().filter_map(|it| it.why.as_ref()).any(|why| why.contains("memory"))
                 {
                     error = error

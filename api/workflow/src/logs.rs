@@ -1,0 +1,97 @@
+//! Follows the log of an application or a load balancer.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use scp_client::v1::{AppLog, AppLogLine, AppLogQuery};
+
+use crate::{Host, Result, text::clean};
+
+pub const POLL: Duration = Duration::from_secs(1);
+/// The most that one request returns.
+pub const LINES_MAX: u64 = 5_000;
+/// Nodes write their lines late, so each request overlaps the one before.
+const OVERLAP_US: u64 = 10_000_000;
+/// Requests for more than the last minute are audited. The rest of that minute allows for this machine's clock.
+const WINDOW_US: u64 = 40_000_000;
+
+/// Reads a log repeatedly, and returns each line once.
+pub struct Tail<'a> {
+    collection: &'static str,
+    name: &'a str,
+    query: AppLogQuery,
+    seen: BTreeSet<AppLogLine>,
+    unreachable: Vec<String>,
+}
+
+impl<'a> Tail<'a> {
+    pub fn new(collection: &'static str, name: &'a str, query: AppLogQuery) -> Self {
+        Self { collection, name, query, seen: BTreeSet::new(), unreachable: Vec::new() }
+    }
+
+    pub async fn next(&mut self, host: &dyn Host) -> Result<Vec<AppLogLine>> {
+        let log = host.client().await?.app_log(self.collection, self.name, &self.query).await?;
+        if log.unreachable != self.unreachable {
+            warn_of_missing(&log, host);
+            self.unreachable = log.unreachable;
+        }
+        Ok(self.unseen(log.lines, UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64))
+    }
+
+    fn unseen(&mut self, mut lines: Vec<AppLogLine>, now_us: u64) -> Vec<AppLogLine> {
+        // What the limit has cut off is not printed later, out of order.
+        let cut = lines.first().filter(|_| Some(lines.len() as u64) == self.query.lines).map(|it| it.time_us);
+        let overlap = lines.last().map(|it| it.time_us.saturating_sub(OVERLAP_US));
+        let since =
+            now_us.saturating_sub(WINDOW_US).max(cut.max(overlap).max(self.query.since_us).unwrap_or(0));
+        lines.retain(|line| !self.seen.contains(line));
+        self.seen.extend(lines.iter().cloned());
+        self.seen.retain(|line| line.time_us >= since);
+        (self.query.since_us, self.query.lines) = (Some(since), Some(LINES_MAX));
+        lines
+    }
+}
+
+pub fn warn_of_missing(log: &AppLog, host: &dyn Host) {
+    if !log.unreachable.is_empty() {
+        host.say(format!("warning: lines are missing: no answer from {}", log.unreachable.join(", ")));
+    }
+}
+
+/// A line's text, without colours and other control sequences.
+pub fn text(line: &AppLogLine) -> String {
+    let plain = anstream::adapter::strip_str(line.text.trim_end_matches('\r')).to_string();
+    plain.split('\t').map(clean).collect::<Vec<_>>().join("\t")
+}
+
+/// For remarks and errors, in which a tab would be escaped.
+pub fn brief(line: &AppLogLine) -> String {
+    format!("{} | {}", line.source, text(line).replace('\t', "    "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(second: u64, text: &str) -> AppLogLine {
+        let (node, source) = ("n1".into(), "web.0".into());
+        AppLogLine { time_us: second * 1_000_000, node, source, release: 1, epoch: 1, text: text.into() }
+    }
+
+    #[test]
+    fn a_late_line_is_printed_and_no_line_twice() {
+        let mut tail = Tail::new("apps", "shop", AppLogQuery::default());
+        let (first, late) = (vec![line(98, "same"), line(98, "same"), line(100, "b")], line(99, "late"));
+        assert_eq!(tail.unseen(first.clone(), 100_000_000), first);
+        assert!(tail.query.since_us < Some(late.time_us));
+        let second = vec![line(98, "same"), line(98, "same"), late.clone(), line(100, "b")];
+        assert_eq!(tail.unseen(second, 101_000_000), [late]);
+    }
+
+    #[test]
+    fn a_line_cannot_control_the_terminal() {
+        assert_eq!(text(&line(1, "\u{1b}[31mred\u{1b}[0m\tx\r")), "red\tx");
+    }
+}

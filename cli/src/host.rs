@@ -19,7 +19,7 @@ use scp_workflow::{
 
 use crate::{
     app::App,
-    commands::tunnel::Tunnel,
+    commands::{exit::unpacker, tunnel::Tunnel},
     error::Result,
     files,
     output::{Out, clean},
@@ -63,6 +63,9 @@ impl Host for App {
     }
 
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {
+        if let Job::UnpackShare(share) = &job {
+            return unpacker::fill(share, &files::path_of(file), self).await.map(|()| Outcome::default());
+        }
         let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
         let traffic = if job.readings() > 0 { Traffic::Import } else { Traffic::Any };
         through_tunnel(&database, traffic, file, self, move |context| job.run(context)).await

@@ -199,7 +199,8 @@ pub type JobConnections = BoxStream<'static, std::io::Result<Box<dyn Duplex>>>;
 pub trait Jobs: std::fmt::Debug + Send + Sync + 'static {
     /// The Debian package that this server lacks for jobs, if any.
     fn missing_package(&self) -> Option<&'static str>;
-    async fn start(&self) -> std::io::Result<JobConnections>;
+    /// The job can write to `share`.
+    async fn start(&self, share: Option<ResourceId>) -> std::io::Result<JobConnections>;
 }
 
 /// All subjects together. Work on one particular node is a [`Request`], and needs no method.

@@ -15,7 +15,7 @@ pub mod department;
 pub mod encryption;
 pub mod erasure;
 pub mod events;
-mod exit;
+pub mod exit;
 pub mod explain;
 pub mod federate;
 pub mod flavor;

@@ -42,6 +42,7 @@ struct Common<'a> {
 }
 
 const READ_ONLY: [&str; 5] = ["bind", "ro", "nosuid", "nodev", "private"];
+const WRITABLE: [&str; 5] = ["bind", "rw", "nosuid", "nodev", "private"];
 
 fn tmpfs_size(memory_mib: u64) -> String {
     format!("size={}m", (memory_mib / 4).max(64))
@@ -84,12 +85,7 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
         mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount(
-            "/data",
-            "bind",
-            &sandbox.data.to_string_lossy(),
-            &["bind", "rw", "nosuid", "nodev", "private"],
-        ),
+        mount("/data", "bind", &sandbox.data.to_string_lossy(), &WRITABLE),
     ]);
     mounts.extend(bind(&tree.join("usr"), "/usr"));
     for piece in PIECES {
@@ -139,10 +135,11 @@ pub(crate) fn limit_swap_and_io(first: Pid, resources: &Value) {
     }
 }
 
-pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind]) -> io::Result<Value> {
+pub(crate) fn config(sandbox: &Sandbox, root: &Path, binds: &[Bind], writable: &[Bind]) -> io::Result<Value> {
     let Sandbox { ref name, first_id, memory_mib, vcpus, .. } = *sandbox;
     let mut mounts = mounts(sandbox);
     mounts.extend(binds.iter().flat_map(|it| bind(&it.from, &it.to)));
+    mounts.extend(writable.iter().map(|it| mount(&it.to, "bind", &it.from.to_string_lossy(), &WRITABLE)));
     common(&Common { name, first_id, memory_mib, vcpus }, root, &mounts)
 }
 

@@ -147,11 +147,11 @@ impl Sandboxes {
 
     /// Has it there, with nothing in it but what was started before.
     pub async fn ensure(&self, sandbox: &Sandbox) -> io::Result<Pid> {
-        self.ensure_with(sandbox, &[]).await
+        self.ensure_with(sandbox, &[], &[]).await
     }
 
-    /// The same with further files of the node, read-only and below `/run`.
-    pub async fn ensure_with(&self, sandbox: &Sandbox, binds: &[Bind]) -> io::Result<Pid> {
+    /// The same with further files of the node, below `/run`. `binds` are read-only.
+    pub async fn ensure_with(&self, sandbox: &Sandbox, binds: &[Bind], writable: &[Bind]) -> io::Result<Pid> {
         pending::wait(&self.dir(&sandbox.name)).await?;
         if let Some(pid) =
             self.find(&sandbox.name).filter(|pid| !self.has_other_container(&sandbox.name, *pid))
@@ -160,7 +160,7 @@ impl Sandboxes {
         }
         make_dir(&self.run)?;
         let root = root::ensure(&self.run)?;
-        self.replace(&sandbox.name, &config::config(sandbox, &root, binds)?, None).await
+        self.replace(&sandbox.name, &config::config(sandbox, &root, binds, writable)?, None).await
     }
 
     /// Whether runc would start programs in another container than that of `first`. A `runc create` that outlives `scpd` can cause it.

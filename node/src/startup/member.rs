@@ -125,7 +125,7 @@ impl Member {
         let options = Options {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
-            jobs: crate::jobs::open(&start.config).await,
+            jobs: crate::jobs::open(&start.config, start.server.engines.apps.as_ref()).await,
             ..Options::default()
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);

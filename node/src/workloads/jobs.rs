@@ -5,7 +5,7 @@ use std::{
     os::unix::fs::chown,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU32, Ordering},
     },
 };
@@ -14,11 +14,15 @@ use async_trait::async_trait;
 use futures::{FutureExt, stream};
 use scp_cluster::{Duplex, JobConnections, Jobs};
 use scp_host::file::{make_dir, make_private_dir};
+use scp_model::ResourceId;
 use scp_sandbox::{Bind, IDS, Root, Sandbox, Sandboxes, USER};
-use scp_workflow::job::sandboxed::{COMMAND, ROOTS, SOCKET};
+use scp_workflow::job::{
+    sandboxed::{COMMAND, ROOTS, SOCKET},
+    unpack::MOUNT,
+};
 use tokio::net::UnixListener;
 
-use crate::config::Config;
+use crate::{apps::Applications, config::Config};
 
 /// The user ids of jobs follow those of disk conversions.
 const FIRST_ID: u32 = 0x7400_0000;
@@ -37,16 +41,23 @@ struct JobSandboxes {
     /// The file of `scpd`.
     program: PathBuf,
     started: AtomicU32,
+    apps: Weak<Applications>,
 }
 
 /// Removes the jobs of an earlier process. None: this process is not `scpd`, or not root's.
-pub(crate) async fn open(config: &Config) -> Option<Arc<dyn Jobs>> {
+pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> Option<Arc<dyn Jobs>> {
     config.reader.filter(|_| rustix::process::geteuid().is_root())?;
     let sandboxes = Sandboxes { run: std::path::absolute(config.socket.with_file_name("jobs")).ok()? };
     for entry in fs::read_dir(sandboxes.run.join("data")).into_iter().flatten().flatten() {
         remove(sandboxes.clone(), entry.file_name().to_string_lossy().into()).await;
     }
-    Some(Arc::new(JobSandboxes { sandboxes, program: std::env::current_exe().ok()?, started: 0.into() }))
+    let apps = apps.map(Arc::downgrade).unwrap_or_default();
+    Some(Arc::new(JobSandboxes {
+        sandboxes,
+        program: std::env::current_exe().ok()?,
+        started: 0.into(),
+        apps,
+    }))
 }
 
 async fn remove(sandboxes: Sandboxes, name: String) {
@@ -93,7 +104,7 @@ impl Jobs for JobSandboxes {
         NEEDED.into_iter().find(|(program, _)| !is_installed(*program)).map(|(_, package)| package)
     }
 
-    async fn start(&self) -> io::Result<JobConnections> {
+    async fn start(&self, share: Option<ResourceId>) -> io::Result<JobConnections> {
         let name = format!("job-{}", uuid::Uuid::new_v4().simple());
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
         let (parent, running) =
@@ -107,8 +118,15 @@ impl Jobs for JobSandboxes {
         fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o751))?;
         let (name, root) = (running.name.clone(), Root::of_node());
         let sandbox = Sandbox { name, first_id, memory_mib: MEMORY_MIB, vcpus: 2, root, data };
-        self.sandboxes.ensure_with(&sandbox, &self.binds()).await?;
+        let (lease, mut writable) = (share.map(Arc::new), Vec::new());
+        if let Some(lease) = &lease {
+            let apps = self.apps.upgrade().ok_or_else(|| io::Error::other("this server mounts no shares"))?;
+            // Only root reaches the mount point. runc opens it before it enters the user namespace.
+            writable.push(Bind { from: apps.mount_share(lease).await?, to: MOUNT.into() });
+        }
+        self.sandboxes.ensure_with(&sandbox, &self.binds(), &writable).await?;
         let job = async move {
+            let _lease = lease;
             let Running { sandboxes, name } = &running;
             sandboxes.run(name, &[PROGRAM, COMMAND], &[]).await
         };

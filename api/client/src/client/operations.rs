@@ -120,8 +120,9 @@ impl Client {
 
     /// Sends a request that starts an operation, and returns its result. A node of release 0.3 answers only when it is done.
     pub(super) async fn operate<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
-        self.until_taken(async |key, round| {
-            let (status, body) = self.start(&call, key, round).await?;
+        let call = &call;
+        self.until_taken(|key, round| async move {
+            let (status, body) = self.start(call, key, round).await?;
             self.prefer(round);
             if status != StatusCode::ACCEPTED {
                 return understood(&body);

@@ -113,8 +113,9 @@ impl Client {
         progress: Progress,
     ) -> Result<T> {
         let pieces = parts.iter().map(Piece::open).collect::<Result<Vec<_>>>()?;
-        self.until_taken(async |key, round| {
-            let answer = self.upload_to(&self.address(round), &call, key, &pieces, &progress).await?;
+        let (call, pieces, progress) = (&call, &pieces[..], &progress);
+        self.until_taken(|key, round| async move {
+            let answer = self.upload_to(&self.address(round), call, key, pieces, progress).await?;
             self.prefer(round);
             understood(&answer)
         })

@@ -135,9 +135,9 @@ impl Client {
     }
 
     /// Tries node after node until one has taken an image in.
-    pub(super) async fn until_taken<T>(
+    pub(super) async fn until_taken<T, F: Future<Output = Result<T>>>(
         &self,
-        take: impl AsyncFn(RequestId, usize) -> Result<T>,
+        take: impl Fn(RequestId, usize) -> F,
     ) -> Result<T> {
         let key = self.request.unwrap_or_else(|| RequestId(Uuid::now_v7()));
         let deadline = Instant::now() + self.deadline;

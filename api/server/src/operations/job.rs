@@ -1,12 +1,12 @@
 //! Serves the requests of a [sandboxed job](scp_workflow::job::sandboxed). A dump can take over its client program, so the job gets
-//! only its own file and its own database.
+//! only its own file and its own database or share.
 
 use std::{io, sync::OnceLock, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
 use scp_cluster::{Consistency, Duplex, JobConnections};
 use scp_model::{
-    Command, ImageId, Kind, ResourceKey, Subject,
+    Command, ImageId, Kind, ResourceId, ResourceKey, Subject,
     command::Access,
     image::Image,
     operation::{OperationUpdate, Workflow},
@@ -85,7 +85,7 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     }
     run.expect_bytes(input.as_ref().map_or(0, files::length) * job.readings());
     let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
-    let connections = jobs.start().await.map_err(failed)?;
+    let connections = jobs.start(share_of(&call, &job).await?).await.map_err(failed)?;
     let (output, stored, outcome) = Default::default();
     let served = Served { run, work, call, job, database, input, output, stored, outcome };
     tokio::select! {
@@ -103,6 +103,19 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     persist(&run.live, || async { served.call.clone().commit(command.clone()).await }).await?;
     files::await_replica(&served.call, *id).await;
     Ok(Outcome { file: Some(id.to_string()), ..outcome })
+}
+
+/// The share that the job writes to, if its user may.
+async fn share_of(call: &Call, job: &Job) -> Result<Option<ResourceId>> {
+    let Job::UnpackShare(id) = job else { return Ok(None) };
+    let found = call.find_resource(Kind::Volume, id, None)?;
+    call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
+    call.may_pass_here(Subject::Resource(found.key()))?;
+    call.may_read(Access::Content, Subject::Resource(found.key())).await?;
+    call.state
+        .is_share_in_use(found.id)
+        .then_some(Some(found.id))
+        .ok_or_else(|| failed("its volume is no share"))
 }
 
 impl Served<'_> {

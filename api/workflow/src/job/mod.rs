@@ -1,6 +1,7 @@
 //! Jobs: the blocking steps of a workflow, which run programs on a tenant's data.
 
 pub mod sandboxed;
+pub mod unpack;
 
 use std::{
     fs::File,
@@ -20,6 +21,8 @@ use crate::{
 pub enum Job {
     ImportDump(Login, dump::Load),
     ExportDump(Login),
+    /// Into the share with this id.
+    UnpackShare(String),
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -71,6 +74,7 @@ impl Job {
     pub fn login(&self) -> Option<&Login> {
         match self {
             Self::ImportDump(login, _) | Self::ExportDump(login) => Some(login),
+            Self::UnpackShare(_) => None,
         }
     }
 
@@ -78,6 +82,7 @@ impl Job {
     pub fn readings(&self) -> u64 {
         match self {
             Self::ImportDump(..) => 2,
+            Self::UnpackShare(_) => 1,
             Self::ExportDump(_) => 0,
         }
     }
@@ -91,6 +96,7 @@ impl Job {
         match self {
             Self::ImportDump(login, load) => load.run(&Target::new(login, context)),
             Self::ExportDump(login) => dump::write(&Target::new(login, context)).map(|()| Outcome::default()),
+            Self::UnpackShare(_) => unpack::run(context),
         }
     }
 }

@@ -23,6 +23,7 @@ pub mod export;
 pub mod import;
 mod share_tar;
 mod terraform;
+pub mod unpacker;
 mod verify;
 
 use std::{

@@ -25,7 +25,7 @@ mod upkeep;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
 };
 
 use async_trait::async_trait;
@@ -58,6 +58,8 @@ const LINES_SEARCHED: usize = 100_000;
 pub struct Applications {
     instances: Instances,
     shares: Shares,
+    /// The shares that jobs of operations use.
+    share_leases: Mutex<Vec<Weak<ResourceId>>>,
     iscsi: IscsiTargets,
     router: Router,
     images: Arc<Images>,
@@ -101,6 +103,7 @@ impl Applications {
         Ok(Self {
             instances,
             shares,
+            share_leases: Mutex::default(),
             iscsi,
             router,
             images,
@@ -150,6 +153,18 @@ impl Applications {
         let networks =
             self.networks.as_deref().ok_or_else(|| io::Error::other("this server has no tenant networks"))?;
         networks.await_port(port).await.map(|()| networks).map_err(io::Error::other)
+    }
+
+    /// Mounts a share for a job. The service `shares` unmounts it after the lease is dropped.
+    pub(crate) async fn mount_share(&self, lease: &Arc<ResourceId>) -> io::Result<PathBuf> {
+        scp_host::lock(&self.share_leases).push(Arc::downgrade(lease));
+        self.shares.mount(**lease).await
+    }
+
+    fn leased_shares(&self) -> Vec<ResourceId> {
+        let mut leases = scp_host::lock(&self.share_leases);
+        leases.retain(|it| it.strong_count() > 0);
+        leases.iter().filter_map(Weak::upgrade).map(|it| *it).collect()
     }
 
     /// Before the server powers off: systemd would wait for a mount whose server has stopped.

@@ -1,4 +1,4 @@
-//! Serves the shares whose heads are on this node, and keeps those mounted that its instances use.
+//! Serves the shares whose heads are on this node, and keeps those mounted that its instances and jobs use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,7 +85,8 @@ impl ShareProcesses {
     }
 
     async fn keep_mounts(&mut self, state: &State) -> Result<()> {
-        let (used, mounted) = (self.used(state), self.apps.shares.mounted());
+        let (mut used, mounted) = (self.used(state), self.apps.shares.mounted());
+        used.extend(self.apps.leased_shares());
         self.unused_since.retain(|volume, _| mounted.contains(volume) && !used.contains(volume));
         let mut outcome = Ok(());
         for volume in mounted {

@@ -1,19 +1,22 @@
-//! Images, volumes and databases.
+//! Images, volumes, shares and databases.
 
 use scp_client::{
     client::FilePart,
     v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource},
 };
 use scp_package::push::new_password;
-use scp_workflow::dump::{self, DatabaseLogin, Purpose};
+use scp_workflow::{
+    dump::{self, DatabaseLogin, Purpose},
+    job::unpack,
+};
 
 use super::{Head, Import, Progress, found};
 use crate::{
     commands::{
-        exit::{checksums, description::Item},
+        exit::{checksums, description::Item, share_tar},
         image,
     },
-    error::Result,
+    error::{CliError, Result},
     wait,
 };
 
@@ -93,6 +96,22 @@ impl Import<'_> {
             client.delete_image(&image.id, None).await?;
         }
         wait::volume(self.app, client, &made.id).await?;
+        self.finish(source.into(), &made.id).await
+    }
+
+    pub(super) async fn share(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        let file = self.export.file(Item::Share(source))?;
+        let archive_bytes = file.metadata().map_err(|error| CliError::file(&file, &error))?.len();
+        let request = v1::VolumeCreate {
+            size_mib: Some(share_tar::share_size_mib(archive_bytes, source.spec.size_mib)),
+            replicas: Some(source.spec.wanted_replicas),
+            share: true,
+            network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
+            ..Default::default()
+        };
+        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        self.app.out.talk(format!("Importing share {}.", source.name));
+        unpack::fill(&made.id, &crate::files::reference(&file), self.app).await?;
         self.finish(source.into(), &made.id).await
     }
 

@@ -12,7 +12,6 @@ mod data;
 mod differences;
 mod network;
 mod project;
-mod share;
 mod workloads;
 
 use std::{cell::RefCell, collections::BTreeMap, path::PathBuf};

@@ -6,13 +6,13 @@ use scp_client::{
     client::{Client, ClientError, Console, ConsoleInput, ConsoleOutput},
     v1,
 };
+use scp_workflow::wait;
 use tokio::{io::AsyncReadExt, time::timeout};
 
 use crate::{
     app::App,
     commands::exit::checksums,
     error::{CliError, Exit, Result},
-    wait,
 };
 
 const READY: &str = "scp-pipe-ready";
@@ -48,11 +48,13 @@ impl<'a> Pipe<'a> {
         let number =
             client.run_task(owner, None, &v1::AppTaskCreate { command, terminal: true }).await?.number;
         // It is refused until the node has started the sandbox.
-        let attach = async || match client.task_terminal(owner, None, number).await {
-            Err(error) if error.code() == "forbidden" || error.code() == "data_forbidden" => Err(error),
-            Ok(console) => Ok(Ok(Ok(console))),
-            Err(_) => {
-                Ok(ended(client, owner, number).await?.map(Err).ok_or("its task is starting".to_owned()))
+        let attach = || async move {
+            match client.task_terminal(owner, None, number).await {
+                Err(error) if error.code() == "forbidden" || error.code() == "data_forbidden" => Err(error),
+                Ok(console) => Ok(Ok(Ok(console))),
+                Err(_) => {
+                    Ok(ended(client, owner, number).await?.map(Err).ok_or("its task is starting".to_owned()))
+                }
             }
         };
         let attached = wait::until(app, "the application", "scpctl status", attach).await;
@@ -100,9 +102,9 @@ impl<'a> Pipe<'a> {
             self.pending.extend_from_slice(&bytes);
             self.pending.drain(..self.pending.len().saturating_sub(OUTPUT_BYTES_KEPT));
         }
-        let result = async || {
-            Ok(ended(self.client, self.owner, self.number).await?.ok_or("its task is ending".to_owned()))
-        };
+        let (client, owner, number) = (self.client, self.owner, self.number);
+        let result =
+            || async move { Ok(ended(client, owner, number).await?.ok_or("its task is ending".to_owned())) };
         let task = wait::until(self.app, "the application", "scpctl status", result).await?;
         if task.phase == "succeeded" { Ok(()) } else { Err(failure(&task, &self.pending)) }
     }

@@ -13,10 +13,12 @@
 
 pub mod dump;
 pub mod error;
+pub mod flavor;
 mod host;
 pub mod job;
 pub mod logs;
 pub mod problem;
+pub mod project;
 pub mod push;
 pub mod restart;
 pub mod text;
@@ -41,6 +43,7 @@ pub enum Request {
     Push(push::AppPush),
     DumpImport(dump::DumpImport),
     DumpExport(dump::DumpExport),
+    ProjectImport(project::import::ProjectImport),
 }
 
 impl Request {
@@ -53,6 +56,7 @@ impl Request {
             }
             Self::DumpImport(it) => vec![&mut it.dump.file],
             Self::DumpExport(_) => Vec::new(),
+            Self::ProjectImport(it) => it.files.values_mut().collect(),
         }
     }
 
@@ -63,6 +67,7 @@ impl Request {
             Self::Push(it) => json!(push::run(it, host).await?),
             Self::DumpImport(it) => json!(dump::import(it, host).await?),
             Self::DumpExport(it) => json!(dump::export(it, host).await?),
+            Self::ProjectImport(it) => json!(project::import::run(it, host).await?),
         })
     }
 }

@@ -13,15 +13,13 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use scp_client::{
-    client::collect,
-    v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX},
-};
+use scp_client::v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX};
 use scp_model::Name;
 use scp_package::ovf::{
     self, IMPORT_SOURCE_LABEL, descriptor,
     package::{Digests, Medium, Observer, Package},
 };
+use scp_workflow::flavor::fitting_flavor;
 use sha2::{Digest, Sha256};
 
 use super::{hardware, image, label, operation::follow, resource::security_group::rules, vm::show};
@@ -290,39 +288,6 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
     let (vcpus, memory_mib, disk_mib) = (machine.vcpus, machine.memory_mib, machine.disks[0].size_mib);
     fitting_flavor(v1::Resources { vcpus, memory_mib, disk_mib }, "choose one with --flavor, or ask", app)
         .await
-}
-
-/// Only operators create flavors. Others get the smallest one that is large enough. `ask` begins the remedy if there is none.
-pub(super) async fn fitting_flavor(wanted: v1::Resources, ask: &str, app: &App) -> Result<String> {
-    let (client, v1::Resources { vcpus, memory_mib, .. }) = (app.client().await?, &wanted);
-    let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
-    let size = |it: &v1::Flavor| (it.resources.memory_mib, it.resources.vcpus);
-    let fitting = flavors.into_iter().filter(|it| size(it).0 >= *memory_mib && size(it).1 >= *vcpus);
-    let smallest = fitting.min_by_key(|it| (size(it), it.nested_virtualisation));
-    if let Some(exact) = smallest.as_ref().filter(|it| size(it) == (*memory_mib, *vcpus)) {
-        return Ok(exact.id.clone());
-    }
-    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), wanted.disk_mib.max(1));
-    let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };
-    let new = v1::FlavorCreate { id: None, name: name.clone(), resources, nested_virtualisation: None };
-    let create =
-        format!("scpctl flavor create {name} --vcpus {vcpus} --memory {memory_mib}MiB --disk {disk_mib}MiB");
-    match (client.create_flavor(&new).await.map_err(CliError::from), smallest) {
-        (Ok(made), _) => {
-            app.out.talk(format!("Flavor {name} is created."));
-            Ok(made.id)
-        }
-        (Err(error), _) if error.exit != Exit::Denied => Err(error),
-        (Err(_), Some(larger)) => {
-            let name = larger.name;
-            app.out.talk(format!(
-                "warning: the VM gets the larger flavor {name}. An operator can add its size: {create}"
-            ));
-            Ok(larger.id)
-        }
-        (Err(_), None) => Err(CliError::new(Exit::Refused, "no_flavor", "no flavor is as large as the VM")
-            .remedy(format!("{ask} an operator for: {create}"))),
-    }
 }
 
 /// Changes when the medium's files do.

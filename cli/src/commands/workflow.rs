@@ -38,20 +38,20 @@ pub async fn perform<T: DeserializeOwned>(
     }
     let client = app.client().await?;
     for file in request.files() {
-        let bar = progress(app.out, 0);
-        let moved = bar.clone();
-        let show = move |sent, total| {
-            moved.update(|it| {
-                it.set_len(total);
-                it.set_pos(sent);
-            })
-        };
-        let uploaded = client.upload_file(project.clone(), &files::path_of(file), show).await;
-        bar.finish_and_clear();
-        *file = uploaded?;
+        *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
     let started = client.start_operation(&request).await?;
     result(follow(app, async |client| client.wait_for_operation(started).await).await?.report.result)
+}
+
+/// Stores the input of a job, and returns its id.
+pub async fn upload(path: &Path, project: Option<String>, app: &App) -> Result<String> {
+    let bar = progress(app.out, path.metadata().map_or(0, |it| it.len()));
+    let moved = bar.clone();
+    let uploaded =
+        app.client().await?.upload_file(project, path, move |sent, _| moved.set_position(sent)).await;
+    bar.finish_and_clear();
+    Ok(uploaded?)
 }
 
 /// Whether the city can run the workflow. Fails if it refuses the work itself.

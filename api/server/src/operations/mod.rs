@@ -20,6 +20,7 @@ pub(crate) mod files;
 mod host;
 mod job;
 mod restart;
+mod project;
 mod run;
 mod runner;
 mod snapshot_vm;

@@ -138,6 +138,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
                 ..new(call, "push", Subject::Project(project), name)
             }
         }
+        Request::ProjectImport(it) => super::project::admit_import(call, it)?,
         Request::DumpImport(it) => {
             let (work, _) = on_database(call, "dump_import", &mut it.into)?;
             let inner = it.into.database.as_deref().unwrap_or(work.name.as_str());

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! export   describe ─▶ a file for each disk, share, dump and package ─▶ main.tf ─▶ SHA256SUMS ─▶ the city's signature
-//! import   signature ─▶ checksums ─▶ contents ─▶ conflicts ─▶ networks ─▶ data ─▶ VMs and applications
+//! import   signature ─▶ checksums ─▶ contents ─▶ conflicts ─▶ uploads ─▶ an operation
 //! ```
-//! Both run in the client, with the permissions of the user. So the policies, the audit log and `scpctl where` treat each file
+//! Both have the permissions of the user. So the policies, the audit log and `scpctl where` treat each file
 //! like any other download or upload.
 //!
 //! # Guarantees
@@ -18,7 +18,6 @@
 
 pub(super) mod checksums;
 mod contents;
-mod description;
 pub mod export;
 pub mod import;
 mod share_tar;
@@ -33,6 +32,8 @@ use std::{
     path::Path,
     process::{Command, Output, Stdio},
 };
+
+use scp_workflow::project::description;
 
 use crate::error::{CliError, Result};
 

@@ -6,9 +6,13 @@ use std::{io, path::Path};
 
 use scp_client::{
     client::Client,
-    v1::{self, Resource, ResourceKind},
+    v1::{self, Resource},
 };
-use scp_workflow::{job::unpack, problem::found, wait::rollout};
+use scp_workflow::{
+    job::unpack,
+    project::import::{TEMPORARY_PREFIX, discard},
+    wait::rollout,
+};
 
 use super::{checksums, share_tar};
 use crate::{
@@ -47,22 +51,12 @@ pub async fn fill(share: &str, archive: &Path, app: &App) -> Result<()> {
         rollout::follow(unpacker.clone(), app).await?;
         Pipe::open(app, client, &unpacker.id, &script).await?.send(archive).await
     };
-    let unpacked = unpacked.await;
-    // Not everybody may bypass the trash.
-    let removed = match client.delete_for_good(v1::App::PATH, &unpacker.id).await {
-        Ok(()) => Ok(()),
-        Err(_) => client.delete_resource::<v1::App>(&unpacker.id, None).await,
-    };
-    unpacked?;
-    Ok(removed?)
+    unpacked.await.and(discard(client, &unpacker).await)
 }
 
 async fn deploy(share: &Resource<v1::Volume>, client: &Client) -> Result<Resource<v1::App>> {
-    let name = format!("import-{:.16}", checksums::of_bytes(share.id.as_bytes()));
+    let name = format!("{TEMPORARY_PREFIX}{:.16}", checksums::of_bytes(share.id.as_bytes()));
     let project = share.project.as_ref().map(|it| it.id.clone());
-    if let Some(earlier) = found(client.get_resource::<v1::App>(&name, project.as_deref()).await)? {
-        return Ok(earlier);
-    }
     let network = share.spec.share.as_ref().and_then(|it| Some(it.network.as_ref()?.id.clone()));
     let file = placeholder().map_err(|error| CliError::file(&std::env::temp_dir(), &error))?;
     let about = v1::PackageUpload { name: name.clone(), project: project.clone(), runtime: false };

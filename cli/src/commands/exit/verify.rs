@@ -173,6 +173,10 @@ impl Verified {
         Ok(Self { statement, description, secrets, checksums, dir: dir.to_owned(), identities })
     }
 
+    pub fn size_bytes(&self, item: Item<'_>) -> u64 {
+        self.identities.get(&item.path()).map_or(0, |it| it.size_bytes)
+    }
+
     /// The path of a file that has not changed since it was verified.
     pub fn file(&self, item: Item<'_>) -> Result<PathBuf> {
         let name = item.path();

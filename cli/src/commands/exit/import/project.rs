@@ -1,11 +1,11 @@
-//! The receiving project: its creation, the checks that precede the first object, and its roles.
+//! The receiving project: its creation, and the checks that precede the first upload.
 
 use std::collections::BTreeSet;
 
 use scp_client::v1::{self, Resource, ResourceKind};
 use scp_package::push::check_runtime;
 
-use super::{Args, Import, MARK_CHARACTERS, found};
+use super::{Args, Import, MARK_CHARACTERS, Report, found};
 use crate::{
     app::App,
     commands::exit::{
@@ -70,10 +70,10 @@ impl<'a> Import<'a> {
     pub(super) async fn prepare(
         args: &'a Args,
         export: &'a Verified,
-        name: &str,
+        report: &mut Report,
         app: &'a App,
     ) -> Result<Self> {
-        let (client, source) = (app.client().await?, &export.description);
+        let (client, source, name) = (app.client().await?, &export.description, report.project.as_str());
         for it in source.apps.iter().filter(|it| it.spec.program.root.is_some()) {
             let checked = check_runtime(&it.spec.program, &client.app_settings().await?);
             checked.map_err(|it| CliError::not_found(it.what).remedy(it.remedy))?;
@@ -102,16 +102,15 @@ impl<'a> Import<'a> {
             source,
             project,
             mark: &export.statement.checksums[..MARK_CHARACTERS],
-            keeps_ids: here.city.id != export.statement.city.id,
-            notes: Vec::new().into(),
+            is_other_city: here.city.id != export.statement.city.id,
         };
-        import.check_policy(&here.country).await?;
+        import.check_policy(&here.country, &mut report.differences).await?;
         import.check_names().await?;
         Ok(import)
     }
 
     /// Data does not lose its protection unnoticed.
-    async fn check_policy(&self, country: &str) -> Result<()> {
+    async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
         let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
         let (name, there) = (&self.project.name, rules_request(&self.source.data_rules));
         let classes = there.classes.iter().filter(|it| !here.classes.contains(it));
@@ -120,13 +119,13 @@ impl<'a> Import<'a> {
         let former = &self.export.statement.country;
         let names_home = |it: &String| it.contains("home") && here.policy.contains(it);
         if country != former && there.policy.iter().any(names_home) {
-            self.note(format!("home in the policy meant {former}, and means {country} here"));
+            differences.push(format!("home in the policy meant {former}, and means {country} here"));
         }
         if lacking.is_empty() {
             return Ok(());
         }
         if self.args.keep_policy {
-            self.note(format!("the policy of {name} lacks {lacking}"));
+            differences.push(format!("the policy of {name} lacks {lacking}"));
             return Ok(());
         }
         let clauses: String = there.policy.iter().map(|it| format!(" --clause {}", quoted(it))).collect();
@@ -188,25 +187,5 @@ impl<'a> Import<'a> {
             .because(taken.join(", "))
             .because("nothing was imported")
             .remedy("import into a new or empty project: add --as PROJECT"))
-    }
-
-    /// A user of the same name may be another person here.
-    pub(super) async fn roles(&self) -> Result<()> {
-        let project = &self.project.name;
-        let present =
-            self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;
-        let present = present.map(|it| it.roles).unwrap_or_default();
-        for (user, role) in self.source.roles.iter().filter(|(user, role)| present.get(*user) < Some(*role)) {
-            let word = format!("{role:?}").to_lowercase();
-            if self.args.grant_roles {
-                let granted = self.client.set_grant(user, &self.project.id, *role).await;
-                self.attempt(&format!("the role {word} of {user}"), granted)?;
-            } else {
-                self.note(format!(
-                    "{user} is not {word} of {project} here; --grant-roles grants the exported roles"
-                ));
-            }
-        }
-        Ok(())
     }
 }

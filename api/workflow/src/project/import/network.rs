@@ -2,8 +2,8 @@
 
 use scp_client::v1::{self, Resource};
 
-use super::{Import, within};
-use crate::error::Result;
+use super::{Import, Progress, within};
+use crate::Result;
 
 /// As a request has it.
 fn without_ids(rules: &[v1::GroupRule]) -> Vec<v1::GroupRule> {
@@ -13,7 +13,7 @@ fn without_ids(rules: &[v1::GroupRule]) -> Vec<v1::GroupRule> {
 impl Import<'_> {
     pub(super) async fn networks(&self) -> Result<()> {
         let source = self.source;
-        self.app.out.talk("Importing networks and security groups.");
+        self.host.say("Importing networks and security groups.".into());
         for it in &source.networks {
             if it.spec.external_network.is_some() {
                 self.note(format!(
@@ -25,7 +25,8 @@ impl Import<'_> {
             self.ensure(it, &v1::NetworkCreate { settings: it.spec.settings.clone(), ..Default::default() })
                 .await?;
         }
-        for it in source.subnets.iter().filter(|it| source.has_network(&it.spec.network)) {
+        for it in source.subnets.iter().filter(|it| source.has_network(&it.spec.network)).collect::<Vec<_>>()
+        {
             let request = v1::SubnetCreate {
                 network: it.spec.network.name.clone(),
                 range: it.spec.range.clone(),
@@ -35,18 +36,12 @@ impl Import<'_> {
             };
             self.ensure(it, &request).await?;
         }
-        // A rule can name any group, so all of them exist first.
-        let mut groups = Vec::new();
         for it in &source.security_groups {
             let request =
                 v1::SecurityGroupCreate { admits_members: it.spec.admits_members, ..Default::default() };
-            let made = self.begin(it, &request).await.map_err(within("security group", &it.name))?;
-            groups.extend(made.map(|made| (it, made)));
+            self.begin(it, &request).await.map_err(within("security group", &it.name))?;
         }
-        for (it, made) in groups {
-            self.rules(it, &made).await.map_err(within("security group", &it.name))?;
-        }
-        for it in source.ports.iter().filter(|it| source.has_network(&it.spec.network)) {
+        for it in source.ports.iter().filter(|it| source.has_network(&it.spec.network)).collect::<Vec<_>>() {
             let request = v1::PortCreate {
                 id: Some(it.id.clone()),
                 network: it.spec.network.name.clone(),
@@ -63,11 +58,9 @@ impl Import<'_> {
         Ok(())
     }
 
-    async fn rules(
-        &self,
-        source: &Resource<v1::SecurityGroup>,
-        made: &Resource<v1::SecurityGroup>,
-    ) -> Result<()> {
+    /// A rule can name any group, so all of them exist first.
+    pub(super) async fn rules(&self, source: &Resource<v1::SecurityGroup>) -> Result<()> {
+        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
         let (wanted, present) = (without_ids(&source.spec.all_rules), without_ids(&made.spec.all_rules));
         let change = v1::SecurityGroupChange {
             add_rules: wanted.iter().filter(|rule| !present.contains(rule)).cloned().collect(),

@@ -9,12 +9,12 @@ use scp_client::{
 use scp_model::Name;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{CliError, Exit, Result};
+use crate::{Error, Exit, Result};
 
 /// Raised when an older `scpctl` would import an export wrongly.
 pub const FORMAT: u32 = 1;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Description {
     pub format: u32,
     pub project: v1::Project,
@@ -136,7 +136,7 @@ fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> R
             Ok(_) if !seen.insert(name) => "it occurs twice".into(),
             Ok(_) => continue,
         };
-        return Err(CliError::usage(format!("{name:.80} cannot be the name of a {kind}")).because(why));
+        return Err(Error::usage(format!("{name:.80} cannot be the name of a {kind}")).because(why));
     }
     Ok(())
 }
@@ -230,11 +230,11 @@ impl Description {
             "app" => remove(&mut self.apps, |it| it.name == name),
             "lb" => remove(&mut self.load_balancers, |it| it.name == name),
             _ => {
-                return Err(CliError::usage(format!("--without {object} is not KIND/NAME"))
+                return Err(Error::usage(format!("--without {object} is not KIND/NAME"))
                     .remedy("the kinds are app, database, image, lb, share, vm and volume"));
             }
         };
-        is_found.then_some(()).ok_or_else(|| CliError::not_found(format!("the project has no {kind} {name}")))
+        is_found.then_some(()).ok_or_else(|| Error::not_found(format!("the project has no {kind} {name}")))
     }
 
     /// The exported volumes of a VM, in the guest's order. None without the one that it boots from.
@@ -299,7 +299,7 @@ impl Description {
     pub fn require_settled(&self) -> Result<()> {
         let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
         let (name, project) = (&it.name, &self.project.name);
-        Err(CliError::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
+        Err(Error::new(Exit::Refused, "no_live_release", format!("app {name} has a release that is not live yet"))
             .remedy(format!(
                 "repeat the export when it is, or add --without app/{name}: scpctl app releases {name} --project {project}"
             )))

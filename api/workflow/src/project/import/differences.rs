@@ -3,7 +3,7 @@
 use scp_client::v1::{self, EncryptionState, Resource, ResourceKind};
 
 use super::{Import, workloads::own_routes};
-use crate::{commands::exit::description, error::Result};
+use crate::{Result, project::description};
 
 fn lost_encryption(before: EncryptionState, now: EncryptionState) -> Option<String> {
     let is_lost = before != EncryptionState::Unencrypted && now == EncryptionState::Unencrypted;

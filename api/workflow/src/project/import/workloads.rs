@@ -1,21 +1,15 @@
 //! VMs, applications, and the addresses and load balancers in front of them.
 
-use scp_client::{
-    client::Client,
-    v1::{self, Resource},
-};
+use scp_client::v1::{self, Resource};
 use scp_model::site::BALANCER_PORTS;
 use scp_package::push::{Binding, Owner, WantedDatabase};
 
 use super::{Head, Import, Progress, found, within};
 use crate::{
-    commands::{
-        exit::{checksums, description::Item},
-        resource::application::rollout,
-        vm_import,
-    },
-    error::Result,
-    wait,
+    Result,
+    flavor::fitting_flavor,
+    project::description::Item,
+    wait::{self, rollout},
 };
 
 /// Without the last one, which is the name below the city's domain.
@@ -93,18 +87,17 @@ impl Import<'_> {
         let there = found(self.client.get_vm(name, Some(&self.project.id)).await)?;
         let made = match self.progress(there, |it| &it.labels) {
             Progress::Missing => {
-                self.app.out.talk(format!("Creating vm {name}."));
+                self.host.say(format!("Creating vm {name}."));
                 let request = self.vm_request(source, &disks).await?;
-                let create =
-                    async |id| self.client.create_vm(&v1::VmCreate { id: Some(id), ..request.clone() }).await;
+                let create = |id: String| {
+                    let request = v1::VmCreate { id: Some(id), ..request.clone() };
+                    async move { self.client.create_vm(&request).await }
+                };
                 self.create_with_id(Some(&source.id), create).await?
             }
             Progress::Incomplete(it) => it,
             Progress::Complete => return Ok(()),
         };
-        if self.app.global.wait && made.power == v1::Power::Running {
-            wait::vm(self.app, self.client, &made.id, wait::Goal::Running).await?;
-        }
         let (id, labels, annotations) = (&source.id, &source.labels, source.annotations.as_ref());
         self.finish(
             Head { collection: "vms", id, name, labels, annotations, is_protected: source.protected },
@@ -154,7 +147,7 @@ impl Import<'_> {
         };
         let flavor = match found(self.client.get_flavor(&source.flavor).await)? {
             Some(same) if size(&same.resources) == size(&source.resources) => same.id,
-            Some(_) | None => vm_import::fitting_flavor(source.resources, "ask", self.app).await?,
+            Some(_) | None => fitting_flavor(source.resources, "ask", self.host).await?,
         };
         let mut volumes = disks.iter().map(|it| v1::VmVolume {
             volume: it.name.clone(),
@@ -170,7 +163,7 @@ impl Import<'_> {
             anti_affinity: source.anti_affinity.clone(),
             affinity: source.affinity.clone(),
             restart: source.restart,
-            power: if self.args.stopped { v1::Power::Stopped } else { source.power },
+            power: if self.request.stopped { v1::Power::Stopped } else { source.power },
             ports: ports.map(|it| v1::VmPort { port: Some(it.name.clone()), ..Default::default() }).collect(),
             boot_volume: volumes.next(),
             volumes: volumes.collect(),
@@ -179,19 +172,21 @@ impl Import<'_> {
         })
     }
 
+    fn lacks_data(&self, it: &v1::App) -> bool {
+        let mut shares = it.mounts.iter().map(|it| &it.share).chain(&it.persistent_share);
+        it.databases.iter().any(|it| !self.source.databases.iter().any(|db| db.id == it.database.id))
+            || shares.any(|name| !self.source.shares.iter().any(|share| share.name == *name))
+    }
+
     async fn application(&self, source: &Resource<v1::App>) -> Result<()> {
         let (client, it, name) = (self.client, &source.spec, &source.name);
-        let mut shares = it.mounts.iter().map(|it| &it.share).chain(&it.persistent_share);
-        let lacks_data =
-            it.databases.iter().any(|it| !self.source.databases.iter().any(|db| db.id == it.database.id))
-                || shares.any(|name| !self.source.shares.iter().any(|share| share.name == *name));
-        if lacks_data {
+        if self.lacks_data(it) {
             self.note(format!("app {name} is not imported: one of its databases or shares is missing"));
             return Ok(());
         }
         let made = match self.progress_of(source).await? {
             Progress::Missing => {
-                self.app.out.talk(format!("Creating app {name}."));
+                self.host.say(format!("Creating app {name}."));
                 let (network, settings) =
                     (self.network_of(it.network.as_ref()), self.app_settings(source).await?);
                 self.create(source, &v1::AppCreate { network, settings, ..Default::default() }).await?
@@ -203,8 +198,8 @@ impl Import<'_> {
             Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
-        let made = rollout::follow(made, self.app).await?;
-        made.spec.url.iter().for_each(|url| self.app.out.talk(format!("App {name} is at {url}")));
+        let made = rollout::follow(made, self.host).await?;
+        made.spec.url.iter().for_each(|url| self.host.say(format!("App {name} is at {url}")));
         for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
@@ -213,22 +208,11 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Uploads the package, and gives the application a user in each of its databases.
+    /// Also gives the application a user in each of its databases.
     async fn app_settings(&self, source: &Resource<v1::App>) -> Result<v1::AppChange> {
         let (client, it) = (self.client, &source.spec);
-        let file = self.export.file(if it.program.needs_build {
-            Item::Built(source)
-        } else {
-            Item::Package(source)
-        })?;
-        let about =
-            v1::PackageUpload { name: source.name.clone(), project: self.project_id(), runtime: false };
-        let bar = checksums::progress(self.app.out, file.metadata().map_or(0, |it| it.len()));
-        let moved = bar.clone();
-        let package = client
-            .upload_package(Client::new_image_id(), &about, &file, move |sent, _| moved.set_position(sent))
-            .await;
-        bar.finish_and_clear();
+        let item = if it.program.needs_build { Item::Built(source) } else { Item::Package(source) };
+        let package = self.files.provide(item).await?;
         let (owner, mut binds) = (Owner::new(&source.name, None, self.project_id(), &it.program), Vec::new());
         for bound in &it.databases {
             let database =
@@ -241,14 +225,14 @@ impl Import<'_> {
             };
             let Binding { change, bind, .. } = owner.binding(&wanted, &database);
             client.change_resource::<v1::Database>(&database.id, None, &change.unwrap_or_default()).await?;
-            wait::database(self.app, client, &database.id).await?;
+            wait::database(self.host, client, &database.id).await?;
             binds.push(bind);
         }
-        let variables = self.export.secrets.app_variables.get(&source.name).into_iter().flatten();
+        let variables = self.request.app_variables.get(&source.name).into_iter().flatten();
         let is_stopped =
-            self.args.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
+            self.request.stopped || matches!(it.phase, v1::AppPhase::Stopped | v1::AppPhase::Stopping);
         Ok(v1::AppChange {
-            package: Some(package?.id),
+            package: Some(package),
             // A second build could install other versions.
             program: Some(v1::AppProgram { needs_build: false, build_command: None, ..it.program.clone() }),
             runtime_version: it.runtime_version.clone().or_else(|| original_version(&it.program)),
@@ -282,8 +266,11 @@ impl Import<'_> {
         let request =
             v1::FloatingIpCreate { external_network: external.map(|it| it.id), port, ..Default::default() };
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
-        for forward in
-            it.forwards.iter().filter(|it| !made.spec.forwards.iter().any(|there| there.port == it.port))
+        for forward in it
+            .forwards
+            .iter()
+            .filter(|it| !made.spec.forwards.iter().any(|there| there.port == it.port))
+            .collect::<Vec<_>>()
         {
             let vm = forward.vm.as_ref().map(|it| it.name.clone()).unwrap_or_default();
             let request = v1::PortForwardCreate { port: forward.port.clone(), vm, to: Some(forward.to) };

@@ -1,0 +1,38 @@
+//! Finds or creates the flavor for an imported VM.
+
+use scp_client::{client::collect, v1};
+
+use crate::{Error, Exit, Host, Result};
+
+/// Only operators create flavors. Others get the smallest one that is large enough. `ask` begins the remedy if there is none.
+pub async fn fitting_flavor(wanted: v1::Resources, ask: &str, host: &dyn Host) -> Result<String> {
+    let (client, v1::Resources { vcpus, memory_mib, .. }) = (host.client().await?, &wanted);
+    let flavors = collect(v1::ListQuery::default(), |query| client.list_flavors(query)).await?;
+    let size = |it: &v1::Flavor| (it.resources.memory_mib, it.resources.vcpus);
+    let fitting = flavors.into_iter().filter(|it| size(it).0 >= *memory_mib && size(it).1 >= *vcpus);
+    let smallest = fitting.min_by_key(|it| (size(it), it.nested_virtualisation));
+    if let Some(exact) = smallest.as_ref().filter(|it| size(it) == (*memory_mib, *vcpus)) {
+        return Ok(exact.id.clone());
+    }
+    let (name, disk_mib) = (format!("c{vcpus}-m{memory_mib}"), wanted.disk_mib.max(1));
+    let resources = v1::Resources { vcpus: *vcpus, memory_mib: *memory_mib, disk_mib };
+    let new = v1::FlavorCreate { id: None, name: name.clone(), resources, nested_virtualisation: None };
+    let create =
+        format!("scpctl flavor create {name} --vcpus {vcpus} --memory {memory_mib}MiB --disk {disk_mib}MiB");
+    match (client.create_flavor(&new).await.map_err(Error::from), smallest) {
+        (Ok(made), _) => {
+            host.say(format!("Flavor {name} is created."));
+            Ok(made.id)
+        }
+        (Err(error), _) if error.exit != Exit::Denied => Err(error),
+        (Err(_), Some(larger)) => {
+            let name = larger.name;
+            host.say(format!(
+                "warning: the VM gets the larger flavor {name}. An operator can add its size: {create}"
+            ));
+            Ok(larger.id)
+        }
+        (Err(_), None) => Err(Error::new(Exit::Refused, "no_flavor", "no flavor is as large as the VM")
+            .remedy(format!("{ask} an operator for: {create}"))),
+    }
+}

@@ -1,0 +1,228 @@
+//! Images, volumes, shares and databases.
+
+use scp_client::{
+    client::Client,
+    v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource, ResourceKind},
+};
+use scp_package::push::new_password;
+use serde_json::Value;
+
+use super::{Head, Import, LABEL, Progress, found};
+use crate::{
+    Error, Result,
+    dump::{self, DatabaseLogin, Dump, Purpose},
+    job::unpack,
+    project::description::Item,
+    wait,
+};
+
+/// Starts the name of an image that carries a volume's data, or of an application that fills a share. 16 hex digits follow.
+pub const TEMPORARY_PREFIX: &str = "import-";
+
+fn is_temporary(it: &v1::Reference) -> bool {
+    it.name
+        .strip_prefix(TEMPORARY_PREFIX)
+        .is_some_and(|rest| rest.len() == 16 && u64::from_str_radix(rest, 16).is_ok())
+}
+
+/// Ignores the images that other projects share. `project` is an id.
+pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Option<v1::Image>> {
+    Ok(found(client.get_image(name, Some(project)).await)?.filter(|it| it.project.id == project))
+}
+
+/// Deletes a temporary object. Not everybody may bypass the trash.
+pub async fn discard<T: ResourceKind>(client: &Client, it: &Resource<T>) -> Result<()> {
+    if client.delete_for_good(T::PATH, &it.id).await.is_err() {
+        client.delete_resource::<T>(&it.id, None).await?;
+    }
+    Ok(())
+}
+
+impl Import<'_> {
+    fn filled_label(&self) -> String {
+        format!("{}-filled", self.mark)
+    }
+
+    pub(super) async fn needs_filling<T: ResourceKind>(&self, source: &Resource<T>) -> Result<bool> {
+        Ok(match self.progress_of(source).await? {
+            Progress::Missing => true,
+            Progress::Incomplete(it) => it.labels.get(LABEL) != Some(&self.filled_label()),
+            Progress::Complete => false,
+        })
+    }
+
+    async fn mark_filled<T: ResourceKind>(&self, made: &Resource<T>) -> Result<()> {
+        let labels = v1::LabelsSet::from([(LABEL.into(), Some(self.filled_label()))]);
+        Ok(self.client.label::<Value>(T::PATH, &made.id, None, &labels).await.map(drop)?)
+    }
+
+    pub(super) async fn finish_filled<T: ResourceKind>(&self, source: &Resource<T>) -> Result<()> {
+        match self.progress_of(source).await? {
+            Progress::Missing => Err(Error::not_found("it was deleted meanwhile")),
+            Progress::Incomplete(made) => self.finish(source.into(), &made.id).await,
+            Progress::Complete => Ok(()),
+        }
+    }
+
+    pub(super) async fn image(&self, source: &v1::Image) -> Result<()> {
+        if source.visibility == v1::Visibility::Public || !source.shared_with.is_empty() {
+            self.note(format!("image {} is private here", source.name));
+        }
+        let image = self.client.get_image(&self.files.provide(Item::Image(source)).await?, None).await?;
+        let Progress::Incomplete(made) = self.progress(Some(image), |it| &it.labels) else { return Ok(()) };
+        let change = v1::ImageChange {
+            protected: Some(source.protected),
+            deactivated: Some(source.deactivated),
+            min_disk_mib: Some(source.min_disk_mib),
+            min_memory_mib: Some(source.min_memory_mib),
+            ..Default::default()
+        };
+        self.client.change_image(&made.id, &change).await?;
+        let (id, name, labels, annotations) =
+            (&source.id, &source.name, &source.labels, source.annotations.as_ref());
+        self.finish(
+            Head { collection: "images", id, name, labels, annotations, is_protected: false },
+            &made.id,
+        )
+        .await
+    }
+
+    /// It begins as an image. An encrypted volume copies the data, and the image is deleted.
+    pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        let client = self.client;
+        let mut made = match self.progress_of(source).await? {
+            Progress::Missing => {
+                let image = self.files.provide(Item::Volume(source)).await?;
+                let request = v1::VolumeCreate {
+                    id: Some(source.id.clone()),
+                    size_mib: Some(source.spec.size_mib),
+                    image: Some(image),
+                    replicas: Some(source.spec.wanted_replicas),
+                    ..Default::default()
+                };
+                self.create(source, &request).await?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        if made.spec.encryption != EncryptionState::Unencrypted {
+            let change = v1::VolumeChange { encrypt: true, ..Default::default() };
+            made = client.change_resource::<v1::Volume>(&made.id, None, &change).await?;
+        }
+        let copies_data = made.spec.encryption == EncryptionState::Converting || made.spec.flattened;
+        if let Some(base) = made.spec.image.as_ref().filter(|it| copies_data && is_temporary(it))
+            && let Some(image) = own_image(client, &self.project.id, &base.name).await?
+        {
+            client.delete_image(&image.id, None).await?;
+        }
+        wait::volume(self.host, client, &made.id).await?;
+        self.finish(source.into(), &made.id).await
+    }
+
+    pub(super) async fn share(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        if !self.needs_filling(source).await? {
+            return Ok(());
+        }
+        self.discard_interrupted(source).await?;
+        let size_mib =
+            self.request.share_sizes_mib.get(&source.name).copied().unwrap_or(source.spec.size_mib);
+        let request = v1::VolumeCreate {
+            size_mib: Some(size_mib),
+            replicas: Some(source.spec.wanted_replicas),
+            share: true,
+            network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
+            ..Default::default()
+        };
+        let made = match self.progress_of(source).await? {
+            Progress::Missing => {
+                let made = self.create(source, &request).await?;
+                self.host.save(&made.id, "created").await.map(|()| made)?
+            }
+            Progress::Incomplete(it) => it,
+            Progress::Complete => return Ok(()),
+        };
+        self.host.say(format!("Importing share {}.", source.name));
+        unpack::fill(&made.id, &self.files.provide(Item::Share(source)).await?, self.host).await?;
+        self.mark_filled(&made).await
+    }
+
+    /// Deletes the share of an earlier attempt. Nothing else fences its job, which could wake up and overwrite complete files.
+    async fn discard_interrupted(&self, source: &Resource<v1::Volume>) -> Result<()> {
+        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
+        // A killed `scpctl` leaves the application with which it was filling the share.
+        if let Some(app) = made.spec.share.as_ref().and_then(|it| it.apps.iter().find(|it| is_temporary(it)))
+            && let Some(app) = found(self.client.get_resource::<v1::App>(&app.id, None).await)?
+        {
+            discard(self.client, &app).await?;
+        }
+        let is_disposable = self.host.checkpoint(&made.id).is_some() && !self.host.was_published();
+        if is_disposable { discard(self.client, &made).await } else { Ok(()) }
+    }
+
+    pub(super) async fn database(&self, source: &Resource<v1::Database>) -> Result<()> {
+        let (client, it, name) = (self.client, &source.spec, &source.name);
+        let owner = DatabaseUser { name: name.clone(), password: new_password() };
+        let request = v1::DatabaseCreate {
+            engine: it.engine.clone(),
+            version: it.version.clone(),
+            members: Some(it.wanted_members),
+            vcpus: Some(it.vcpus),
+            memory_mib: Some(it.memory_mib),
+            storage_mib: Some(it.storage_mib),
+            durability: it.durability,
+            network: self.network_of(it.network.as_ref()),
+            password: owner.password.clone(),
+            locale: it.locale.clone(),
+            ..Default::default()
+        };
+        self.note_passwords(source);
+        if !self.needs_filling(source).await? {
+            return Ok(());
+        }
+        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
+        self.host.say(format!("Importing database {name}."));
+        // Commits would wait for a replica for ever.
+        let is_alone = client.explain_copies::<v1::Database>(&made.id, None).await?.nodes.len() == 1;
+        let first = DatabaseChange {
+            members: is_alone.then_some(1),
+            user: Some(owner.clone()),
+            settings: it.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            ..Default::default()
+        };
+        let inner = it.databases.iter().filter(|it| !made.spec.databases.contains(it));
+        let inner = inner.map(|it| DatabaseChange { database: Some(it.clone()), ..Default::default() });
+        let extensions = it
+            .extensions
+            .iter()
+            .map(|it| DatabaseChange { extension: Some(it.clone()), ..Default::default() });
+        let users = it.users.iter().filter(|it| !made.spec.users.contains(it)).map(|name| DatabaseChange {
+            user: Some(DatabaseUser { name: name.clone(), password: new_password() }),
+            ..Default::default()
+        });
+        for change in [first].into_iter().chain(inner).chain(extensions).chain(users).collect::<Vec<_>>() {
+            client.change_resource::<v1::Database>(&made.id, None, &change).await?;
+        }
+        let made = wait::database(self.host, client, &made.id).await?;
+        for schema in &it.databases {
+            let (item, login) = (Item::Dump(source, schema), DatabaseLogin::of(&made, schema, &owner));
+            let file = Dump { file: self.files.provide(item).await?, name: item.path(), ..Dump::default() };
+            for setting in dump::load(&login, &file, Purpose::Restore, self.host).await?.refused_settings {
+                self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
+            }
+        }
+        self.mark_filled(&made).await
+    }
+
+    /// Applications get their new passwords with their bindings. Other clients need a person.
+    fn note_passwords(&self, source: &Resource<v1::Database>) {
+        let (name, project) = (&source.name, &self.project.name);
+        let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);
+        for user in &source.spec.users {
+            if !bindings().any(|it| it.database.id == source.id && it.user == *user) {
+                self.note(format!(
+                    "user {user} of database {name} needs a new password: scpctl db user add {name} {user} --project {project}"
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,394 @@
+//! Rebuilds an exported project.
+//!
+//! ```text
+//! networks ─▶ shares, databases ─▶ publish ─▶ rules, protection ─▶ images, volumes ─▶ VMs, applications ─▶ roles
+//!
+//! label scp-import:  MARK-incomplete ─▶ MARK-filled (shares and databases) ─▶ MARK
+//! ```
+//! The mark derives from the export's checksums. A new attempt or a repeated import skips complete objects, and continues the others.
+//!
+//! The slow steps that an export's contents can fail come before the publication. These come after it:
+//! - VMs and applications, because users write through them.
+//! - Protection, and rules that name other security groups, because they would block the undo.
+//! - Volumes, because the id of a deleted volume stays taken, and a guest finds its disks by their ids.
+//!
+//! An administrator's import does nothing that needs more than a manager, except for creating missing flavors.
+
+mod data;
+mod differences;
+mod network;
+mod workloads;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use scp_client::{
+    client::{Client, ClientError},
+    v1::{self, Resource, ResourceKind},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+pub use self::data::{TEMPORARY_PREFIX, discard, own_image};
+use super::description::{self, Description, Item};
+use crate::{Error, Exit, Host, Result, problem::found};
+
+const LABEL: &str = "scp-import";
+/// The part of an operation's report that its notes leave.
+const RESULT_BYTES_MAX: usize = 40 << 10;
+
+/// Imports an export into an existing project, which has the export's images already. The result has `differences`.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ProjectImport {
+    pub project: String,
+    /// The export's `project.json`.
+    #[schema(value_type = Object)]
+    pub description: Description,
+    /// As in the export's `secrets.json`.
+    #[schema(value_type = Object)]
+    pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
+    /// Identifies the export in the label `scp-import`.
+    pub mark: String,
+    /// The ids of the images that hold disks, by their paths in the export.
+    pub disks: BTreeMap<String, String>,
+    /// The same for uploaded packages, dumps and archives of shares.
+    pub files: BTreeMap<String, String>,
+    /// By name. Default: the exported size.
+    pub share_sizes_mib: BTreeMap<String, u64>,
+    /// VMs, volumes and ports get their exported ids where those are free. A guest finds its disks and orders its NICs by them.
+    pub keep_ids: bool,
+    pub grant_roles: bool,
+    /// Start no VM or application.
+    pub stopped: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Imported {
+    /// What the import left out or changed.
+    pub differences: Vec<String>,
+    /// The list is too long for an operation's result.
+    pub is_truncated: bool,
+}
+
+/// Supplies the export's data to the steps.
+#[async_trait]
+pub trait Files: Sync {
+    /// The id of the item's image or package, or else the file of its [job](Host::run_job).
+    async fn provide(&self, item: Item<'_>) -> Result<String>;
+}
+
+#[async_trait]
+impl Files for ProjectImport {
+    async fn provide(&self, item: Item<'_>) -> Result<String> {
+        let path = item.path();
+        let uploaded = self.disks.get(&path).or(self.files.get(&path)).cloned();
+        uploaded.ok_or_else(|| Error::not_found(format!("{path} was not uploaded")))
+    }
+}
+
+pub(crate) async fn run(request: &ProjectImport, host: &dyn Host) -> Result<Imported> {
+    let (mut differences, mut bytes) = (request.run(request, host).await?, 0);
+    differences.retain(|it| {
+        bytes += json!(it).to_string().len() + 1;
+        bytes <= RESULT_BYTES_MAX
+    });
+    Ok(Imported { differences, is_truncated: bytes > RESULT_BYTES_MAX })
+}
+
+impl ProjectImport {
+    /// Executes the steps, and returns the differences.
+    pub async fn run(&self, files: &dyn Files, host: &dyn Host) -> Result<Vec<String>> {
+        let import = Import::new(self, files, host).await?;
+        import.all().boxed().await?;
+        Ok(import.notes.into_inner().unwrap_or_default())
+    }
+
+    /// The files that the steps will read, after what earlier imports have completed.
+    pub async fn needed_items(&self, host: &dyn Host) -> Result<Vec<Item<'_>>> {
+        let (import, mut needed) = (Import::new(self, self, host).await?, Vec::new());
+        for item in self.description.items() {
+            let is_needed = match item {
+                Item::Image(_) => true,
+                Item::Volume(it) => matches!(import.progress_of(it).await?, Progress::Missing),
+                Item::Share(it) => import.needs_filling(it).await?,
+                Item::Dump(it, _) => import.needs_filling(it).await?,
+                Item::Package(it) if it.spec.program.needs_build => false,
+                Item::Package(it) | Item::Built(it) => {
+                    matches!(import.progress_of(it).await?, Progress::Missing)
+                }
+            };
+            needed.extend(is_needed.then_some(item));
+        }
+        Ok(needed)
+    }
+}
+
+/// Whether an import of the export with this mark has created the object.
+pub fn is_marked(labels: &BTreeMap<String, String>, mark: &str) -> bool {
+    labels.get(LABEL).is_some_and(|value| value.starts_with(mark))
+}
+
+struct Import<'a> {
+    request: &'a ProjectImport,
+    files: &'a dyn Files,
+    host: &'a dyn Host,
+    client: &'a Client,
+    source: &'a Description,
+    /// In this city.
+    project: v1::Project,
+    mark: &'a str,
+    notes: Mutex<Vec<String>>,
+}
+
+/// How far an earlier import got with an object.
+enum Progress<T> {
+    Missing,
+    Incomplete(T),
+    Complete,
+}
+
+/// What objects of all kinds have.
+struct Head<'a> {
+    collection: &'static str,
+    id: &'a str,
+    name: &'a str,
+    labels: &'a BTreeMap<String, String>,
+    annotations: Option<&'a v1::Annotations>,
+    is_protected: bool,
+}
+
+impl<'a, T: ResourceKind> From<&'a Resource<T>> for Head<'a> {
+    fn from(it: &'a Resource<T>) -> Self {
+        let (id, name, labels, annotations) = (&it.id, &it.name, &it.labels, it.annotations.as_ref());
+        Self { collection: T::PATH, id, name, labels, annotations, is_protected: it.protected }
+    }
+}
+
+/// A kind whose create request also has labels.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+struct Labelled<T>(T);
+
+impl<T: ResourceKind> ResourceKind for Labelled<T> {
+    const PATH: &'static str = T::PATH;
+    const WORD: &'static str = T::WORD;
+    type Create = Value;
+    type Change = Value;
+}
+
+fn within(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
+    let object = format!("{kind} {name}");
+    move |error| Error { what: format!("{object} cannot be imported: {}", error.what), ..error }
+}
+
+impl<'a> Import<'a> {
+    async fn new(request: &'a ProjectImport, files: &'a dyn Files, host: &'a dyn Host) -> Result<Self> {
+        let (client, source, mark) = (host.client().await?, &request.description, request.mark.as_str());
+        let project = client.get_project(&request.project).await?;
+        Ok(Self { request, files, host, client, source, project, mark, notes: Mutex::default() })
+    }
+
+    /// Ports come before databases and shares, which would take their addresses. Data comes before what uses it.
+    async fn all(&self) -> Result<()> {
+        let source = self.source;
+        if self.has_guests().await? {
+            self.host.publish().await?;
+        }
+        self.networks().await?;
+        for it in &source.shares {
+            self.share(it).await.map_err(within("share", &it.name))?;
+        }
+        for it in &source.databases {
+            self.database(it).await.map_err(within("database", &it.name))?;
+        }
+        self.host.publish().await?;
+        for it in &source.security_groups {
+            self.rules(it).await.map_err(within("security group", &it.name))?;
+        }
+        for it in &source.shares {
+            self.finish_filled(it).await.map_err(within("share", &it.name))?;
+        }
+        for it in &source.databases {
+            self.finish_filled(it).await.map_err(within("database", &it.name))?;
+        }
+        for it in &source.images {
+            self.image(it).await.map_err(within("image", &it.name))?;
+        }
+        for it in &source.volumes {
+            self.volume(it).await.map_err(within("volume", &it.name))?;
+        }
+        self.workloads().await?;
+        self.note_openstack_names();
+        self.differences().await?;
+        self.roles().await
+    }
+
+    /// Whether an earlier import has created VMs. They can mount a new share by its name at any moment.
+    async fn has_guests(&self) -> Result<bool> {
+        let vms = description::list_vms(self.client, &self.project.id).await?;
+        Ok(vms.iter().any(|it| is_marked(&it.labels, self.mark)))
+    }
+
+    /// A user of the same name may be another person here.
+    async fn roles(&self) -> Result<()> {
+        let project = &self.project.name;
+        let present =
+            self.attempt("the list of roles", self.client.project_export(&self.project.id).await)?;
+        let present = present.map(|it| it.roles).unwrap_or_default();
+        for (user, role) in &self.source.roles {
+            if present.get(user) >= Some(role) {
+                continue;
+            }
+            let word = format!("{role:?}").to_lowercase();
+            if self.request.grant_roles {
+                let granted = self.client.set_grant(user, &self.project.id, *role).await;
+                self.attempt(&format!("the role {word} of {user}"), granted)?;
+            } else {
+                self.note(format!(
+                    "{user} is not {word} of {project} here; --grant-roles grants the exported roles"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn note(&self, text: String) {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
+    }
+
+    /// For a difference that a later attempt would not find again, because it skips the complete object.
+    fn warn(&self, text: String) {
+        self.host.say(format!("warning: {text}"));
+        self.note(text);
+    }
+
+    /// For a detail that this city may lack: a refusal is named, and the import goes on.
+    fn attempt<T>(&self, what: &str, answer: std::result::Result<T, impl Into<Error>>) -> Result<Option<T>> {
+        match answer.map_err(Into::into) {
+            Err(error)
+                if matches!(error.exit, Exit::Usage | Exit::NotFound | Exit::Denied | Exit::Refused) =>
+            {
+                let why = if error.why.is_empty() { error.what } else { error.why.join("; ") };
+                self.warn(format!("{what} is not imported: {why}"));
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
+    }
+
+    fn project_id(&self) -> Option<String> {
+        Some(self.project.id.clone())
+    }
+
+    fn progress<T>(&self, found: Option<T>, labels: impl Fn(&T) -> &BTreeMap<String, String>) -> Progress<T> {
+        match found {
+            None => Progress::Missing,
+            Some(it) if labels(&it).get(LABEL).is_some_and(|value| value == self.mark) => Progress::Complete,
+            Some(it) => Progress::Incomplete(it),
+        }
+    }
+
+    async fn progress_of<T: ResourceKind>(&self, source: &Resource<T>) -> Result<Progress<Resource<T>>> {
+        let there = found(self.client.get_resource::<T>(&source.name, Some(&self.project.id)).await)?;
+        if there.as_ref().is_some_and(|it| !is_marked(&it.labels, self.mark)) {
+            return Err(Error::new(Exit::Refused, "name_taken", "the project has another one of this name"));
+        }
+        Ok(self.progress(there, |it| &it.labels))
+    }
+
+    fn incomplete_label(&self) -> BTreeMap<String, String> {
+        BTreeMap::from([(LABEL.into(), format!("{}-incomplete", self.mark))])
+    }
+
+    /// With `id` if that is free, and otherwise with a new one.
+    async fn create_with_id<T, F: Future<Output = std::result::Result<T, ClientError>>>(
+        &self,
+        id: Option<&str>,
+        create: impl Fn(String) -> F,
+    ) -> Result<T> {
+        if let Some(id) = id.filter(|_| self.request.keep_ids) {
+            match create(id.into()).await {
+                Err(error) if error.code() == "id_taken" => {}
+                answer => return Ok(answer?),
+            }
+        }
+        Ok(create(uuid::Uuid::now_v7().to_string()).await?)
+    }
+
+    /// `request` is what only its kind has, and the wanted id.
+    async fn create<T: ResourceKind>(
+        &self,
+        source: &Resource<T>,
+        request: &T::Create,
+    ) -> Result<Resource<T>> {
+        let mut request = json!(request);
+        request["name"] = json!(source.name);
+        request["project"] = json!(self.project.id);
+        request["labels"] = json!(self.incomplete_label());
+        let create = |id: String| {
+            let mut request = request.clone();
+            request["id"] = json!(id);
+            async move { self.client.create_resource::<Labelled<T>>(&request).await }
+        };
+        let made = self.create_with_id(request["id"].as_str(), create).await?;
+        Ok(self.client.get_resource(&made.id, None).await?)
+    }
+
+    /// Creates it if it is missing. None: it is complete.
+    async fn begin<T: ResourceKind>(
+        &self,
+        source: &Resource<T>,
+        request: &T::Create,
+    ) -> Result<Option<Resource<T>>> {
+        match self.progress_of(source).await? {
+            Progress::Missing => self.create(source, request).await.map(Some),
+            Progress::Incomplete(it) => Ok(Some(it)),
+            Progress::Complete => Ok(None),
+        }
+    }
+
+    /// For a kind that is complete when it is created.
+    async fn ensure<T: ResourceKind>(&self, source: &Resource<T>, request: &T::Create) -> Result<()> {
+        let ensured = async {
+            let Some(made) = self.begin(source, request).await? else { return Ok(()) };
+            self.finish(source.into(), &made.id).await
+        };
+        ensured.await.map_err(within(T::WORD, &source.name))
+    }
+
+    /// Gives the object `id` what all kinds have, and marks it as complete.
+    async fn finish(&self, source: Head<'_>, id: &str) -> Result<()> {
+        let (client, kind) = (self.client, source.collection.trim_end_matches('s').replace('-', "_"));
+        if let Some(class) = self.source.data_classes.get(source.id) {
+            let set = v1::DataClassSet { kind: kind.clone(), name: id.into(), class: Some(class.clone()) };
+            let what = format!("the data class of {kind} {}", source.name);
+            self.attempt(&what, client.set_data_class(&self.project.id, &set).await)?;
+        }
+        if let Some(it) = source.annotations.filter(|it| it.description.is_some() || !it.metadata.is_empty())
+        {
+            let metadata =
+                it.metadata.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+            let change = v1::AnnotationsChange { description: it.description.clone(), metadata };
+            client.annotate(&kind, id, None, &change).await?;
+        }
+        if source.is_protected {
+            client.set_protection(source.collection, id, true).await?;
+        }
+        let mut labels: v1::LabelsSet =
+            source.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+        labels.insert(LABEL.into(), Some(self.mark.into()));
+        client.label::<Value>(source.collection, id, None, &labels).await?;
+        Ok(())
+    }
+
+    /// The network of that name, or none for the project's own.
+    fn network_of(&self, network: Option<&v1::Reference>) -> Option<String> {
+        network.filter(|it| self.source.has_network(it)).map(|it| it.name.clone())
+    }
+}

@@ -1,0 +1,4 @@
+//! The steps of a project's export and import. `scpctl` reads and writes the export's directory.
+
+pub mod description;
+pub mod import;

@@ -44,6 +44,7 @@ pub enum Request {
     DumpImport(dump::DumpImport),
     DumpExport(dump::DumpExport),
     ProjectImport(project::import::ProjectImport),
+    ProjectExport(project::export::ProjectDump),
 }
 
 impl Request {
@@ -55,7 +56,7 @@ impl Request {
                 it.databases.iter_mut().filter_map(|it| Some(&mut it.dump.as_mut()?.file)).collect()
             }
             Self::DumpImport(it) => vec![&mut it.dump.file],
-            Self::DumpExport(_) => Vec::new(),
+            Self::DumpExport(_) | Self::ProjectExport(_) => Vec::new(),
             Self::ProjectImport(it) => it.files.values_mut().collect(),
         }
     }
@@ -68,6 +69,7 @@ impl Request {
             Self::DumpImport(it) => json!(dump::import(it, host).await?),
             Self::DumpExport(it) => json!(dump::export(it, host).await?),
             Self::ProjectImport(it) => json!(project::import::run(it, host).await?),
+            Self::ProjectExport(it) => json!(project::export::run(it, host).await?),
         })
     }
 }

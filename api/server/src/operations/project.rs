@@ -1,14 +1,26 @@
 //! Admits the [workflows of a project](scp_workflow::project).
 
 use scp_model::{Name, Subject, operation::Workflow};
-use scp_workflow::project::import::ProjectImport;
+use scp_workflow::{
+    dump::DatabaseLogin,
+    project::{export::ProjectDump, import::ProjectImport},
+};
 
-use super::workflow::new;
+use super::workflow::{Admitted, new, on_database};
 use crate::{
     authorize::{Action, Scope},
     call::Call,
     v1::Problem,
 };
+
+pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitted, Problem> {
+    // The steps choose the password.
+    let (name, database, password) = (dump.name.clone(), Some(dump.database.clone()), Some(String::new()));
+    let mut login = DatabaseLogin { name, database, password, ..Default::default() };
+    let (work, storage_mib) = on_database(call, "project_export", &mut login)?;
+    dump.name = login.name;
+    Ok(Admitted { work, output_bytes: storage_mib.saturating_mul(1 << 20) })
+}
 
 pub(super) fn admit_import(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {
     let project = call.find_project(&import.project)?;

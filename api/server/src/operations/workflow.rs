@@ -139,6 +139,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
             }
         }
         Request::ProjectImport(it) => super::project::admit_import(call, it)?,
+        Request::ProjectExport(it) => return super::project::admit_export(call, it),
         Request::DumpImport(it) => {
             let (work, _) = on_database(call, "dump_import", &mut it.into)?;
             let inner = it.into.database.as_deref().unwrap_or(work.name.as_str());
@@ -154,7 +155,11 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
 }
 
 /// Also returns the size of the database's disk.
-fn on_database(call: &Call, kind: &str, login: &mut DatabaseLogin) -> Result<(Workflow, u64), Problem> {
+pub(super) fn on_database(
+    call: &Call,
+    kind: &str,
+    login: &mut DatabaseLogin,
+) -> Result<(Workflow, u64), Problem> {
     let found = call.find_resource(Kind::Database, &login.name, login.project.take().as_deref())?;
     call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
     call.may_pass_here(Subject::Resource(found.key()))?;

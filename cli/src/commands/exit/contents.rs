@@ -8,17 +8,19 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
-use scp_client::v1::{self, DatabaseChange, DatabaseUser, Resource};
+use scp_client::v1::{self, DatabaseChange};
 use scp_model::image::CHUNK_BYTES;
-use scp_package::push::new_password;
-use scp_workflow::dump::{self, DatabaseLogin, DumpExport};
+use scp_workflow::{Request, job::Outcome, project::export::ProjectDump};
 
 use super::{Tool, blocking, checksums, create_private, description::Item, share_tar};
 use crate::{
     app::App,
-    commands::resource::{application, copies},
+    commands::{
+        resource::{application, copies},
+        workflow,
+    },
     error::{CliError, Result},
-    wait,
+    files,
 };
 
 const QEMU_IMG: Tool = Tool { program: "qemu-img", package: "qemu-utils" };
@@ -33,19 +35,15 @@ pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
         let needed: &[Tool] = match item {
             Item::Image(_) | Item::Volume(_) => &[QEMU_IMG],
             Item::Share(_) => &[share_tar::E2FSCK, share_tar::DEBUGFS],
-            Item::Dump(it, _) if it.spec.engine == "mysql" => {
-                &[Tool { program: "mariadb-dump", package: "mariadb-client" }]
-            }
-            Item::Dump(..) => &[Tool { program: "pg_dump", package: "postgresql-client" }],
-            Item::Package(_) | Item::Built(_) => &[],
+            Item::Dump(..) | Item::Package(_) | Item::Built(_) => &[],
         };
         tools.extend(needed.iter().map(|tool| (tool.program, *tool)));
     }
     tools.into_values().try_for_each(Tool::require)
 }
 
-/// Writes the file [`OUTPUT`] in an empty directory. A dump is read as `login`, which is added to its database.
-pub async fn download(item: Item<'_>, scratch: &Path, login: &DatabaseUser, app: &App) -> Result<()> {
+/// Writes the file [`OUTPUT`] in an empty directory.
+pub async fn download(item: Item<'_>, scratch: &Path, dumps: &Dumps, app: &App) -> Result<()> {
     let create =
         |name: &str| create_private(&scratch.join(name)).map_err(|error| CliError::file(scratch, &error));
     let output = create(OUTPUT)?;
@@ -67,16 +65,9 @@ pub async fn download(item: Item<'_>, scratch: &Path, login: &DatabaseUser, app:
             blocking(move || share_tar::write(&scratch, RAW, &output)).await
         }
         Item::Dump(it, inner) => {
-            add_login(it, login, app).await?;
-            let silence_max = copies::silence_max(app);
-            let request = DumpExport {
-                from: DatabaseLogin::of(it, inner, login),
-                path: crate::files::reference(&scratch.join(OUTPUT)),
-            };
-            tokio::select! {
-                dumped = dump::export(&request, app) => dumped.map(drop),
-                () = until_unchanged(scratch.join(OUTPUT), silence_max) => Err(copies::stalled(silence_max)),
-            }
+            let (path, user) = (files::reference(&scratch.join(OUTPUT)), dumps.user.clone());
+            let request = ProjectDump { name: it.id.clone(), database: inner.into(), user, path };
+            dumps.download(Request::ProjectExport(request), scratch.join(OUTPUT), app).await
         }
         Item::Package(it) | Item::Built(it) => {
             let built = matches!(item, Item::Built(_));
@@ -127,26 +118,36 @@ async fn image(image: &v1::Image, file: &File, scratch: &Path, app: &App) -> Res
     file.set_len(image.size_bytes).map_err(failed)
 }
 
-/// The passwords of a database's users cannot be read, so an export has a user of its own.
-pub fn login(name: String) -> DatabaseUser {
-    DatabaseUser { name, password: new_password() }
+/// How an export reads databases.
+pub struct Dumps {
+    /// The passwords of a database's users cannot be read, so an export has a user of its own.
+    pub user: String,
+    pub is_direct: bool,
 }
 
-async fn add_login(database: &Resource<v1::Database>, login: &DatabaseUser, app: &App) -> Result<()> {
-    let (client, change) =
-        (app.client().await?, DatabaseChange { user: Some(login.clone()), ..Default::default() });
-    client.change_resource::<v1::Database>(&database.id, None, &change).await?;
-    wait::database(app, client, &database.id).await.map(drop)
-}
-
-/// Also removes the user of an export that was killed.
-pub async fn remove_logins(project: &str, login: &DatabaseUser, app: &App) -> Result<()> {
-    let client = app.client().await?;
-    let change = DatabaseChange { without_user: Some(login.name.clone()), ..Default::default() };
-    for it in super::description::list::<v1::Database>(client, project).await? {
-        if it.spec.users.contains(&login.name) {
-            client.change_resource::<v1::Database>(&it.id, None, &change).await?;
+impl Dumps {
+    async fn download(&self, mut request: Request, output: PathBuf, app: &App) -> Result<()> {
+        if !self.is_direct && workflow::runs_on_servers(&mut request, app).await? {
+            let outcome: Outcome = workflow::perform(request, None, app).await?;
+            let Some(stored) = outcome.file else { return Ok(()) };
+            return workflow::download(&stored, &output, app).await;
+        }
+        let silence_max = copies::silence_max(app);
+        tokio::select! {
+            dumped = request.run(app) => dumped.map(drop),
+            () = until_unchanged(output, silence_max) => Err(copies::stalled(silence_max)),
         }
     }
-    Ok(())
+
+    /// Removes the user of the dumps that this machine has read, also for an export that was killed.
+    pub async fn remove_user(&self, project: &str, app: &App) -> Result<()> {
+        let client = app.client().await?;
+        let change = DatabaseChange { without_user: Some(self.user.clone()), ..Default::default() };
+        for it in super::description::list::<v1::Database>(client, project).await? {
+            if it.spec.users.contains(&self.user) {
+                client.change_resource::<v1::Database>(&it.id, None, &change).await?;
+            }
+        }
+        Ok(())
+    }
 }

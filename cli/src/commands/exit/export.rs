@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED, blocking,
     checksums::{self, Checksums},
-    contents, create_private,
+    contents::{self, Dumps},
+    create_private,
     description::{Description, Item, Secrets},
     share_tar::remove_tree,
     terraform,
@@ -44,6 +45,9 @@ pub struct Args {
     /// Leave out an app, database, image, lb, share, vm or volume, such as volume/scratch; may be repeated
     #[arg(long, value_name = "KIND/NAME")]
     without: Vec<String>,
+    /// Run the engines' clients on this machine; the servers then store no dump
+    #[arg(long)]
+    direct: bool,
 }
 
 /// The progress of an export.
@@ -101,14 +105,17 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
 
     let mut directory = Directory::open(&args.dir, &description.project)?;
-    let login = contents::login(directory.journal.login.clone());
-    description.databases.iter_mut().for_each(|it| it.spec.users.retain(|user| *user != login.name));
+    let dumps = Dumps { user: directory.journal.login.clone(), is_direct: args.direct };
+    description
+        .databases
+        .iter_mut()
+        .for_each(|it| it.spec.users.retain(|user| !user.starts_with(&dumps.user)));
     warn_if_running(&description, app);
     let downloaded = tokio::select! {
-        downloaded = directory.download_all(&description, &login, app) => downloaded,
+        downloaded = directory.download_all(&description, &dumps, app) => downloaded,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
     };
-    let removed = contents::remove_logins(&description.project.id, &login, app).await;
+    let removed = dumps.remove_user(&description.project.id, app).await;
     let finished = match downloaded.and(removed) {
         Ok(()) => directory.finish(&mut description, &secrets, &parts.authority, app).await,
         Err(error) => Err(error),
@@ -121,9 +128,10 @@ impl Args {
     fn resumable(&self, mut error: CliError) -> CliError {
         let without: String = self.without.iter().map(|it| format!(" --without {}", quoted(it))).collect();
         let (name, dir) = (quoted(&self.name), quoted(&self.dir.to_string_lossy()));
+        let direct = if self.direct { " --direct" } else { "" };
         error.why.extend(error.remedy.take());
         error.remedy(format!(
-            "to continue after the complete files: scpctl project export {name} {dir}{without}"
+            "to continue after the complete files: scpctl project export {name} {dir}{without}{direct}"
         ))
     }
 }
@@ -243,12 +251,7 @@ impl Directory {
     }
 
     /// A failed file does not hold up the others.
-    async fn download_all(
-        &mut self,
-        description: &Description,
-        login: &v1::DatabaseUser,
-        app: &App,
-    ) -> Result<()> {
+    async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
         let (items, mut failures) = (description.items(), Vec::new());
         self.remove_obsolete(&items)?;
         for (item, number) in items.iter().zip(1..) {
@@ -258,7 +261,7 @@ impl Directory {
                 continue;
             }
             app.out.talk(&title);
-            match self.download(*item, login, app).await {
+            match self.download(*item, dumps, app).await {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Denied => return Err(error),
                 Err(error) => {
@@ -300,9 +303,9 @@ impl Directory {
         (sha256 == written.sha256).then_some(written.taken_at)
     }
 
-    async fn download(&mut self, item: Item<'_>, login: &v1::DatabaseUser, app: &App) -> Result<()> {
+    async fn download(&mut self, item: Item<'_>, dumps: &Dumps, app: &App) -> Result<()> {
         let (scratch, taken_at, out) = (self.scratch()?, Timestamp(now_ms()).into(), app.out);
-        contents::download(item, &scratch, login, app).await?;
+        contents::download(item, &scratch, dumps, app).await?;
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
         let file = File::open(&output).map_err(failed)?;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::{
     app::App,
     commands::{image::bar, workflow},
-    error::{CliError, Result},
+    error::{CliError, Exit, Result},
     output::{Out, bytes, fields, table},
     wait,
 };

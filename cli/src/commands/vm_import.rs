@@ -5,18 +5,13 @@
 //! ```
 //! Uploads take long, so a failed import leaves its images. Their label names their source, and a repeated import uses them.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs::File, io, path::PathBuf};
 
 use data_encoding::HEXLOWER;
 use scp_client::v1::{self, ExportedVm as Machine, IMPORT_NAME_BYTES_MAX};
 use scp_model::Name;
 use scp_package::ovf::{
-    self, IMPORT_SOURCE_LABEL, descriptor,
+    IMPORT_SOURCE_LABEL, descriptor,
     package::{Digests, Medium, Observer, Package},
 };
 use scp_workflow::flavor::fitting_flavor;

@@ -1,7 +1,7 @@
 //! Replaces the runners of operations that are lost, or that can no longer commit.
 
 use scp_model::{
-    Command,
+    Command, Subject,
     node::Node,
     operation::{Operation, OperationChange, OperationError},
 };
@@ -24,7 +24,8 @@ fn reassign(round: &Round<'_>, operation: &Operation) -> Option<OperationChange>
     }
     let others = state.nodes_up().filter(|node| node.id != *runner && state.may_run(&operation.work, node));
     let rank = |node: &&Node| {
-        (round.is_suspected(node.id), node.draining, state.operations.running_on(node.id).count())
+        let is_leaving = node.draining || operation.work.subject() == Subject::Node(node.id);
+        (round.is_suspected(node.id), is_leaving, state.operations.running_on(node.id).count())
     };
     Some(match others.min_by_key(rank) {
         Some(node) => OperationChange::Assign { epoch: *epoch, runner: node.id },

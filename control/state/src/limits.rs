@@ -183,5 +183,7 @@ pub const OPERATIONS_OF_PROJECT_MAX: usize = 64;
 pub const OPERATIONS_ENDED_MAX: usize = 1_000;
 /// The error of a failed operation, with its reason and remedy.
 pub const OPERATION_ERROR_BYTES_MAX: usize = 8 << 10;
+/// The request of an operation. Sealed, and with the rest of its record, it fits a command and a frame of a snapshot.
+pub const OPERATION_PARAMETERS_BYTES_MAX: usize = 560 << 10;
 /// The notes and the result of an operation. An imported project can differ in some hundred points.
 pub const OPERATION_REPORT_BYTES_MAX: usize = 64 << 10;

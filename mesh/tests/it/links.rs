@@ -67,7 +67,7 @@ async fn a_peer_that_restarts_at_a_new_address_is_found_there() {
 #[tokio::test]
 async fn a_peer_that_moved_without_a_word_is_found_at_once() {
     let city = City::new();
-    let (here, first, b) = connected(&city).await;
+    let (here, _first, b) = connected(&city).await;
     // The first life goes on listening, as a half-dead server may; the state says where b is now.
     let second = city.start(&b, Echo::new()).await;
     here.set_address(b.id(), Some(second.local_address()));

@@ -26,7 +26,12 @@ use scp_workflow::{
 use tokio::{sync::watch, time::sleep};
 
 use super::{POLL_INTERVAL, Run, job, run::Live};
-use crate::{call::Call, errors::internal, routers, v1::{Node, Problem}};
+use crate::{
+    call::Call,
+    errors::internal,
+    routers,
+    v1::{Node, Problem},
+};
 
 /// A wait that ends undoes the operation, so it is longer than a client's.
 const WAIT_S: u64 = 900;

@@ -30,7 +30,7 @@ use crate::{
         deletion::{self, Noun, Target},
         label,
     },
-    error::{CliError, Exit, Result},
+    error::Result,
     output::{fields, table},
     wait,
 };

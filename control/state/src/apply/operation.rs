@@ -24,8 +24,8 @@ use super::{Change, Effect, Verdict, check::coded_bytes_within};
 use crate::{
     State, audit,
     limits::{
-        OPERATION_ERROR_BYTES_MAX, OPERATION_REPORT_BYTES_MAX, OPERATIONS_ENDED_MAX,
-        OPERATIONS_OF_PROJECT_MAX,
+        OPERATION_ERROR_BYTES_MAX, OPERATION_PARAMETERS_BYTES_MAX, OPERATION_REPORT_BYTES_MAX,
+        OPERATIONS_ENDED_MAX, OPERATIONS_OF_PROJECT_MAX,
     },
 };
 
@@ -131,6 +131,9 @@ impl Change<'_> {
         }
         work.project().map(|it| self.state.known_project(it)).transpose()?;
         self.state.known_node(runner)?;
+        if let Work::Workflow(it) = &work {
+            coded_bytes_within("body", plain_len(it.parameters.as_bytes()), OPERATION_PARAMETERS_BYTES_MAX)?;
+        }
         if operations.rival_of(&work).is_some() {
             return Err(Rejection::NameTaken { kind: "operation".into(), name: work.name().to_string() });
         }
@@ -223,6 +226,8 @@ impl Change<'_> {
                 operation.created.insert(0, subject);
             }
         }
+        // An older object may have referred to a newer one.
+        operation.created.retain(|it| !self.delete_created(*it));
         for (database, user) in std::mem::take(&mut operation.database_users) {
             self.remove_database_user(database, &user);
         }
@@ -244,8 +249,8 @@ impl Change<'_> {
 
     /// A user that an application has been bound with meanwhile stays.
     fn remove_database_user(&mut self, id: ResourceId, user: &str) -> Option<()> {
-        let mut bindings = self.state.apps().filter_map(|app| app.spec.template.databases.get(&id));
-        let is_unused = bindings.all(|it| it.user.as_str() != user);
+        let mut bindings = self.state.apps().flat_map(|app| app.spec.template.databases.values());
+        let is_unused = bindings.all(|it| it.database != id || it.user.as_str() != user);
         drop(bindings);
         let basis = self.state.resources.get(&ResourceKey { kind: Kind::Database, id })?.generation;
         let mut database = self.state.spec_of::<Database>(id).filter(|_| is_unused)?.clone();

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
-    quantity,
+    files, quantity,
 };
 
 /// A node that sends nothing for so long has hung.

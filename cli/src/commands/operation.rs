@@ -65,7 +65,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Show(which) => find(which, app).await?,
         Command::Wait { which, save } => {
             let operation = find(which, app).await?;
-            let ended = follow(app, async |client| client.wait_for_operation(operation).await).await?;
+            let ended = follow_through_outages(operation, app).await?;
             if let Some(path) = save {
                 let file = workflow::result(ended.report.result.clone()).ok().and_then(|it: Outcome| it.file);
                 let file =
@@ -180,6 +180,7 @@ impl Shown<'_> {
         let Operation { id, runner, report, attempts, .. } = operation;
         let mut lines = Vec::from_iter(match &before {
             _ if operation.phase != OperationPhase::Running => None,
+            None if !operation.may_cancel => Some("This continues after Ctrl-C.".into()),
             None => Some(format!("This continues after Ctrl-C. To stop it: scpctl operation cancel {id}")),
             Some(before) => (1..attempts)
                 .contains(&before.attempts)

@@ -1,6 +1,11 @@
 //! Has the servers run a workflow: uploads its files, follows its operation, and downloads what it has written.
 
-use std::{fs::File, io::Write, path::Path, time::Duration};
+use std::{
+    fs::File,
+    io::{Read, Write},
+    path::Path,
+    time::Duration,
+};
 
 use futures::TryStreamExt;
 use scp_client::{client::ClientError, problem::Code};
@@ -8,7 +13,7 @@ use scp_workflow::Request;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::operation::{follow, progress};
+use super::operation::{follow_through_outages, progress};
 use crate::{
     app::App,
     error::{CliError, Exit, Result},
@@ -41,7 +46,7 @@ pub async fn perform<T: DeserializeOwned>(
         *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
     let started = client.start_operation(&request).await?;
-    result(follow(app, async |client| client.wait_for_operation(started).await).await?.report.result)
+    result(follow_through_outages(started, app).await?.report.result)
 }
 
 /// Stores the input of a job, and returns its id.
@@ -61,7 +66,15 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
         files::path_of(file).metadata().ok().filter(|it| it.is_file() && it.len() > 0).map(|it| it.len())
     };
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
-    let Some(size_bytes) = size_bytes.filter(|_| !app.global.stale) else { return Ok(false) };
+    // Only an export works without a quorum.
+    let is_export = matches!(request, Request::DumpExport(_) | Request::ProjectExport(_));
+    let Some(size_bytes) = size_bytes.filter(|_| !(app.global.stale && is_export)) else { return Ok(false) };
+    if request.files().into_iter().any(|file| needs_postgres_17(&files::path_of(file))) {
+        let runtimes = app.client().await?.app_settings().await?.runtimes;
+        if !runtimes.iter().any(|it| it.name == "postgres17" && !it.nodes.is_empty()) {
+            return Ok(false);
+        }
+    }
     let is_one_of =
         |error: &ClientError, codes: &[Code]| codes.iter().any(|code| code.text() == error.code());
     match app.client().await?.check_operation(request, size_bytes).await {
@@ -74,6 +87,13 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether the file is a custom archive of `pg_dump` 16 or later, which Debian 12's `pg_restore` cannot read.
+fn needs_postgres_17(path: &Path) -> bool {
+    let mut header = [0; 7];
+    let is_read = File::open(path).and_then(|mut file| file.read_exact(&mut header)).is_ok();
+    is_read && header.starts_with(b"PGDMP") && header[5..] >= [1, 15][..]
 }
 
 /// Has `fill` write a private temporary file, which replaces `path` only if that succeeds.

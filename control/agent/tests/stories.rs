@@ -70,7 +70,7 @@ fn stories() {
 
 impl Story {
     fn new() -> Self {
-        let mut town = Town::of(&["n1", "n2"], 1);
+        let town = Town::of(&["n1", "n2"], 1);
         let mut agent = Agent::new(town.node("n1"));
         agent.observed(Vec::new());
         let server = Server { now: town.now, ..Server::default() };

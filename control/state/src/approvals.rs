@@ -391,13 +391,15 @@ pub(crate) fn unamended(command: &Command) -> &Command {
 /// Whether an administrator may do it to any project: it neither discloses nor destroys data.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn is_upkeep(command: &Command) -> bool {
+    // Each step of an operation is guarded by itself, but a cancellation deletes.
+    if let Command::ChangeOperation(it) = command {
+        return it.change != scp_model::operation::OperationChange::Cancel;
+    }
     matches!(
         command,
         Command::SetQuota(_) | Command::SetResourceQuota(_) | Command::ChangeEgress(_) | Command::SetVmPower(_)
         | Command::RebootVm(_) | Command::EvacuateVm(_) | Command::ReplacePrimary(_) | Command::RecordAttempt(_)
         | Command::MigrateVm(_) | Command::RequestApproval(_) | Command::DecideApproval(_) | Command::OpenEmergencyAccess(_)
-        // Each step of an operation is guarded by itself.
-        | Command::ChangeOperation(_)
         // These have a need of their own when they loosen anything.
         | Command::SetDataRules(_) | Command::SetDataClass(_) | Command::SetTrashRetention(_)
         | Command::SetTwoPersonRule(_) | Command::EraseProject(_)

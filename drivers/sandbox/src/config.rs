@@ -2,7 +2,10 @@
 
 use std::{io, path::Path};
 
-use rustix::process::Pid;
+use rustix::{
+    fs::{StatVfsMountFlags, statvfs},
+    process::Pid,
+};
 use scp_host::priority::ControlGroup;
 use serde_json::{Value, json};
 
@@ -80,12 +83,14 @@ fn bind(from: &Path, to: &str) -> Vec<Value> {
 
 fn mounts(sandbox: &Sandbox) -> Vec<Value> {
     let tree = &sandbox.root.tree;
+    // Debian mounts /run with this flag, which a user namespace cannot drop.
+    let is_noexec = statvfs(&sandbox.data).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::NOEXEC));
     let mut mounts = kernel_mounts(sandbox.memory_mib);
     mounts.extend([
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
         mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/data", "bind", &sandbox.data.to_string_lossy(), &WRITABLE),
+        mount("/data", "bind", &sandbox.data.to_string_lossy(), &[&WRITABLE[..], is_noexec.then_some("noexec").as_slice()].concat()),
     ]);
     mounts.extend(bind(&tree.join("usr"), "/usr"));
     for piece in PIECES {

@@ -142,12 +142,15 @@ fn complete(os: &Os, id: ImageId) -> Result<&Image> {
 pub(crate) struct Copying<'a> {
     copies: &'a [VolumeCopy],
     opened: Vec<(Transfer, Result<Data>)>,
-    _place: OwnedSemaphorePermit,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 impl<'a> Copying<'a> {
     pub(crate) async fn begin(os: &mut Os, run: &Run, copies: &'a [VolumeCopy]) -> Result<Self> {
-        let (place, mut opened) = (upload_place(os)?, Vec::new());
+        // A copy that was accepted is not refused after a takeover.
+        let is_resumed = copies.iter().any(|it| it.is_resumed(run));
+        let place = if is_resumed { upload_place(os).ok() } else { Some(upload_place(os)?) };
+        let mut opened = Vec::new();
         for copy in copies {
             let data = match copy.layout {
                 Layout::Like(_) => continue,

@@ -62,7 +62,11 @@ fn failed(error: impl ToString) -> Error {
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     let (shared, mut call) = (&run.call.server.shared, run.step());
-    let _place = shared.runners.places.acquire().await;
+    let queued = (shared.runners.jobs.available_permits() == 0)
+        .then(|| "other imports and exports on its server".into());
+    run.live.send_modify(|it| it.report.waiting_for = queued);
+    let _place = shared.runners.jobs.acquire().await;
+    run.live.send_modify(|it| it.report.waiting_for = None);
     call.renew(Consistency::Stale).await?;
     let database = match job.login() {
         Some(login) => {

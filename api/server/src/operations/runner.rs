@@ -55,7 +55,9 @@ const SILENT_INTERVALS_MAX: u64 = 6;
 const CONCURRENT_MAX: usize = 8;
 
 pub(crate) struct Runners {
-    pub(super) places: Semaphore,
+    places: Semaphore,
+    /// Jobs can wait for a lock for hours, and must not hold up snapshots.
+    pub(super) jobs: Semaphore,
     tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
     stop: CancellationToken,
 }
@@ -64,6 +66,7 @@ impl Default for Runners {
     fn default() -> Self {
         Self {
             places: Semaphore::new(CONCURRENT_MAX),
+            jobs: Semaphore::new(CONCURRENT_MAX),
             tasks: Mutex::default(),
             stop: CancellationToken::new(),
         }
@@ -230,7 +233,7 @@ impl Runner {
         let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
-            // A workflow mostly waits, and takes a place for each of its jobs.
+            // A workflow mostly waits, and needs no place.
             let count = u32::from(!matches!(self.operation.work, Work::Workflow(_)));
             let _place = self.server.shared.runners.places.acquire_many(count).await;
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;

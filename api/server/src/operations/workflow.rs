@@ -169,7 +169,7 @@ pub(super) fn on_database(
         return Err(Problem::invalid_field("database", "is not the name of a database"));
     }
     login.name = found.id.to_string();
-    let storage_mib = call.state.spec_of::<Database>(found.id).map_or(0, |it| it.storage_mib);
+    let storage_mib = call.state.spec_of::<Database>(found.id).map_or(0, |it| it.resources.disk_mib);
     Ok((new(call, kind, Subject::Resource(found.key()), found.name.clone()), storage_mib))
 }
 

@@ -73,7 +73,7 @@ fn find<'a>(call: &'a Call, text: &str) -> Result<(&'a Operation, &'a Image), Pr
     Ok((operation, file))
 }
 
-/// Download a file that one of your operations has written. The audit log has that operation's export.
+/// Download a file that one of your operations has written.
 #[utoipa::path(get, path = "/v1/files/{id}", tag = "resources", params(("id", description = "from the operation's result"), v1::FileQuery),
     responses(
         (status = 200, content_type = "application/octet-stream", body = Vec<u8>),
@@ -84,8 +84,7 @@ pub(crate) async fn download_file(
     Params(query): Params<v1::FileQuery>,
 ) -> Answer {
     let ((operation, file), offset) = (find(&call, &id)?, query.offset.unwrap_or(0));
-    call.may_pass_here(operation.work.subject())?;
-    call.may_read(Access::DatabaseConnection, operation.work.subject()).await?;
+    call.look(Access::DatabaseConnection, operation.work.subject()).await?;
     Ok(call.bytes(files::length(file).saturating_sub(offset), files::read(&call, file, offset).await?))
 }
 

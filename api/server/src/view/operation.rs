@@ -5,10 +5,11 @@ use scp_model::{
     operation::{CopySource, Operation, OperationChange, OperationError, OperationPhase, Work},
 };
 use scp_state::State;
+use scp_workflow::{Attempt, dump::what_remains};
 
 use super::{Names, node_reference, project_reference};
 use crate::{
-    Code,
+    Action, Code, Scope,
     call::Call,
     operations::workflow::open,
     v1::{self, Problem},
@@ -17,6 +18,13 @@ use crate::{
 pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
     matches!((call.actor(), operation.actor), (Actor::Local(_), Actor::Local(_)))
         || call.actor().without_address() == operation.actor.without_address()
+}
+
+/// Whether the caller sees the texts that can quote a database's rows. A read-only token of the same user does not.
+fn sees_data(call: &Call, operation: &Operation) -> bool {
+    let project = operation.work.project().filter(|_| matches!(operation.work, Work::Workflow(_)));
+    is_own(call, operation)
+        && project.is_none_or(|it| call.allowed(Action::ResourceManage, Scope::Project(it)))
 }
 
 pub(crate) fn phase(operation: &Operation) -> v1::OperationPhase {
@@ -63,6 +71,20 @@ pub(crate) fn error(call: &Call, operation: &Operation) -> Option<Problem> {
         let earlier = problem.reason.take().map(|it| it + "\n").unwrap_or_default();
         problem.reason = Some(format!("{earlier}{node} stays cordoned until: scpctl node uncordon {node}"));
     }
+    let is_explained = problem
+        .reason
+        .as_ref()
+        .is_some_and(|it| it.contains("nothing was imported") || it.contains("is incomplete"));
+    if let Some(checkpoint) = operation
+        .checkpoints
+        .values()
+        .next()
+        .filter(|_| kind(&operation.work) == "dump_import" && !is_explained)
+    {
+        let remains =
+            what_remains(checkpoint, Attempt { operation: operation.id.0, number: operation.attempts });
+        problem.reason = Some(problem.reason.take().map(|it| it + "\n").unwrap_or_default() + &remains);
+    }
     Some(problem)
 }
 
@@ -87,7 +109,7 @@ fn cause(call: &Call, operation: &Operation) -> Option<Problem> {
             // The texts were written for the actor, who may see more than this caller.
             match is_own(call, operation) || matches!(call.names(), Names::Told) {
                 // The reason can quote a row.
-                true => Problem { reason: problem.reason.filter(|_| is_own(call, operation)), ..problem },
+                true => Problem { reason: problem.reason.filter(|_| sees_data(call, operation)), ..problem },
                 false => Problem {
                     detail: problem.title.clone(),
                     reason: None,
@@ -109,7 +131,7 @@ pub(crate) fn operation(call: &Call, operation: &Operation) -> v1::Operation {
     let stored = || open(call.cluster(), operation.work.project(), &operation.report).unwrap_or_default();
     let mut report: v1::OperationReport = live.as_ref().map_or_else(stored, |it| it.report.clone());
     report.waiting_for.take_if(|_| !is_running);
-    if !is_own(call, operation) {
+    if !sees_data(call, operation) {
         report = v1::OperationReport { waiting_for: report.waiting_for, ..Default::default() };
     }
     let object =

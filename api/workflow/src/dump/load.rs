@@ -3,7 +3,7 @@
 //! | engine | checkpoint | the next attempt |
 //! |---|---|---|
 //! | PostgreSQL | none, `committing` | repeats the import, unless the marker schema of its transaction exists |
-//! | MariaDB | `empty` | empties the database again, and repeats the import |
+//! | MariaDB | `empty` | empties the database again and repeats the import, unless an application is bound to it |
 //! | MariaDB | `started` | fails: the database had other contents, and no transaction separates them from the dump |
 //! | both | `done` | only removes the marker |
 //!
@@ -61,6 +61,8 @@ pub struct Load {
     pub attempt: Option<Attempt>,
     /// What an earlier attempt has saved last.
     pub checkpoint: Option<String>,
+    /// An application may have written to the database since that attempt.
+    pub is_bound: bool,
 }
 
 impl Load {
@@ -84,6 +86,18 @@ impl Load {
 
     fn has_reached(&self, checkpoint: &str) -> bool {
         self.checkpoint.as_deref() == Some(checkpoint)
+    }
+}
+
+/// What an import that has ended at this checkpoint has left in its database.
+pub fn what_remains(checkpoint: &str, attempt: Attempt) -> String {
+    match checkpoint {
+        DONE => "all of the dump was imported, so do not import it again".into(),
+        COMMITTING => format!(
+            "do not import again if the schema {} exists: then all of the dump was imported",
+            marker(attempt)
+        ),
+        _ => INCOMPLETE.into(),
     }
 }
 
@@ -153,11 +167,14 @@ impl Import<'_> {
         let (Self { load, target }, name) = (self, &self.target.login.name);
         for session in self.earlier_sessions() {
             // It fails if that session has ended.
-            let _ = target.query(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"));
+            target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
         }
         match load.checkpoint.as_deref() {
             Some(DONE) => return Ok(Some(Report::default())),
-            Some(EMPTY) => self.clear()?,
+            Some(EMPTY) if !load.is_bound => {
+                self.clear()?;
+                target.context.say(&format!("warning: {} was emptied to repeat the import. Any other writes since its start are only in its backups", target.login.title()));
+            }
             Some(_) => {
                 return Err(Error::failed(format!("the import into {name} was interrupted by a failure of a server"))
                     .because(INCOMPLETE)
@@ -241,7 +258,11 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
     let sql = String::from_utf8_lossy(&output.stdout);
     let settings =
         sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1));
-    let is_refused =
-        |it: &&str| target.query(&format!("ALTER DATABASE \"{}\" SET {it}", target.login.database)).is_err();
-    Ok(settings.filter(is_refused).map(|it| it.trim_end_matches(';').to_owned()).collect())
+    let mut refused = Vec::new();
+    for setting in settings {
+        if !target.attempt(&format!("ALTER DATABASE \"{}\" SET {setting}", target.login.database))? {
+            refused.push(setting.trim_end_matches(';').to_owned());
+        }
+    }
+    Ok(refused)
 }

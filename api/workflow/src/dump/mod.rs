@@ -9,14 +9,17 @@ mod send;
 
 use std::time::Duration;
 
-use scp_client::v1::{Database, DatabaseUser, Resource, ServiceState};
+use scp_client::{
+    client::collect,
+    v1::{App, Database, DatabaseUser, ListQuery, Resource, ServiceState},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
 
-pub(crate) use self::export::write;
+pub(crate) use self::{export::write, programs::is_lost_connection};
 pub use self::{
-    load::{Load, Purpose},
+    load::{Load, Purpose, what_remains},
     programs::{Login, Target},
 };
 use crate::{
@@ -91,7 +94,13 @@ pub(crate) async fn import(request: &DumpImport, host: &dyn Host) -> Result<Outc
 pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dyn Host) -> Result<Outcome> {
     let login = into.resolve(host).await?;
     let (attempt, checkpoint) = (host.attempt(), host.checkpoint(&login.checkpoint_name()));
-    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint };
+    let is_bound = checkpoint.is_some() && {
+        let (client, query) =
+            (host.client().await?, ListQuery { project: login.project.clone(), ..Default::default() });
+        let apps: Vec<Resource<App>> = collect(query, |query| client.list_resources(query)).await?;
+        apps.iter().flat_map(|it| &it.spec.databases).any(|it| it.database.id == login.id)
+    };
+    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint, is_bound };
     watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await
 }
 
@@ -121,7 +130,7 @@ async fn watched(job: Job, login: &Login, file: &str, host: &dyn Host) -> Result
         }
         let (name, seconds) = (&login.name, answered_at.elapsed().as_secs());
         Error::failed(format!("the database {name} has not answered for {seconds} s"))
-            .remedy(format!("repeat the command when it works: scpctl db show {name}"))
+            .remedy(format!("see why: scpctl db show {name}"))
     };
     tokio::select! {
         outcome = host.run_job(job, file) => outcome,

@@ -7,7 +7,21 @@ use scp_package::dump::{Engine, postgres_program, program_name};
 use serde::{Deserialize, Serialize};
 
 use super::DatabaseLogin;
-use crate::{Error, Result, job::Context};
+use crate::{Error, Exit, Result, job::Context};
+
+/// How the client programs report that their session has ended, for example in a failover.
+const LOST_CONNECTION: [&str; 6] = [
+    "connection to server was lost",
+    "server closed the connection unexpectedly",
+    "SSL SYSCALL error",
+    "terminating connection",
+    "Lost connection to",
+    "has gone away",
+];
+
+pub(crate) fn is_lost_connection(message: &str) -> bool {
+    LOST_CONNECTION.iter().any(|it| message.contains(it))
+}
 
 /// A [`DatabaseLogin`] with its defaults filled in.
 #[derive(Clone, Serialize, Deserialize)]
@@ -119,7 +133,8 @@ impl<'a> Target<'a> {
         };
         let child = self.spawn(client.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))?;
         let failed = |why: &str| {
-            Error::failed(format!("the database {name} cannot be queried"))
+            let exit = if is_lost_connection(why) { Exit::Unavailable } else { Exit::Failed };
+            Error::new(exit, "failed", format!("the database {name} cannot be queried"))
                 .because(why.trim())
                 .remedy(format!("check the password, and that the database is ready: scpctl db show {name}"))
         };
@@ -127,6 +142,14 @@ impl<'a> Target<'a> {
         match output.status.success() {
             true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
             false => Err(failed(&String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+
+    /// Returns whether the engine has accepted a statement. Only a lost connection is an error.
+    pub(super) fn attempt(&self, sql: &str) -> Result<bool> {
+        match self.query(sql) {
+            Err(error) if error.exit == Exit::Unavailable => Err(error),
+            outcome => Ok(outcome.is_ok()),
         }
     }
 

@@ -157,7 +157,7 @@ impl Import<'_> {
         let error = match translated {
             Ok(()) if status.success() => return Ok(()),
             Ok(()) | Err(DumpError::Write(_)) => Error::failed("mariadb ended with an error")
-                .remedy("fix the error that mariadb printed above, then import again; mysqldump's dumps replace existing tables"),
+                .remedy("fix the error that mariadb printed above, then import again; mysqldump's dumps replace existing tables. LOAD DATA LOCAL needs --direct"),
             Err(error) => self.refusal(error),
         };
         Err(error.because(match progress.has_started {

@@ -26,15 +26,6 @@ pub const SOCKET: &str = "runner";
 /// The operation's record holds the end of the programs' errors, and the start of what queries print.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
-/// How the client programs report that their session has ended, for example in a failover.
-const LOST_CONNECTION: [&str; 6] = [
-    "connection to server was lost",
-    "server closed the connection unexpectedly",
-    "SSL SYSCALL error",
-    "terminating connection",
-    "Lost connection to",
-    "has gone away",
-];
 
 #[derive(Serialize, Deserialize)]
 pub enum Ask {
@@ -83,7 +74,7 @@ pub fn main() -> io::Result<()> {
             Ok(Outcome { printed: sandbox.printed.into_inner().unwrap_or_default(), ..outcome })
         }
         Err(mut error) => {
-            if errors.iter().any(|line| LOST_CONNECTION.iter().any(|it| line.contains(it))) {
+            if errors.iter().any(|line| crate::dump::is_lost_connection(line)) {
                 error.exit = Exit::Unavailable;
             }
             error.why.splice(..0, errors);

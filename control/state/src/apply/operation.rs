@@ -202,7 +202,8 @@ impl Change<'_> {
         if operation.phase != OperationPhase::Running {
             self.end_maintenance(&mut operation);
             operation.ended_at = Some(self.now());
-            operation.checkpoints.clear();
+            // Those of a failed operation tell what it has left.
+            operation.checkpoints.retain(|_, _| operation.phase != OperationPhase::Succeeded);
             if let Work::Workflow(work) = &mut operation.work {
                 work.parameters.clear();
                 for id in std::mem::take(&mut work.files) {

@@ -56,7 +56,7 @@ fn target(staged: &Value) -> String {
     format!("/v1/packages/{}/deploy", staged["id"].as_str().expect("an id"))
 }
 
-fn with_ready_databases(state: &mut State, node: NodeId) {
+pub fn with_ready_databases(state: &mut State, node: NodeId) {
     for (id, mut status) in state.storage.databases.clone() {
         let generation = state.resources.values().find(|it| it.id == id).expect("it exists").generation;
         let member = Member {
@@ -93,11 +93,13 @@ async fn a_deployment_waits_for_its_new_database_and_the_next_keeps_the_settings
     let body = json!({ "name": "shop", "database": "mysql", "instances": 3, "memory_mib": 300 });
     let shop = target(&upload(&city, "member", "shop.zip", zip(&SHOP)).await.ok());
     city.post("member", &shop, body.clone()).await.problem("timeout");
-    city.get("member", "/v1/apps/shop").await.problem("not_found");
+    for undone in ["/v1/apps/shop", "/v1/databases/shop", "/v1/volumes/shop-files"] {
+        city.get("member", undone).await.problem("not_found");
+    }
     city.cluster.seen_as.get_or_init(|| with_ready_databases);
+    let first = city.post("member", &shop, body).await.ok();
     let database = city.get("member", "/v1/databases/shop").await.ok();
     assert_eq!(database["durability"], "degrading", "on one server, commits cannot wait for a replica");
-    let first = city.post("member", &shop, body).await.ok();
     let bound = &first["databases"][0];
     assert_eq!((&bound["database"]["name"], &bound["user"]), (&json!("shop"), &json!("shop-app")));
     assert_eq!(bound["any_login"], true);

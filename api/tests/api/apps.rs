@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use crate::{ask::Reply, city::City};
 
-async fn package(city: &City, user: &str) -> String {
+pub async fn package(city: &City, user: &str) -> String {
     let id = Uuid::new_v4().to_string();
     let upload = city.by(user, Method::PUT, &format!("/v1/packages/{id}?name=shop"));
     upload.header("content-length", "4").body("application/octet-stream", "code").send().await.ok();

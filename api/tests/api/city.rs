@@ -92,16 +92,6 @@ impl City {
         Self { cluster: self.cluster.clone(), router: api.router(), api, tokens: self.tokens.clone() }
     }
 
-    /// An independent city with a copy of this one's state, backups and partner.
-    pub fn fork(&self) -> Self {
-        let mut cluster = TestCluster::new(1);
-        cluster.state = self.cluster.snapshot().into();
-        cluster.backups = self.cluster.backups.lock().expect("no panic").clone().into();
-        cluster.partner = self.cluster.partner.clone();
-        let cluster = Arc::new(cluster);
-        Self { cluster: cluster.clone(), ..self.with_api(Api::new(cluster, Options::default())) }
-    }
-
     pub async fn login(&self, user: &str, password: &str) -> Reply {
         let body = serde_json::json!({ "user": user, "password": password });
         self.ask(Method::POST, "/v1/tokens").json(body).send().await

@@ -138,6 +138,25 @@ impl TestCluster {
         }
     }
 
+    /// An independent cluster with a copy of this one's data, and the same partner.
+    pub fn fork(&self) -> Self {
+        Self {
+            state: self.snapshot().into(),
+            audit: self.audit.lock().expect("no panic").clone().into(),
+            images: self.images.lock().expect("no panic").clone().into(),
+            backups: self.backups.lock().expect("no panic").clone().into(),
+            partner: self.partner.clone(),
+            ..Self::new(1)
+        }
+    }
+
+    /// Continues with another state, and an empty audit log.
+    pub fn reset(&self, state: State) {
+        self.applied.send_replace(state.index);
+        *self.state.lock().expect("no panic") = state;
+        self.audit.lock().expect("no panic").clear();
+    }
+
     pub fn fail_next(&self, fault: Fault) {
         *self.fault.lock().expect("no panic") = Some(fault);
     }
@@ -388,7 +407,8 @@ impl Placement for TestCluster {
     }
 
     fn explain_copies(&self, _: &State, _: ResourceKey) -> Result<CopiesExplanation, ClusterError> {
-        lacks("scheduler")
+        let nodes = vec![NodeVerdict { node: self.node, name: name("n1"), obstacle: None }];
+        Ok(CopiesExplanation { summary: "fits on n1".into(), nodes, remedy: None })
     }
 }
 

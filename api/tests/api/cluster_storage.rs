@@ -11,7 +11,7 @@ use scp_api::cluster::{
 };
 use scp_model::{
     Digest, ImageId, ResourceId, ResourceKey, VmId,
-    image::{Firmware, Image, ImageContent, ImageFormat},
+    image::{CHUNK_BYTES, Firmware, Image, ImageContent, ImageFormat},
     vm_snapshot::SnapshotConsistency,
 };
 use sha2::Digest as _;
@@ -45,8 +45,15 @@ impl Storage for TestCluster {
         self.take_image(image, body).await
     }
 
-    /// Each image is one chunk.
+    /// Each image is one chunk, except for a large archive.
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError> {
+        if image.is_archive && image.content.size_bytes > CHUNK_BYTES {
+            let bytes = self.images.lock().expect("no panic")[&image.id].clone();
+            let chunks = || bytes.chunks(CHUNK_BYTES as usize);
+            let found = chunks().find(|it| Digest(sha2::Sha256::digest(it).into()) == piece);
+            let manifest = || chunks().flat_map(sha2::Sha256::digest).collect();
+            return Ok(found.map_or_else(manifest, Bytes::copy_from_slice));
+        }
         Ok(match piece == image.content.manifest {
             true => Bytes::copy_from_slice(&image.content.digest.0),
             false => self.images.lock().expect("no panic")[&image.id].clone(),

@@ -1,0 +1,261 @@
+//! The kinds of operations: the city that they need, and the request that starts each.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use scp_api::cluster::{BackupSet, SavedVolume};
+use scp_model::{
+    Actor, Command, Digest, Epoch, NodeId, Report, ResourceId, Timestamp,
+    app::{Runtime, settings::AppSupport},
+    command::AssignMember,
+    database::{Engine, MemberPhase, upgrade::UpgradePhase},
+    sandbox::Placement,
+    vm_snapshot::SnapshotConsistency,
+    volume::Replica,
+};
+use scp_state::State;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+use uuid::Uuid;
+
+use super::jobs::{FakeJobs, ROW};
+use crate::{
+    apps::{package, report},
+    ask::Ask,
+    cities::partners,
+    city::{City, DEFAULT, name},
+    packages::with_ready_databases,
+    redundancy::create,
+};
+
+pub const ID: Uuid = Uuid::from_u128(0x66);
+pub const DATABASE_PASSWORD: &str = "the password of the ledger";
+const BACKUP: Digest = Digest([1; 32]);
+
+/// A kind, the start of the lines that its result adds to the footprint, and their number.
+pub type Kind = (&'static str, &'static str, i32);
+
+pub const COPIES: [Kind; 5] = [
+    ("volume_snapshot", "volume snapshot result", 1),
+    ("volume_restore", "image result", 1),
+    ("image_pull", "image result", 1),
+    ("vm_snapshot", "VM snapshot result", 2),
+    ("vm_restore", "VM snapshot result", 2),
+];
+pub const WORKFLOWS: [Kind; 10] = [
+    ("push", "release", 1),
+    ("dump_import", "data in ledger", 1),
+    ("dump_export", "archive", 1),
+    ("vm_import", "VM result", 1),
+    ("node_restart", "reboot", 1),
+    ("db_upgrade", "upgrade to 11.8", 1),
+    ("project_import", "data in result", 2),
+    ("project_export", "archive", 1),
+    ("openstack_servers", "VM result", 2),
+    ("openstack_copy", "volume snapshot result", 1),
+];
+
+/// A city with a partner, a VM with two disks, and backups of them.
+pub async fn city() -> City {
+    let (city, _) = partners().await;
+    let vm = city.vm("web").await.parse().expect("an id");
+    city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
+    city.post("member", "/v1/volumes", json!({ "name": "endless", "size_mib": 10 })).await.ok();
+    let schedule = json!({ "name": "nightly", "project": "default", "folder": "/mnt/backup" });
+    city.post("admin", "/v1/backup-schedules", schedule).await.ok();
+    let saved = |id: u8, volume| SavedVolume {
+        set: Some(BackupSet { vm, consistency: SnapshotConsistency::Crash, disks: 2 }),
+        id: Digest([id; 32]),
+        volume: ResourceId::from_u128(id.into()),
+        project: DEFAULT,
+        name: name(volume),
+        at: Timestamp(1),
+        size_bytes: 4,
+        boots: id == 1,
+    };
+    *city.cluster.backups.lock().expect("no panic") = vec![saved(1, "web"), saved(2, "data")];
+    city
+}
+
+/// Adds what workflows need: jobs, the share `files`, and the database `ledger` with a primary and a backup.
+pub async fn add_services(city: City, jobs: &FakeJobs) -> City {
+    let runtimes = [(Runtime::Static, "1".into())].into();
+    report(&city, Report::AppSupport(AppSupport { runtimes, serves_shares: true, ..AppSupport::default() }));
+    report(&city, Report::Engines([(Engine::Mysql, "10.11.6".into())].into()));
+    create(&city, "/v1/volumes", json!({ "name": "files", "size_mib": 256, "share": true })).await;
+    let ledger = json!({
+        "name": "ledger", "engine": "mysql", "members": 1, "storage_mib": 512, "password": DATABASE_PASSWORD,
+    });
+    let (database, node) = (create(&city, "/v1/databases", ledger).await, city.cluster.node);
+    let basis = city.cluster.snapshot().storage.databases[&database].revision;
+    let assign = Command::AssignMember(AssignMember { database, node, wanted: true, basis });
+    city.cluster.apply_as(Actor::Leader(node), assign).result.expect("the node has the capacity");
+    let mut state = city.cluster.snapshot();
+    let status = state.storage.databases.get_mut(&database).expect("it was created");
+    status.members.get_mut(&node).expect("it was assigned").phase = MemberPhase::Serving;
+    status.backup.full_at = Timestamp(1);
+    city.cluster.reset(state);
+    city.with_api(jobs.api(&city.cluster))
+}
+
+/// Stands in for the scheduler and the node: databases are ready and upgraded, and shares are served.
+pub fn with_working_services(state: &mut State, node: NodeId) {
+    with_ready_databases(state, node);
+    for (id, mut status) in state.storage.databases.clone() {
+        let Some(upgrade) = status.upgrade.as_mut().filter(|it| it.phase.can_fail()) else { continue };
+        upgrade.phase = UpgradePhase::Done;
+        state.storage.databases.insert(id, status);
+    }
+    for (id, mut status) in state.storage.volumes.clone() {
+        if state.is_share_in_use(id) {
+            let (epoch, since, storage) = (Epoch(1), state.time, Default::default());
+            let replica =
+                Replica { epoch, since, storage, is_in_sync: true, disk: None, defect: None, accepted: None };
+            status.replicas.insert(node, replica);
+            status.head = Some(Placement { node, epoch, since });
+            state.storage.volumes.insert(id, status);
+        }
+    }
+}
+
+/// Uploads a file as the member, and returns its id.
+pub async fn upload(city: &City, text: &str) -> String {
+    let id = Uuid::new_v4().to_string();
+    let put = city.by("member", Method::PUT, &format!("/v1/files/{id}"));
+    let put = put.header("content-length", &text.len().to_string());
+    put.body("application/octet-stream", text.to_owned()).send().await.ok();
+    id
+}
+
+pub fn login() -> Value {
+    json!({ "name": "ledger", "password": DATABASE_PASSWORD })
+}
+
+/// A push with a new database, its dump and a new share.
+async fn push(city: &City) -> Value {
+    let (package, dump) = (package(city, "member").await, upload(city, ROW).await);
+    let mount = json!({ "path": "uploads", "share": "result-files" });
+    json!({
+        "name": "result",
+        "databases": [{ "name": "result", "engine": "mysql", "dump": { "file": dump } }],
+        "shares": ["result-files"],
+        "change": { "package": package, "program": { "runtime": "static" }, "mounts": [mount] },
+    })
+}
+
+/// The import of an export with a share and a database.
+async fn project_import(city: &City) -> Value {
+    let project = city.get("member", "/v1/projects/default").await.ok();
+    let mut share = city.get("member", "/v1/volumes/files").await.ok();
+    let mut database = city.get("member", "/v1/databases/ledger").await.ok();
+    (share["name"], database["name"]) = (json!("result-files"), json!("result"));
+    (database["users"], database["databases"]) = (json!(["result"]), json!(["result"]));
+    let description = json!({
+        "format": 1, "project": project, "shares": [share], "databases": [database],
+        "data_rules": { "classes": [], "policy": [] }, "data_classes": {}, "roles": {}, "taken_at": {},
+        "keypairs": [], "networks": [], "subnets": [], "routers": [], "security_groups": [], "ports": [],
+        "floating_ips": [], "server_groups": [], "images": [], "volumes": [], "vms": [], "apps": [],
+        "load_balancers": [], "not_exported": [],
+    });
+    let (tar, dump) = (upload(city, ROW).await, upload(city, ROW).await);
+    json!({
+        "project": "default", "description": description, "mark": "mark",
+        "files": { "shares/result-files.tar": tar, "databases/result/result.sql": dump },
+        "disks": {}, "app_variables": {}, "share_sizes_mib": {},
+        "keep_ids": false, "grant_roles": false, "stopped": false,
+    })
+}
+
+/// Two servers, each with a new volume.
+async fn servers(city: &City) -> Value {
+    let image = city.get("member", "/v1/images/debian").await.ok();
+    let blank = json!({ "source_type": "blank", "destination_type": "volume", "volume_size": 1 });
+    json!({ "server": {
+        "name": "result", "flavorRef": Uuid::from_u128(1), "imageRef": image["id"], "min_count": 2,
+        "block_device_mapping_v2": [blank],
+    } })
+}
+
+/// The request that starts an operation.
+pub struct Request {
+    pub kind: &'static str,
+    target: String,
+    /// Null: it is a PUT without a body.
+    body: Value,
+}
+
+impl Request {
+    /// Also uploads the request's files.
+    pub async fn prepare(city: &City, kind: &'static str) -> Self {
+        let backup = format!("nightly:{BACKUP}");
+        let to = |target: &str, body: Value| Self { kind, target: target.into(), body };
+        let image = |source: &str| to(&format!("/v1/images/{ID}?name=result&{source}"), Value::Null);
+        let workflow = |parameters: Value| to("/v1/operations", json!({ kind: parameters }));
+        match kind {
+            "volume_snapshot" => image("volume=data"),
+            "endless" => image("volume=endless"),
+            "volume_restore" => image(&format!("backup={backup}")),
+            "image_pull" => image("from=braga:atlas"),
+            "vm_snapshot" => to("/v1/vms/web/snapshots", json!({ "name": "result" })),
+            "vm_restore" => to("/v1/vms/web/snapshots", json!({ "name": "result", "backup": backup })),
+            "push" => workflow(push(city).await),
+            "dump_import" => {
+                workflow(json!({ "into": login(), "dump": { "file": upload(city, ROW).await } }))
+            }
+            "dump_export" => workflow(json!({ "from": login() })),
+            "vm_import" => {
+                let vm = json!({ "name": "result", "flavor": "small", "image": "" });
+                to("/v1/vm-imports", json!({ "vm": vm, "disks": [{ "size_mib": 1 }, { "size_mib": 1 }] }))
+            }
+            "node_restart" => workflow(json!({ "node": city.add_node("second").to_string() })),
+            "db_upgrade" => to("/v1/databases/ledger/upgrade", json!({ "to": "11.8" })),
+            "project_import" => workflow(project_import(city).await),
+            "project_export" => workflow(json!({ "name": "ledger", "database": "ledger", "user": "export" })),
+            "openstack_servers" => to("/compute/v2.1/servers", servers(city).await),
+            "openstack_copy" => {
+                let volume = city.get("member", "/v1/volumes/data").await.ok();
+                let snapshot = json!({ "name": "result", "volume_id": volume["id"], "force": true });
+                to("/volume/v3/snapshots", json!({ "snapshot": snapshot }))
+            }
+            other => panic!("no request starts {other}"),
+        }
+    }
+
+    pub fn is_copy(&self) -> bool {
+        COPIES.iter().any(|it| it.0 == self.kind)
+    }
+
+    /// OpenStack's API has neither `Prefer` nor idempotency keys.
+    fn is_openstack(&self) -> bool {
+        self.kind.starts_with("openstack")
+    }
+
+    pub fn ask<'a>(&self, city: &'a City) -> Ask<'a> {
+        let user = if self.kind == "node_restart" { "admin" } else { "member" };
+        let ask = match &self.body {
+            Value::Null => city.by(user, Method::PUT, &self.target),
+            body => city.by(user, Method::POST, &self.target).json(body.clone()),
+        };
+        ask.header("idempotency-key", &ID.to_string())
+    }
+
+    /// Starts the operation, and does not wait for it.
+    pub async fn start(&self, city: &City) {
+        if self.is_openstack() {
+            let client = city.openstack("member").await;
+            let reply = timeout(Duration::from_secs(1), client.post(&self.target, self.body.clone())).await;
+            assert_eq!(reply.ok().map(|it| it.bytes), None, "the response precedes the first step");
+        } else {
+            self.ask(city).header("prefer", "respond-async").send().await.expect(202);
+        }
+    }
+
+    /// Sends the request again after its operation has succeeded.
+    pub async fn repeat(&self, city: &City) {
+        if !self.is_openstack() {
+            let reply = timeout(Duration::from_secs(10), self.ask(city).send()).await;
+            let result = reply.expect("the work is not done again").ok();
+            assert!(!self.is_copy() || result["name"] == "result", "{result}");
+        }
+    }
+}

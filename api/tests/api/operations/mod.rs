@@ -1,0 +1,96 @@
+//! Operations and their files. A new kind needs an entry in `kinds.rs`.
+
+mod faults;
+mod footprint;
+mod jobs;
+mod kinds;
+
+use std::time::Duration;
+
+use axum::http::Method;
+use scp_api::server::{Api, Options};
+use scp_model::{Level, image::CHUNK_BYTES};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use self::{
+    footprint::{added, changes, footprint},
+    jobs::{FakeJobs, ROW},
+    kinds::{COPIES, ID, Request, add_services, city, login, upload},
+};
+use crate::city::{City, Fault};
+
+#[tokio::test(start_paused = true)]
+async fn a_city_in_the_middle_of_an_upgrade_does_the_same_work_in_the_request() {
+    let (city, jobs) = (city().await, FakeJobs::new(1));
+    let (mut furnished, before) = (city.cluster.snapshot(), footprint(&city.cluster, &jobs));
+    furnished.level = Level::THIRD;
+    for (kind, result, count) in COPIES {
+        city.cluster.reset(furnished.clone());
+        let request = Request::prepare(&city, kind).await;
+        request.ask(&city).header("prefer", "respond-async").send().await.expect(201);
+        let made = changes(&before, &footprint(&city.cluster, &jobs));
+        assert_eq!((added(&made, result), added(&made, "")), (count, count), "{kind}: {made:?}");
+        request.repeat(&city).await;
+        let audit = city.cluster.audit.lock().expect("no panic");
+        assert!(audit.iter().all(|it| it.proposal.command.level() <= Level::THIRD));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_operation_shows_its_progress_holds_its_name_and_ends_with_its_actors_role() {
+    let (city, path) = (city().await, format!("/v1/operations/{ID}"));
+    Request::prepare(&city, "endless").await.start(&city).await;
+    sleep(Duration::from_secs(5)).await;
+    city.cluster.fail_next(Fault::NoQuorum);
+    sleep(Duration::from_secs(10)).await;
+    let other_node = city.with_api(Api::new(city.cluster.clone(), Options::default()));
+    assert!(other_node.get("reader", &path).await.ok()["progress"]["done_bytes"].as_u64() > Some(0));
+    let rival = format!("/v1/images/{}?name=result&volume=data", Uuid::now_v7());
+    let refused = city.by("member", Method::PUT, &rival).send().await.problem("name_taken");
+    assert!(refused["remedy"].to_string().contains(&ID.to_string()), "{refused}");
+
+    city.put("admin", "/v1/users/member/grants/default", json!({ "role": "reader" })).await.ok();
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(city.get("member", &path).await.ok()["error"]["code"], "forbidden");
+    assert_eq!(city.get("reader", &path).await.ok()["error"]["remedy"], Value::Null);
+}
+
+/// Runs a workflow, and returns its operation.
+async fn perform(city: &City, user: &str, request: Value) -> Value {
+    let started = city.post(user, "/v1/operations", request).await.expect(202);
+    sleep(Duration::from_secs(5)).await;
+    city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_any_offset() {
+    let chunk = CHUNK_BYTES as usize;
+    let jobs = FakeJobs::new(chunk / ROW.len() + 100);
+    let (city, dump) = (add_services(City::risen().await, &jobs).await, jobs.dump.as_bytes());
+    let import = |file: String| json!({ "dump_import": { "into": login(), "dump": { "file": file } } });
+    let foreign = perform(&city, "manager", import(upload(&city, ROW).await)).await;
+    assert!(foreign["error"].to_string().contains("not a file that you have uploaded"), "{foreign}");
+    let own = perform(&city, "member", import(upload(&city, &jobs.dump).await)).await;
+    assert_eq!(own["phase"], "succeeded", "{own}");
+
+    let export = perform(&city, "member", json!({ "dump_export": { "from": login() } })).await;
+    assert_eq!(export["phase"], "succeeded", "{export}");
+    let path = format!("/v1/files/{}", export["report"]["result"]["file"].as_str().expect("an id"));
+    for user in ["admin", "manager", "reader", "stranger"] {
+        city.get(user, &path).await.problem("not_found");
+        city.delete(user, &path).await.problem("not_found");
+    }
+    for offset in [0, 7, chunk, dump.len()] {
+        let rest = city.get("member", &format!("{path}?offset={offset}")).await;
+        assert!(rest.bytes == dump[offset..], "{} at offset {offset}", rest.status);
+        assert_eq!(rest.headers["content-length"], rest.bytes.len().to_string());
+    }
+    city.delete("member", &path).await.ok();
+    city.get("member", &path).await.problem("not_found");
+
+    let stored = city.cluster.images.lock().expect("no panic");
+    assert_eq!(stored.len(), 3);
+    assert!(stored.values().all(|it| !String::from_utf8_lossy(it).contains(ROW)));
+}

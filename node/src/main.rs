@@ -25,6 +25,9 @@ use tracing_subscriber::EnvFilter;
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
+/// An operation calls routes from within its steps. Without optimisation, that comes close to the default of 2 MiB.
+const STACK_BYTES: usize = 8 << 20;
+
 /// Memory that was freed is given back to the kernel after so many milliseconds. Under load it is needed again at once,
 /// or when the next snapshot is due: after the ten that are usual, to give it back and to have it zeroed again took a
 /// sixth of the CPU.
@@ -96,6 +99,7 @@ fn main() -> Result<ExitCode> {
     let _lock = lock(&config.data_dir)?;
     scp_node::private_files::close(&config);
     let runtime = tokio::runtime::Builder::new_multi_thread()
+        .thread_stack_size(STACK_BYTES)
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;

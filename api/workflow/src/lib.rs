@@ -25,6 +25,7 @@ pub mod text;
 pub mod upgrade;
 pub mod wait;
 
+use futures::{TryFutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -62,14 +63,17 @@ impl Request {
     }
 
     /// Executes the steps, and returns the operation's result.
-    pub async fn run(&self, host: &dyn Host) -> Result<Value> {
-        Ok(match self {
-            Self::NodeRestart(it) => restart::run(it, host).await.map(|()| Value::Null)?,
-            Self::Push(it) => json!(push::run(it, host).await?),
-            Self::DumpImport(it) => json!(dump::import(it, host).await?),
-            Self::DumpExport(it) => json!(dump::export(it, host).await?),
-            Self::ProjectImport(it) => json!(project::import::run(it, host).await?),
-            Self::ProjectExport(it) => json!(project::export::run(it, host).await?),
-        })
-    }
+    pub fn run<'a>(&'a self, host: &'a dyn Host) -> BoxFuture<'a, Result<Value>> {
+ match self {
+Self::NodeRestart(it) => boxed(restart::run(it, host)),
+Self::Push(it) => boxed(push::run(it, host)),
+Self::DumpImport(it) => boxed(dump::import(it, host)),
+Self::DumpExport(it) => boxed(dump::export(it, host)),
+Self::ProjectImport(it) => boxed(project::import::run(it, host)),
+Self::ProjectExport(it) => boxed(project::export::run(it, host)),
+}}}
+
+/// The steps' futures are large, and every caller's stack frame would hold a copy.
+fn boxed<'a, T: Serialize>(steps: impl Future<Output = Result<T>> + Send + 'a) -> BoxFuture<'a, Result<Value>> {
+    Box::pin(Box::pin(steps).map_ok(|result| json!(result)))
 }

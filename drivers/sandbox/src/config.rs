@@ -90,7 +90,12 @@ fn mounts(sandbox: &Sandbox) -> Vec<Value> {
         mount("/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", &tmpfs_size(sandbox.memory_mib)]),
         mount("/var/tmp", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
         mount("/run", "tmpfs", "tmpfs", &["nosuid", "nodev", "mode=1777", "size=16m"]),
-        mount("/data", "bind", &sandbox.data.to_string_lossy(), &[&WRITABLE[..], is_noexec.then_some("noexec").as_slice()].concat()),
+        mount(
+            "/data",
+            "bind",
+            &sandbox.data.to_string_lossy(),
+            &[&WRITABLE[..], is_noexec.then_some("noexec").as_slice()].concat(),
+        ),
     ]);
     mounts.extend(bind(&tree.join("usr"), "/usr"));
     for piece in PIECES {

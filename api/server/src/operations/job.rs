@@ -62,6 +62,10 @@ fn failed(error: impl ToString) -> Error {
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     let (shared, mut call) = (&run.call.server.shared, run.step());
+    // An operation writes one file at most, which an earlier attempt may have stored.
+    if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| job.readings() == 0) {
+        return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
+    }
     let queued = (shared.runners.jobs.available_permits() == 0)
         .then(|| "other imports and exports on its server".into());
     run.live.send_modify(|it| it.report.waiting_for = queued);

@@ -34,6 +34,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::Response,
 };
+use futures::future::BoxFuture;
 use scp_cluster::Consistency;
 use scp_model::{
     Command, Level, NodeId, OperationId, Subject,
@@ -74,11 +75,11 @@ impl<S: Sync> FromRequestParts<S> for Prefer {
 }
 
 /// A copy succeeds with its last command, and a workflow when it returns.
-async fn execute(run: &mut Run, work: &Work) -> Result<(), Problem> {
+fn execute<'a>(run: &'a mut Run, work: &'a Work) -> BoxFuture<'a, Result<(), Problem>> {
     match work {
-        Work::CopyImage(it) => copy_image::execute(run, it).await,
-        Work::SnapshotVm(it) => snapshot_vm::execute(run, it).await,
-        Work::Workflow(it) => workflow::execute(run, it).await,
+        Work::CopyImage(it) => Box::pin(copy_image::execute(run, it)),
+        Work::SnapshotVm(it) => Box::pin(snapshot_vm::execute(run, it)),
+        Work::Workflow(it) => Box::pin(workflow::execute(run, it)),
     }
 }
 

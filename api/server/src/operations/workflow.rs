@@ -97,7 +97,7 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
 
 async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if work.kind == vm_import::KIND {
-        return vm_import::execute(run, work).await;
+        return Box::pin(vm_import::execute(run, work)).await;
     }
     let server = &run.call.server;
     if server.shared.translation.executes(&work.kind) {

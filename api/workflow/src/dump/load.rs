@@ -31,6 +31,8 @@ const EMPTY: &str = "empty";
 const STARTED: &str = "started";
 const COMMITTING: &str = "committing";
 const DONE: &str = "done";
+/// Without it, the running statement of a cancelled import would keep its locks until it ends.
+const ENDS_WITH_CLIENT: &str = "SET client_connection_check_interval = '2s'";
 /// The start of the custom format of `pg_dump`.
 const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
 /// MariaDB cannot import in one transaction. This table exists meanwhile, so a part is never taken for the whole.
@@ -151,9 +153,9 @@ impl Import<'_> {
             }
             report = self.check()?;
             self.announce();
-            let first = load
-                .attempt
-                .map(|it| format!("SET application_name = {}; CREATE SCHEMA {marker}", session(it)));
+            let first = load.attempt.map(|it| {
+                format!("{ENDS_WITH_CLIENT}; SET application_name = {}; CREATE SCHEMA {marker}", session(it))
+            });
             self.send_to_postgres(&first.unwrap_or_default(), &report.extensions, || self.save(COMMITTING))?;
         }
         self.save(DONE).map_err(io_failed)?;

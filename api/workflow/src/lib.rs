@@ -64,16 +64,20 @@ impl Request {
 
     /// Executes the steps, and returns the operation's result.
     pub fn run<'a>(&'a self, host: &'a dyn Host) -> BoxFuture<'a, Result<Value>> {
- match self {
-Self::NodeRestart(it) => boxed(restart::run(it, host)),
-Self::Push(it) => boxed(push::run(it, host)),
-Self::DumpImport(it) => boxed(dump::import(it, host)),
-Self::DumpExport(it) => boxed(dump::export(it, host)),
-Self::ProjectImport(it) => boxed(project::import::run(it, host)),
-Self::ProjectExport(it) => boxed(project::export::run(it, host)),
-}}}
+        match self {
+            Self::NodeRestart(it) => boxed(restart::run(it, host)),
+            Self::Push(it) => boxed(push::run(it, host)),
+            Self::DumpImport(it) => boxed(dump::import(it, host)),
+            Self::DumpExport(it) => boxed(dump::export(it, host)),
+            Self::ProjectImport(it) => boxed(project::import::run(it, host)),
+            Self::ProjectExport(it) => boxed(project::export::run(it, host)),
+        }
+    }
+}
 
 /// The steps' futures are large, and every caller's stack frame would hold a copy.
-fn boxed<'a, T: Serialize>(steps: impl Future<Output = Result<T>> + Send + 'a) -> BoxFuture<'a, Result<Value>> {
+fn boxed<'a, T: Serialize>(
+    steps: impl Future<Output = Result<T>> + Send + 'a,
+) -> BoxFuture<'a, Result<Value>> {
     Box::pin(Box::pin(steps).map_ok(|result| json!(result)))
 }

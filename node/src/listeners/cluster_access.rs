@@ -29,6 +29,7 @@ use scp_model::{
     disk::{DEFAULT_SAN, DiskSeen},
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
+    keys::KeyName,
 };
 use scp_raft::OldCopy;
 use scp_state::State;
@@ -284,15 +285,11 @@ impl Credentials for ClusterAccess {
         self.key.sign(message)
     }
 
-    fn open_secret(&self, key: scp_model::keys::KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
+    fn open_secret(&self, key: KeyName, value: &[u8]) -> Result<Vec<u8>, ClusterError> {
         Ok(crate::secrets::open(&self.proposer.published.state(), &self.proposer.keyring(), key, value)?)
     }
 
-    async fn seal_secret(
-        &self,
-        key: scp_model::keys::KeyName,
-        value: String,
-    ) -> Result<String, ClusterError> {
+    async fn seal_secret(&self, key: KeyName, value: String) -> Result<String, ClusterError> {
         Ok(crate::secrets::sealed_value(&self.proposer, key, value).await?)
     }
 

@@ -287,6 +287,7 @@ impl Parts {
         let (proposer, engines) = (&self.admitter.proposer, &self.engines);
         let databases =
             || engines.databases.as_ref().ok_or_else(|| not_found("this server has no databases"));
+        let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => {
                 let log = engines.hypervisor.console_log(it.vm, it.bytes_max).await;
@@ -346,9 +347,7 @@ impl Parts {
             }
             NodeRequest::GetChapPassword(it) => it.reply(&self.chap_password(it.export)?),
             NodeRequest::ZeroDamagedBlocks(it) => {
-                let volumes =
-                    engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"))?;
-                it.reply(&volumes.zero_damaged_blocks(it.volume).await.map_err(|error| error.to_string()))
+                it.reply(&volumes()?.zero_damaged_blocks(it.volume).await.map_err(|error| error.to_string()))
             }
             NodeRequest::FormatDisk(it) => {
                 it.reply(&disks::add(engines.volumes.clone(), proposer, it.device.clone(), it.disk).await)

@@ -211,6 +211,14 @@ fn is_reached(tree: &Tree, path: &str) -> bool {
     {
         return true;
     }
+    // Crates of one top-level folder can share a test module through `#[path]`.
+    let relative = format!("../{}\"]", path.split_once('/').map_or(path, |(_, rest)| rest));
+    if dir.contains("/tests/") {
+        let includes = |line: &str| line.starts_with("#[path") && line.ends_with(&relative);
+        if file == "mod.rs" && tree.rust().any(|(_, other)| other.text.lines().any(includes)) {
+            return true;
+        }
+    }
     let (name, parent) = match file.strip_suffix(".rs") {
         Some("mod") => (folder, dir.rsplit_once('/').map_or("", |(parent, _)| parent)),
         Some(name) => (name, dir),

@@ -23,7 +23,7 @@ use scp_model::{
         status::{Instance, Job, ReleasePhase, TaskPhase},
     },
     backoff::Backoff,
-    command::{AppStep, DeleteArchive, StepApp},
+    command::{AppStep, CancelTask, DeleteArchive, StepApp},
     database::MemberPhase,
     explain::Obstacle,
     sandbox::Power,
@@ -55,6 +55,7 @@ const FETCH_MS: u64 = 10 * MINUTE_MS;
 const BUILD_MS: u64 = 6 * 60 * MINUTE_MS;
 /// A release command cannot be cancelled, and all later releases wait for it.
 const RELEASE_MS: u64 = 60 * MINUTE_MS;
+/// A task may run this long, and wait as long for a node.
 const TASK_MS: u64 = 24 * 60 * MINUTE_MS;
 /// The pause before a failed instance is replaced.
 const RETRY: Backoff = Backoff::from_millis(2_000, 5 * MINUTE_MS);
@@ -78,7 +79,13 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
         let step = Plan { round, app }.next_step(board)?;
         Some(Command::StepApp(Box::new(StepApp { app: app.resource.id, basis: app.status.revision, step })))
     });
-    steps.chain(unused_archives(round)).take(room).collect()
+    let overdue = round.state.apps().filter_map(|app| {
+        let (task, waiting) = app.status.tasks.iter().find(|(_, it)| it.phase == TaskPhase::Pending)?;
+        let cancel = Command::CancelTask(CancelTask { app: app.resource.id, task: *task });
+        (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
+            .then_some(cancel)
+    });
+    steps.chain(overdue).chain(unused_archives(round)).take(room).collect()
 }
 
 fn unused_archives(round: &Round<'_>) -> Vec<Command> {

@@ -7,7 +7,7 @@ use scp_model::{
         Scale,
         status::{Job, ReleasePhase, TaskPhase},
     },
-    command::{DrainNode, SetDataRules, UpdateNode},
+    command::{DrainNode, SetDataRules, SetNodeSchedulable, UpdateNode},
     iscsi::{ISCSI_PORT, IscsiExport},
     network::spec::ExternalNetwork,
     node::NodeProfile,
@@ -83,6 +83,20 @@ fn a_drain_moves_an_instance_without_a_gap_and_leaves_the_last_one() {
         assert_eq!((city.serving() == [name.as_str()], stays.len()), (is_last, usize::from(is_last)));
     }
     assert_eq!(city.fewest, 1);
+}
+
+#[test]
+fn a_task_waits_a_day_for_a_node() {
+    let mut city = City::with_shop(|_| {});
+    for node in ["n1", "n2", "n3"].map(|name| city.town.node(name)) {
+        city.ask(Command::SetNodeSchedulable(SetNodeSchedulable { node, schedulable: false }));
+    }
+    run_task(&mut city, "true");
+    for (hours, has_ended) in [(23, false), (1, true)] {
+        city.town.pass_ms(hours * 3_600_000);
+        city.settle();
+        assert_eq!((city.status().tasks[&1].has_ended(), city.starts("task")), (has_ended, 0));
+    }
 }
 
 #[test]

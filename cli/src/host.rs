@@ -67,7 +67,7 @@ impl Host for App {
             return unpacker::fill(share, &files::path_of(file), self).await.map(|()| Outcome::default());
         }
         let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
-        let traffic = if job.readings() > 0 { Traffic::Import } else { Traffic::Any };
+        let traffic = if job.has_input() { Traffic::Import } else { Traffic::Any };
         through_tunnel(&database, traffic, file, self, move |context| job.run(context)).await
     }
 }

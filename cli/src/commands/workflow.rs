@@ -46,15 +46,28 @@ pub async fn perform<T: DeserializeOwned>(
         *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
     let started = client.start_operation(&request).await?;
-    result(follow_through_outages(started, app).await?.report.result)
+    match follow_through_outages(started, app).await {
+        Err(error) if *error.code == *Code::NoRoom.text() && is_export(&request) => {
+            app.out.talk(format!("This starts again on this machine: {}.", error.what));
+            run_here(&request, app).await
+        }
+        ended => result(ended?.report.result),
+    }
+}
+
+fn is_export(request: &Request) -> bool {
+    matches!(request, Request::DumpExport(_) | Request::ProjectExport(_))
 }
 
 /// Stores the input of a job, and returns its id.
 pub async fn upload(path: &Path, project: Option<String>, app: &App) -> Result<String> {
     let bar = progress(app.out, path.metadata().map_or(0, |it| it.len()));
     let moved = bar.clone();
-    let uploaded =
-        app.client().await?.upload_file(project, path, move |sent, _| moved.set_position(sent)).await;
+    let show = move |sent, total| {
+        moved.set_position(sent);
+        moved.set_message(if sent == total { "being copied to a second server" } else { "" });
+    };
+    let uploaded = app.client().await?.upload_file(project, path, show).await;
     bar.finish_and_clear();
     Ok(uploaded?)
 }
@@ -67,8 +80,9 @@ pub async fn runs_on_servers(request: &mut Request, app: &App) -> Result<bool> {
     };
     let size_bytes: Option<u64> = request.files().into_iter().map(size).sum();
     // Only an export works without a quorum.
-    let is_export = matches!(request, Request::DumpExport(_) | Request::ProjectExport(_));
-    let Some(size_bytes) = size_bytes.filter(|_| !(app.global.stale && is_export)) else { return Ok(false) };
+    let Some(size_bytes) = size_bytes.filter(|_| !(app.global.stale && is_export(request))) else {
+        return Ok(false);
+    };
     if request.files().into_iter().any(|file| needs_postgres_17(&files::path_of(file))) {
         let runtimes = app.client().await?.app_settings().await?.runtimes;
         if !runtimes.iter().any(|it| it.name == "postgres17" && !it.nodes.is_empty()) {

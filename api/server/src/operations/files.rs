@@ -56,6 +56,15 @@ fn owner(call: &Call) -> Aad<[u8; 16]> {
     })
 }
 
+/// The size of the largest file that this node takes now.
+pub(super) async fn room_bytes(call: &Call) -> Result<u64, Problem> {
+    Ok(call.server.shared.staging.spare_bytes().await?.min(IMAGE_BYTES_MAX) / FREE_FACTOR)
+}
+
+pub(super) fn too_large(room_bytes: u64) -> String {
+    format!("the server's system disk has room for a dump of only {}", scp_workflow::text::bytes(room_bytes))
+}
+
 /// Fails with [`Code::NoRoom`] if the city cannot work with a file of that size. `scpctl` then does the work itself.
 pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -> Result<(), Problem> {
     let (state, shared) = (&call.state, &call.server.shared);
@@ -66,8 +75,9 @@ pub(crate) async fn has_room(call: &Call, project: ProjectId, size_bytes: u64) -
     if let Some(package) = shared.options.jobs.as_ref().map_or(Some("runc"), |it| it.missing_package()) {
         return refused(format!("the server lacks the Debian package {package}"));
     }
-    if size_bytes.saturating_mul(FREE_FACTOR) > shared.staging.spare_bytes().await?.min(IMAGE_BYTES_MAX) {
-        return refused("the server's system disk has too little free space for the file".into());
+    let room = room_bytes(call).await?;
+    if size_bytes > room {
+        return refused(too_large(room));
     }
     let mut holders =
         state.nodes.values().filter(|it| ban_of_new_image(state, project, Visibility::Private, it).is_none());

@@ -27,6 +27,7 @@ use tokio_util::io::ReaderStream;
 
 use super::{Run, files, run::persist};
 use crate::{
+    Code,
     authorize::{Action, Scope},
     call::Call,
     routes::resource::database::import::watched,
@@ -63,7 +64,7 @@ fn failed(error: impl ToString) -> Error {
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
     let (shared, mut call) = (&run.call.server.shared, run.step());
     // An operation writes one file at most, which an earlier attempt may have stored.
-    if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| job.readings() == 0) {
+    if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| !job.has_input()) {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
     let queued = (shared.runners.jobs.available_permits() == 0)
@@ -76,7 +77,7 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
         Some(login) => {
             let found = call.find_resource(Kind::Database, &login.id, None)?;
             call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
-            let access = if job.readings() > 0 { Access::DatabaseImport } else { Access::DatabaseConnection };
+            let access = if job.has_input() { Access::DatabaseImport } else { Access::DatabaseConnection };
             call.look(access, Subject::Resource(found.key())).await?;
             Some(found.key())
         }
@@ -88,10 +89,10 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
         .find(|id| id.to_string() == file)
         .and_then(|id| call.state.compute.images.get(id))
         .cloned();
-    if input.is_none() && job.readings() > 0 {
+    if input.is_none() && job.has_input() {
         return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
     }
-    run.expect_bytes(input.as_ref().map_or(0, files::length) * job.readings());
+    run.expect_bytes(input.as_ref().map_or(0, files::length));
     let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
     let connections = jobs.start(share_of(&call, &job).await?).await.map_err(failed)?;
     let (output, stored, outcome) = Default::default();
@@ -102,7 +103,7 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
     }
     let outcome = served.outcome.into_inner().ok_or_else(|| failed("it ended without a result"))?;
     let Some((id, command)) = served.output.get().zip(served.stored.get()) else {
-        return if served.job.readings() > 0 {
+        return if served.job.has_input() {
             Ok(Outcome { file: None, ..outcome })
         } else {
             Err(failed("it wrote no file"))
@@ -187,24 +188,35 @@ impl Served<'_> {
             Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
                 .remedy("repeat the command")
         };
-        let mut bytes = self.run.counted(files::read(&self.call, file, offset).await?);
-        // The job closes the connection when it seeks.
-        while let Some(chunk) = bytes.try_next().await.map_err(unreadable)?
-            && connection.write_all(&chunk).await.is_ok()
-        {}
+        let (mut bytes, mut position) = (files::read(&self.call, file, offset).await?, offset);
+        while let Some(chunk) = bytes.try_next().await.map_err(unreadable)? {
+            for piece in chunk.chunks(BUFFER_BYTES / 4) {
+                // The job closes the connection when it seeks.
+                let Ok(()) = connection.write_all(piece).await else { return Ok(()) };
+                position += piece.len() as u64;
+                self.run.live.send_modify(|it| it.progress.done_bytes = position);
+            }
+        }
         Ok(())
     }
 
     async fn store_output(&self, connection: Connection) -> Result<()> {
         let (id, live) = (self.run.image_id(), self.run.live.clone());
-        let project = self.work.project.filter(|_| self.job.readings() == 0 && self.output.set(id).is_ok());
+        let project = self.work.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
+        let room = files::room_bytes(&self.call).await?;
         let count = move |chunk: bytes::Bytes| {
             live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
-            chunk
+            let fits = live.borrow().progress.done_bytes <= room;
+            std::future::ready(if fits { Ok(chunk) } else { Err(io::ErrorKind::StorageFull.into()) })
         };
-        let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).map_ok(count));
+        let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).and_then(count));
         let stored =
             files::store(&self.call, id, project.ok_or_else(|| failed("it has no output"))?, bytes).await;
+        let written = self.run.live.borrow().progress.done_bytes;
+        if written > room || stored.as_ref().is_err_and(|it| it.code == Code::DiskFull.text()) {
+            let full = Problem::new(Code::NoRoom, files::too_large(written.min(room)));
+            return Err(full.remedy("Repeat the export with --direct.").into());
+        }
         let _ = self.stored.set(stored.map_err(failed)?);
         Ok(())
     }
@@ -215,7 +227,7 @@ impl Served<'_> {
         let progress = self.run.live.borrow().progress;
         self.run.update(OperationUpdate::Progress(progress)).await?;
         let mut database = self.call.cluster().connect_database(key.id).await.map_err(Problem::from)?;
-        if self.job.readings() > 0 {
+        if self.job.has_input() {
             database = watched(self.call.clone(), Subject::Resource(key), database);
         }
         // The client program reports a lost connection.

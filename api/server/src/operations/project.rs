@@ -17,9 +17,9 @@ pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitt
     // The steps choose the password.
     let (name, database, password) = (dump.name.clone(), Some(dump.database.clone()), Some(String::new()));
     let mut login = DatabaseLogin { name, database, password, ..Default::default() };
-    let (work, storage_mib) = on_database(call, "project_export", &mut login)?;
+    let (work, size_mib) = on_database(call, "project_export", &mut login)?;
     dump.name = login.name;
-    Ok(Admitted { work, output_bytes: storage_mib.saturating_mul(1 << 20) })
+    Ok(Admitted { work, output_bytes: size_mib.saturating_mul(1 << 20) })
 }
 
 pub(super) fn admit_import(call: &Call, import: &mut ProjectImport) -> Result<Workflow, Problem> {

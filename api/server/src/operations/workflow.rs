@@ -6,7 +6,6 @@ use axum::response::Response;
 use scp_cluster::Cluster;
 use scp_model::{
     ImageId, Kind, Name, OperationId, ProjectId, Subject,
-    database::Database,
     operation::{OperationUpdate, Work, Workflow},
     secret::key_of,
 };
@@ -114,7 +113,7 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
 /// A request that its user may start.
 pub(crate) struct Admitted {
     pub(crate) work: Workflow,
-    /// The most that its jobs are expected to write.
+    /// What its jobs are expected to write.
     pub(crate) output_bytes: u64,
 }
 
@@ -146,15 +145,15 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
             Workflow { lock: Some(format!("import {} {inner:.64}", it.into.name)), ..work }
         }
         Request::DumpExport(it) => {
-            let (work, storage_mib) = on_database(call, "dump_export", &mut it.from)?;
-            output_bytes = storage_mib.saturating_mul(1 << 20);
+            let (work, size_mib) = on_database(call, "dump_export", &mut it.from)?;
+            output_bytes = size_mib.saturating_mul(1 << 20);
             work
         }
     };
     Ok(Admitted { work, output_bytes })
 }
 
-/// Also returns the size of the database's disk.
+/// Also returns the size of the database's backups, as an estimate for its dump.
 pub(super) fn on_database(
     call: &Call,
     kind: &str,
@@ -169,8 +168,8 @@ pub(super) fn on_database(
         return Err(Problem::invalid_field("database", "is not the name of a database"));
     }
     login.name = found.id.to_string();
-    let storage_mib = call.state.spec_of::<Database>(found.id).map_or(0, |it| it.resources.disk_mib);
-    Ok((new(call, kind, Subject::Resource(found.key()), found.name.clone()), storage_mib))
+    let size_mib = call.state.storage.databases.get(&found.id).map_or(1, |it| it.backup.size_mib.max(1));
+    Ok((new(call, kind, Subject::Resource(found.key()), found.name.clone()), size_mib))
 }
 
 /// Adds the request's uploaded files to its record.

@@ -78,7 +78,7 @@ impl FakeJobs {
     /// Ends without a result if the runner closes a connection, or sends other bytes than the dump.
     async fn run(self, socket: Socket) -> Option<()> {
         let Order { job, input_bytes } = socket.request(Ask::Order).await?;
-        if job.readings() > 0 {
+        if job.has_input() {
             let input = socket.read(Ask::Input(0)).await?;
             (input == self.dump && input.len() as u64 == input_bytes).then_some(())?;
         }

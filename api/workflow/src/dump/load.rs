@@ -131,7 +131,7 @@ impl Import<'_> {
     }
 
     fn announce(&self) {
-        self.target.context.say(&format!("Importing the dump into {}.", self.target.login.name));
+        self.target.context.say(&format!("Importing the dump into {}.", self.target.login.title()));
     }
 
     fn load_postgres(&self) -> Result<Option<Report>> {

@@ -79,6 +79,7 @@ impl Import<'_> {
 
     /// Reads all of the dump, and sends nothing.
     pub(super) fn check(&self) -> Result<Report> {
+        self.target.context.say(&format!("Checking {}.", self.shown()));
         self.translate(&mut io::sink()).map_err(|error| self.refusal(error).because(NOTHING))
     }
 

@@ -78,12 +78,11 @@ impl Job {
         }
     }
 
-    /// How often the job reads its input. With 0, it takes data out of the city instead.
-    pub fn readings(&self) -> u64 {
+    /// A job without an input takes data out of the city.
+    pub fn has_input(&self) -> bool {
         match self {
-            Self::ImportDump(..) => 2,
-            Self::UnpackShare(_) => 1,
-            Self::ExportDump(_) => 0,
+            Self::ImportDump(..) | Self::UnpackShare(_) => true,
+            Self::ExportDump(_) => false,
         }
     }
 

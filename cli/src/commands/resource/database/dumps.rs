@@ -85,6 +85,16 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
     let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
     let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
+    // An import on this machine must not run beside an operation either, whose next attempt could empty the database.
+    let trial = DumpImport {
+        into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
+        dump: Dump::default(),
+    };
+    if let Err(rival) = app.client().await?.check_operation(&Request::DumpImport(trial), 0).await
+        && rival.code() == "name_taken"
+    {
+        return Err(rival.into());
+    }
     let is_direct = args.direct || into.password.is_none();
     let request = Request::DumpImport(DumpImport { into, dump });
     let outcome: Outcome = match is_direct {

@@ -63,7 +63,15 @@ impl Shown for Database {
         vec![
             ("engine", format!("{} ({})", self.engine, self.product)),
             ("ready", yes_no(self.ready)),
-            ("upgrade", self.upgrade.as_ref().map(scp_workflow::upgrade::describe).unwrap_or_default()),
+            (
+                "upgrade",
+                self.upgrade.as_ref().map_or_else(String::new, |it| match &self.awaited_runtime {
+                    Some(runtime) => {
+                        format!("from {} to {}: waiting for the runtime {runtime}", it.from, it.to)
+                    }
+                    None => scp_workflow::upgrade::describe(it),
+                }),
+            ),
             (
                 "write error",
                 self.members.iter().filter(is_primary).filter_map(|it| it.write_error.clone()).collect(),

@@ -148,6 +148,10 @@ fn open_to_cities(core: &Core, cluster: Arc<dyn Cluster>, cities: Arc<Cities>, m
     // Nobody logs in.
     let password_cost = PasswordCost { memory_kib: 8, passes: 1, lanes: 1 };
     let api = Api::new(cluster, Options { password_cost, ..Options::default() });
+    // A process builds its table of routes once. On this thread, that would shift the hash keys of its first seed alone.
+    static ROUTES: std::sync::Once = std::sync::Once::new();
+    ROUTES.call_once(|| std::thread::scope(|scope| drop(scope.spawn(|| api.router_local()))));
+    core.spawn(api.run_operations(core.stopping()));
     cities.open(mesh, core.proposer.clone(), api.router_for_cities());
     core.open_to_cities(cities.clone());
     core.start_service(cities.service());

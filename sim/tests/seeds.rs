@@ -158,7 +158,7 @@ fn two_cities_keep_their_treaty_under_faults() {
     // Which refusals a seed meets changes with the code: seeds are played until each one has occurred.
     let mut missing = vec!["is suspended", "does not let you ask", "may not be in"];
     // The last refusal is rare, so a seed that is known to meet all three goes first.
-    for seed in (15..17).chain(9..15) {
+    for seed in (13..17).chain(9..13) {
         let told = two_cities(&seed.to_string());
         missing.retain(|refusal| !told.contains(refusal));
         if missing.is_empty() {

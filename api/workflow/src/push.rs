@@ -173,7 +173,7 @@ async fn submit(
     Ok(client.create_resource(&v1::AppCreate { id, name, project, network, settings }).await?)
 }
 
-/// That release refuses the fields that it does not know.
+/// A server of release 0.3 refuses the fields that it does not know.
 fn is_from_release_0_3(error: &Error) -> bool {
     error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
 }

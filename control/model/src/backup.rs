@@ -148,7 +148,7 @@ pub struct SavedVolume {
     pub id: Digest,
     pub volume: ResourceId,
     pub project: ProjectId,
-    /// Of the volume, then.
+    /// The volume's name at the time of the backup.
     pub name: Name,
     pub at: Timestamp,
     pub size_bytes: u64,

@@ -20,6 +20,7 @@ pub mod app;
 pub mod approval;
 pub mod backoff;
 pub mod backup;
+pub mod backup_target;
 pub mod command;
 pub mod database;
 pub mod directory;

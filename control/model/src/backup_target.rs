@@ -1,0 +1,5 @@
+//! Backup targets: places outside the city's servers that receive everything.
+
+mod location;
+
+pub use location::{TargetCredentials, TargetLocation};

@@ -10,6 +10,7 @@
 //!   after its replacement is healthy.
 //! - A [`persistent`] application stops first, and then starts.
 
+mod archives;
 pub(crate) mod persistent;
 
 use std::cmp::Reverse;
@@ -23,7 +24,7 @@ use scp_model::{
         status::{Instance, Job, ReleasePhase, TaskPhase},
     },
     backoff::Backoff,
-    command::{AppStep, CancelTask, DeleteArchive, StepApp},
+    command::{AppStep, CancelTask, StepApp},
     database::MemberPhase,
     explain::Obstacle,
     sandbox::Power,
@@ -69,10 +70,6 @@ pub const SCALE_DOWN_MS: u64 = 5 * MINUTE_MS;
 const CRON_LATE_MS: u64 = 5 * MINUTE_MS;
 /// The message of a release that found no node names so many. `scpctl app explain` lists all.
 const CAUSES_MAX: usize = 5;
-/// An uploaded package is used within seconds; the rest is for people who use the API by hand.
-const ARCHIVE_UNUSED_MS: u64 = 60 * MINUTE_MS;
-/// The files that an operation has written wait this long for their download.
-const EXPORT_KEPT_MS: u64 = 24 * 60 * MINUTE_MS;
 
 pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) -> Vec<Command> {
     let steps = round.state.apps().filter_map(|app| {
@@ -85,21 +82,7 @@ pub(crate) fn apps<'a>(round: &Round<'a>, board: &mut Board<'a>, room: usize) ->
         (round.view.now.since_ms(waiting.created_at.max(round.view.leader_since)) >= TASK_MS)
             .then_some(cancel)
     });
-    steps.chain(overdue).chain(unused_archives(round)).take(room).collect()
-}
-
-fn unused_archives(round: &Round<'_>) -> Vec<Command> {
-    let images = round.state.compute.images.values();
-    let mut old = images
-        .filter(|it| it.is_archive && round.view.now.since_ms(it.created_at) >= ARCHIVE_UNUSED_MS)
-        .peekable();
-    let Some(mut used) = old.peek().map(|_| round.state.archives_in_use()) else { return Vec::new() };
-    let is_recent = |at| round.view.now.since_ms(at) < EXPORT_KEPT_MS;
-    let operations = round.state.operations.all().filter(|it| it.ended_at.is_none_or(is_recent));
-    used.extend(operations.flat_map(|it| it.files()));
-    old.filter(|it| !used.contains(&it.id))
-        .map(|it| Command::DeleteArchive(DeleteArchive { id: it.id }))
-        .collect()
+    steps.chain(overdue).chain(archives::unused_archives(round)).take(room).collect()
 }
 
 /// One more instance of a release.

@@ -3,9 +3,11 @@
 //! It has the traits that a node implements, the types that they exchange, and the [requests] between nodes. It serves no HTTP.
 
 pub mod audit;
+pub mod countersign;
 mod folders;
 pub mod full_disks;
 pub mod history;
+pub mod password;
 pub mod probe;
 mod problems;
 pub mod requests;

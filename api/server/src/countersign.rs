@@ -1,39 +1,19 @@
-//! Partner cities countersign each other's audit chain, so that a city cannot rewrite or roll back its log unnoticed.
-//!
-//! ```text
-//!   leader of B ── GET /audit-hash, with the hash of A that B holds ──▶ any node of A
-//!               ◀─ signed: A's latest hash; the hash of B that A holds; whether A's log lacks the hash that B holds
-//! ```
-//! Each city asks the other, and stores the answer in its state and its own audit log. The route exists only on links between
-//! cities, under any treaty in force.
+//! The route by which partner cities [countersign](scp_cluster::countersign) this city's audit chain.
 
 use std::sync::Arc;
 
 use axum::{
     Extension, Router,
-    body::to_bytes,
     extract::{Query, State as Shared},
-    http::{HeaderMap, StatusCode},
+    http::StatusCode,
     routing::get,
 };
-use scp_cluster::{CityQuestion, Cluster, ClusterError, Consistency, audit::AuditSearch};
-use scp_model::{
-    Kind, ResourceId, ResourceKey, Timestamp,
-    command::{AuditConflict, AuditPoint, AuditWitness, CountersignAudit},
-    treaty::Treaty,
-};
-use scp_state::State;
+use scp_cluster::countersign::{PATH, point, statement};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 
 use super::{FromCity, Server};
-use crate::{
-    signed::{self, Said},
-    v1,
-};
-
-const PATH: &str = "/audit-hash";
-const ANSWER_BYTES_MAX: usize = 4 << 10;
+use crate::v1;
 
 /// The hash of the asked city that the asking one holds.
 #[derive(Deserialize)]
@@ -56,99 +36,4 @@ async fn answer(
     let _turn = turn.try_acquire().map_err(|_| unavailable("another city is being answered".into()))?;
     let held = held.entry.zip(held.hash).and_then(|(entry, hash)| point(&v1::AuditHash { entry, hash }));
     statement(&*server.shared.cluster, treaty, held).await.map_err(|error| unavailable(error.to_string()))
-}
-
-async fn statement(
-    cluster: &dyn Cluster,
-    id: ResourceId,
-    held: Option<AuditPoint>,
-) -> Result<String, ClusterError> {
-    let refused = |why: &str| ClusterError::refused(why.to_owned());
-    let state = cluster.read(Consistency::Linearizable).await?.state;
-    let treaty = state.spec_of::<Treaty>(id).filter(|treaty| treaty.is_in_force(cluster.now()));
-    let (treaty, city) = treaty.zip(state.city.as_ref()).ok_or_else(|| refused("no treaty is in force"))?;
-    let newest = cluster.search_audit(newest_up_to(state.index, None)).await?.entries.pop();
-    let newest = newest.filter(|entry| entry.hash == state.audit_head);
-    let newest = newest.ok_or_else(|| refused("this server lacks the newest entry of the audit log"))?;
-    let lacks = match held {
-        Some(held) if lacks(cluster, &state, held).await? => Some(shown(held)),
-        Some(_) | None => None,
-    };
-    let partner = state.resources.get(&ResourceKey { kind: Kind::Treaty, id }).map(|it| it.name.to_string());
-    let said = v1::AuditStatement {
-        controller: state.residency.controller.clone(),
-        city: v1::Reference { id: city.id.to_string(), name: city.name.to_string() },
-        answered_at: cluster.now().into(),
-        latest: shown(AuditPoint { index: newest.index, hash: newest.hash }),
-        partner: v1::Reference { id: treaty.city.to_string(), name: partner.unwrap_or_default() },
-        countersigns: witness(&state, id).map(|witness| shown(witness.theirs)),
-        lacks,
-    };
-    let certificate = cluster.certificate()?;
-    Ok(signed::sign(&Said::AuditHash(Box::new(said)), &certificate, |message| cluster.sign(message)))
-}
-
-/// Asks the partner for its statement, verifies it, and returns the command that stores it.
-pub async fn exchange_audit_hashes(
-    cluster: &dyn Cluster,
-    id: ResourceId,
-) -> Result<CountersignAudit, String> {
-    let read = async || cluster.read(Consistency::Linearizable).await.map_err(|error| error.to_string());
-    let held = witness(&read().await?.state, id).map(|witness| witness.theirs);
-    let query = held.map(|held| format!("?entry={}&hash={}", held.index, held.hash)).unwrap_or_default();
-    let question = CityQuestion { treaty: id, path: format!("{PATH}{query}"), headers: HeaderMap::new() };
-    let (parts, body) = cluster.ask_city(question).await.map_err(|error| error.to_string())?.into_parts();
-    let body = to_bytes(body, ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())?;
-    let document = String::from_utf8_lossy(&body).into_owned();
-    if !parts.status.is_success() {
-        return Err(format!("{}: {document:?}", parts.status));
-    }
-    let state = read().await?.state;
-    let treaty = state.spec_of::<Treaty>(id).ok_or("the treaty is gone")?;
-    let Said::AuditHash(said) = signed::verify(&document, &treaty.authority).map_err(|it| it.to_string())?
-    else {
-        return Err("the answer is another kind of signed text".into());
-    };
-    let theirs = point(&said.latest).ok_or("the answer has no hash")?;
-    let ours = said.countersigns.as_ref().and_then(point);
-    let conflict = match (held, ours) {
-        (Some(held), _) if said.lacks.is_some() || theirs.index < held.index => {
-            Some(AuditConflict::Theirs(held))
-        }
-        (_, Some(ours)) if lacks(cluster, &state, ours).await.map_err(|it| it.to_string())? => {
-            Some(AuditConflict::Ours(ours))
-        }
-        _ => None,
-    };
-    let witness = AuditWitness { theirs, ours, signed_at: said.answered_at.0, document, conflict };
-    Ok(CountersignAudit { treaty: id, witness })
-}
-
-/// Whether the city's chain certainly does not have this hash. A fault or a gap in this server's files proves nothing.
-async fn lacks(cluster: &dyn Cluster, state: &Arc<State>, point: AuditPoint) -> Result<bool, ClusterError> {
-    let found = cluster.search_audit(newest_up_to(point.index, None)).await?;
-    if found.entries.first().is_some_and(|entry| (entry.index, entry.hash) == (point.index, point.hash)) {
-        return Ok(false);
-    }
-    let found = cluster.search_audit(newest_up_to(point.index, Some(state.clone()))).await?;
-    let is_certain = !found.is_incomplete && !found.entries.is_empty();
-    let has_it = found.entries.iter().any(|entry| (entry.index, entry.hash) == (point.index, point.hash));
-    Ok(point.index > state.index || (is_certain && !has_it))
-}
-
-fn newest_up_to(index: u64, verified_by: Option<Arc<State>>) -> AuditSearch {
-    let before = Some(index.saturating_add(1));
-    AuditSearch { before, since: Timestamp(0), most: 1, is_wanted: Arc::new(|_| true), verified_by }
-}
-
-fn witness(state: &State, id: ResourceId) -> Option<&AuditWitness> {
-    state.audit_witnesses().find(|(treaty, _)| treaty.id == id).map(|(_, witness)| witness)
-}
-
-pub(super) fn shown(point: AuditPoint) -> v1::AuditHash {
-    v1::AuditHash { entry: point.index, hash: point.hash.to_string() }
-}
-
-fn point(shown: &v1::AuditHash) -> Option<AuditPoint> {
-    Some(AuditPoint { index: shown.entry, hash: shown.hash.parse().ok()? })
 }

@@ -78,6 +78,7 @@ use axum::{
     response::IntoResponse,
 };
 use scp_client::{health, input, problem, signed, v1};
+pub use scp_cluster::countersign::exchange_audit_hashes;
 
 pub use self::{
     assets::Bundle,
@@ -85,7 +86,6 @@ pub use self::{
     call::derived,
     cities::{FromCity, Visitor},
     city_status::seen_here,
-    countersign::exchange_audit_hashes,
     errors::release_node,
     password::PasswordCost,
     problem::Code,

@@ -6,8 +6,11 @@ use std::{
     time::Duration,
 };
 
-use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
-use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::{
+    Argon2,
+    password_hash::{PasswordHash, PasswordVerifier},
+};
+pub use scp_cluster::password::{PasswordCost, hash, key};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -15,22 +18,6 @@ use tokio::{
 
 use super::{errors::internal, problem::Code, throttle::origin};
 use crate::{input::text, v1::Problem};
-
-/// What one hash costs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PasswordCost {
-    pub memory_kib: u32,
-    pub passes: u32,
-    pub lanes: u32,
-}
-
-/// RFC 9106, section 4, second recommended option, for servers that cannot spend 2 GiB a login: 64 MiB,
-/// 3 passes, 4 lanes; some 0.1 s of one core.
-impl Default for PasswordCost {
-    fn default() -> Self {
-        Self { memory_kib: 64 << 10, passes: 3, lanes: 4 }
-    }
-}
 
 /// Hashes at once: 128 MiB in all, so that logins never crowd a node's memory.
 const HASHES_MAX: usize = 2;
@@ -41,21 +28,6 @@ const WAITING_MAX: usize = 256;
 /// Those from one address, so that its flood delays other logins by some seconds, and does not exclude them.
 const WAITING_OF_ADDRESS_MAX: usize = 128;
 
-/// The hash of a password in PHC format, whichever way its letters were typed. Takes its time: not for async threads.
-pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
-    let password = text::password(password);
-    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| error.to_string())?;
-    let hash = hasher(cost)?.hash_password(password.as_bytes(), &salt);
-    hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
-}
-
-/// A key that follows from a password. Takes its time: not for async threads.
-pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], String> {
-    let mut key = [0; 32];
-    let made = hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key);
-    made.map(|()| key).map_err(|error| error.to_string())
-}
-
 /// Whether the password belongs to the hash. Takes its time.
 fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else { return false };
@@ -63,12 +35,6 @@ fn verify(hash: &str, password: &str) -> bool {
     let one_form = text::password(password);
     // Release 0.1 hashed passwords as they were typed.
     is_of(&one_form) || (one_form != password && is_of(password))
-}
-
-fn hasher(cost: PasswordCost) -> Result<Argon2<'static>, String> {
-    let params =
-        Params::new(cost.memory_kib, cost.passes, cost.lanes, None).map_err(|error| error.to_string())?;
-    Ok(Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
 }
 
 /// Hashes for the whole API of a node.
@@ -176,19 +142,12 @@ mod tests {
         assert!(!verify("no hash at all", "correct horse battery"));
     }
 
-    #[test]
-    fn the_default_cost_is_what_the_rfc_recommends() {
-        let cost = PasswordCost::default();
-        assert_eq!((cost.memory_kib, cost.passes, cost.lanes), (65_536, 3, 4));
-        assert!(hasher(cost).is_ok());
-    }
-
     #[tokio::test]
     async fn nobody_costs_a_whole_hash_and_is_never_let_in() {
         let passwords = Passwords::new(CHEAP);
         let nobody = passwords.nobody();
         let parsed = PasswordHash::new(&nobody).expect("it is a PHC string");
-        let params = Params::try_from(&parsed).expect("with Argon2's parameters");
+        let params = argon2::Params::try_from(&parsed).expect("with Argon2's parameters");
         assert_eq!((params.m_cost(), params.t_cost(), params.p_cost()), (8, 1, 1));
         let turn = passwords.turn(Ipv4Addr::LOCALHOST.into()).await.expect("nobody else waits");
         assert_eq!(passwords.verify(&turn, None, String::new()).await, Ok(false));

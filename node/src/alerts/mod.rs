@@ -24,9 +24,9 @@ use std::{
     time::Duration,
 };
 
-use scp_api::server::seen_here;
-use scp_client::v1::{Notice, NoticeEvent};
-use scp_cluster::Cluster;
+use futures::future::BoxFuture;
+use scp_client::v1::{Notice, NoticeEvent, Status};
+use scp_cluster::{Cluster, ClusterError};
 use scp_codec as codec;
 use scp_model::{
     Actor, Command, ResourceId,
@@ -68,6 +68,8 @@ type Sent = BTreeMap<String, Option<Told>>;
 pub struct Alerts {
     pub proposer: Proposer,
     pub cluster: Arc<dyn Cluster>,
+    /// The city's status as this node's API serves it without a quorum.
+    pub status: fn(&dyn Cluster) -> BoxFuture<'_, Result<Status, ClusterError>>,
     pub contacts: Arc<Contacts>,
     pub post: Post,
     pub data_dir: PathBuf,
@@ -157,7 +159,7 @@ impl Alerts {
             self.tell_refusals(memory);
             return;
         }
-        let Ok(status) = seen_here(&*self.cluster).await else { return };
+        let Ok(status) = (self.status)(&*self.cluster).await else { return };
         let told: Vec<_> =
             alerts.iter().map(|(it, alert)| (it.id, alert, memory.told(it.id, alert))).collect();
         let now = self.cluster.now();

@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow};
 use futures::future::join_all;
-use scp_api::server::exchange_audit_hashes;
-use scp_cluster::{Cluster, audit::CHECK_SERVICE};
+use scp_cluster::{Cluster, audit::CHECK_SERVICE, countersign::exchange_audit_hashes};
 use scp_model::{Actor, Command, Level, ResourceId, backoff::Backoff, treaty::Treaty};
 use tokio::time::{Instant, sleep};
 

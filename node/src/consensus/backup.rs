@@ -21,8 +21,8 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use scp_api::server::{PasswordCost, password};
 use scp_client::local::{BACKUP, ENCRYPTED_BACKUP};
+use scp_cluster::password::{self, PasswordCost};
 use scp_codec as codec;
 use scp_database::sealed;
 use scp_host::file::{Readers, replace_with};

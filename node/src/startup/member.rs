@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use axum::Router;
 use scp_api::{
     native::Native,
-    server::{Api, Options},
+    server::{Api, Options, seen_here},
 };
 use scp_cluster::{Cluster, JoinHint};
 use scp_mesh::{Clock, Identity, IdentityDirectory, Mesh, MeshConfig, Transport, certificate};
@@ -269,6 +269,7 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     let alerts = Alerts {
         proposer: proposer.clone(),
         cluster: cluster.clone(),
+        status: |cluster| Box::pin(seen_here(cluster)),
         contacts: core.contacts.clone(),
         post: Post::new(start.config.sendmail.clone()),
         data_dir: data_dir.clone(),

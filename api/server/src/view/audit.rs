@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use scp_cluster::{
     ClusterError, ServiceHealth,
     audit::{self, AuditEntry},
+    countersign::shown,
 };
 use scp_model::{
     Actor, Command, Rejection, Subject,
@@ -15,10 +16,7 @@ use scp_model::{
 use scp_state::State;
 
 use super::{audit_changes::changes, project_reference, warnings::Warnings};
-use crate::{
-    countersign::shown,
-    v1::{self, AuditOutcome},
-};
+use crate::v1::{self, AuditOutcome};
 
 /// Entries in their order. A failed access gets the outcome that a later one of them records.
 pub(crate) fn entries(

@@ -1,0 +1,56 @@
+//! Hashes passwords, and derives keys from them, with Argon2id.
+
+use argon2::{
+    Algorithm, Argon2, Params, Version,
+    password_hash::{PasswordHasher, SaltString},
+};
+use scp_client::input::text;
+
+/// What one hash costs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PasswordCost {
+    pub memory_kib: u32,
+    pub passes: u32,
+    pub lanes: u32,
+}
+
+/// RFC 9106, section 4, second recommended option, for servers that cannot spend 2 GiB a login: 64 MiB,
+/// 3 passes, 4 lanes; some 0.1 s of one core.
+impl Default for PasswordCost {
+    fn default() -> Self {
+        Self { memory_kib: 64 << 10, passes: 3, lanes: 4 }
+    }
+}
+
+/// The hash of a password in PHC format, whichever way its letters were typed. Takes its time: not for async threads.
+pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
+    let password = text::password(password);
+    let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| error.to_string())?;
+    let hash = hasher(cost)?.hash_password(password.as_bytes(), &salt);
+    hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+}
+
+/// A key that follows from a password. Takes its time: not for async threads.
+pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], String> {
+    let mut key = [0; 32];
+    let made = hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key);
+    made.map(|()| key).map_err(|error| error.to_string())
+}
+
+fn hasher(cost: PasswordCost) -> Result<Argon2<'static>, String> {
+    let params =
+        Params::new(cost.memory_kib, cost.passes, cost.lanes, None).map_err(|error| error.to_string())?;
+    Ok(Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_cost_is_what_the_rfc_recommends() {
+        let cost = PasswordCost::default();
+        assert_eq!((cost.memory_kib, cost.passes, cost.lanes), (65_536, 3, 4));
+        assert!(hasher(cost).is_ok());
+    }
+}

@@ -163,7 +163,7 @@ impl Postgres {
     async fn at_upstream(&self, words: &[&str]) -> io::Result<String> {
         let password = self.site.password();
         let environment = [("PGPASSWORD", password.as_str()), ("PGCONNECT_TIMEOUT", "30")];
-        self.site.sandboxes.run(&self.site.name, words, &environment).await
+        self.site.sandboxes.run_client(&self.site.name, words, &environment).await
     }
 
     /// Creates an empty cluster in `/data/new`.

@@ -58,6 +58,8 @@ pub const USER: u32 = 1000;
 const NETWORK_LINK: &str = "network";
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// A client shows no progress while its server executes one statement, such as the check of a large table.
+const CLIENT_LIMIT: Limit = Limit::Stall(Duration::from_secs(6 * 3600));
 
 /// What a sandbox is to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -253,8 +255,7 @@ impl Sandboxes {
         Ok((command, file))
     }
 
-    /// Runs a program inside to its end. An error has its last message. The caller sets the limit: a client that waits for
-    /// its server shows no progress.
+    /// Runs a program inside to its end, or until it stops making progress. An error has its last message.
     pub async fn run(
         &self,
         name: &str,
@@ -262,10 +263,21 @@ impl Sandboxes {
         environment: &[(&str, &str)],
     ) -> io::Result<String> {
         let (mut command, _file) = self.exec(name, program, environment)?;
-        well(command.kill_on_drop(true).output().await?)
+        checked(command.kill_on_drop(true)).await
     }
 
-    /// The same for one that reads and writes a file or a connection.
+    /// The same for a program that may wait hours for a server.
+    pub async fn run_client(
+        &self,
+        name: &str,
+        program: &[&str],
+        environment: &[(&str, &str)],
+    ) -> io::Result<String> {
+        let (mut command, _file) = self.exec(name, program, environment)?;
+        well(scp_host::program::output(command.kill_on_drop(true), CLIENT_LIMIT).await?)
+    }
+
+    /// As [`Self::run_client`], for a program that reads and writes a file or a connection.
     pub async fn pass(
         &self,
         name: &str,
@@ -277,7 +289,7 @@ impl Sandboxes {
         let (mut command, _file) = self.exec(name, program, environment)?;
         let child = command.stdin(from).stdout(to).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         drop(command);
-        well(child.wait_with_output().await?).map(drop)
+        well(scp_host::program::wait(child, CLIENT_LIMIT).await?).map(drop)
     }
 
     /// Starts a program that goes on by itself. What it says is appended to `log`.

@@ -128,7 +128,7 @@ impl Jobs for JobSandboxes {
         let job = async move {
             let _lease = lease;
             let Running { sandboxes, name } = &running;
-            sandboxes.run(name, &[PROGRAM, COMMAND], &[]).await
+            sandboxes.run_client(name, &[PROGRAM, COMMAND], &[]).await
         };
         Ok(Box::pin(stream::try_unfold((listener, job.boxed()), |(listener, mut job)| async move {
             let connection: Box<dyn Duplex> = tokio::select! {

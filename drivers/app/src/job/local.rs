@@ -60,6 +60,8 @@ fn id_map(owner: u32, first_id: u32) -> String {
 }
 
 /// A new user namespace with this map for users and groups. Only a process can create one.
+///
+/// The job's own limit covers `unshare`. A second one would need a thread, and a process with threads cannot enter the namespace.
 pub(super) fn user_namespace(map: &str) -> io::Result<File> {
     let mut command = Command::new("unshare");
     command.args(["--user", "sh", "-c", "echo; read -r _"]).stdin(Stdio::piped()).stdout(Stdio::piped());

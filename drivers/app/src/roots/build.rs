@@ -144,7 +144,7 @@ async fn follow(mut child: Child) -> io::Result<BTreeSet<String>> {
             errors.push(line.trim_start_matches("E: ").to_owned());
         }
     }
-    match child.wait().await? {
+    match program::wait(child, program::Limit::PROGRESS).await?.status {
         status if status.success() => Ok(packages),
         status if errors.is_empty() => Err(io::Error::other(format!("mmdebstrap ended with {status}"))),
         _ => Err(io::Error::other(errors.join("; "))),

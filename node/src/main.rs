@@ -1,10 +1,11 @@
 //! `scpd`: one server of a city.
 
+mod allocator;
+
 use std::{fs::File, path::Path, process::ExitCode, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, Parser};
-use mimalloc::MiMalloc;
 use rustix::fs::{FlockOperation, flock};
 use scp_api::server::reader;
 use scp_host::priority;
@@ -22,27 +23,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
-
 /// An operation calls routes from within its steps. Without optimisation, that comes close to the default of 2 MiB.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Memory that was freed is given back to the kernel after so many milliseconds. Under load it is needed again at once,
-/// or when the next snapshot is due: after the ten that are usual, to give it back and to have it zeroed again took a
-/// sixth of the CPU.
-const PURGE_DELAY_MS: std::ffi::c_long = 10_000;
-
-#[allow(unsafe_code, reason = "the allocator's options have no safe call")]
-fn keep_freed_memory() {
-    // The number of `mi_option_purge_delay`, for which the crate has no name.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    // SAFETY: sets a number; not thread-safe, and there is no other thread yet.
-    unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS) };
-}
-
 fn main() -> Result<ExitCode> {
-    keep_freed_memory();
+    allocator::keep_freed_memory();
     #[cfg(feature = "mutations")]
     if let Ok(name) = std::env::var("SCPD_SEEDED_BUG") {
         assert!(scp_mutant::select(&name), "there is no seeded bug {name}");

@@ -108,6 +108,7 @@ pub(crate) async fn store(
     let encrypted = stream::try_unfold((StreamReader::new(bytes.fuse()), 0), move |(mut reader, number)| {
         let (mut chunk, cipher) = (header.clone().into_bytes(), cipher.clone());
         async move {
+            chunk.reserve_exact(CHUNK_BYTES as usize - HEADER_BYTES);
             if (&mut reader).take(DATA_BYTES).read_to_end(&mut chunk).await? == 0 && number > 0 {
                 return Ok(None);
             }

@@ -62,6 +62,11 @@ pub trait Host: Sync {
         self.client().await
     }
 
+    /// Whether an earlier attempt has created this object, and a failure would still delete it.
+    fn has_created(&self, _id: &str) -> bool {
+        false
+    }
+
     /// Whether an earlier attempt has published the operation.
     fn was_published(&self) -> bool {
         false

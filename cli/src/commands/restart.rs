@@ -58,7 +58,8 @@ pub async fn run(args: &Args, app: &App, client: &Client) -> Result<()> {
     if !is_operation {
         return workflow::run_here(&request, app).await;
     }
-    let (is_here, started) = (is_here(&server, app).await, client.start_operation(&request).await?);
+    let (is_here, started) =
+        (is_here(&server, app).await, client.start_operation(&request, app.global.timeout).await?);
     let (id, note) = (started.id.clone(), ordered_note(name));
     if is_here {
         app.out.talk(format!("{name} is this server. When it is back: scpctl operation wait {id}"));

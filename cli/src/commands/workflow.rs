@@ -45,7 +45,7 @@ pub async fn perform<T: DeserializeOwned>(
     for file in request.files() {
         *file = upload(&files::path_of(file), project.clone(), app).await?;
     }
-    let started = client.start_operation(&request).await?;
+    let started = client.start_operation(&request, app.global.timeout).await?;
     match follow_through_outages(started, app).await {
         Err(error) if *error.code == *Code::NoRoom.text() && is_export(&request) => {
             app.out.talk(format!("This starts again on this machine: {}.", error.what));

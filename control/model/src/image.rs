@@ -128,6 +128,9 @@ pub struct Image {
     pub checksums: Option<Checksums>,
     #[serde(default, with = "Since::<3>")]
     pub settings: ImageSettings,
+    /// The user who stored an archive. No other user's operation deletes it.
+    #[serde(default, with = "Since::<4>")]
+    pub uploaded_by: Option<crate::UserId>,
 }
 
 /// Why an image has no data.

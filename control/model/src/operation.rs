@@ -102,8 +102,10 @@ pub struct Workflow {
     pub lock: Option<String>,
     /// JSON. It is removed when the operation ends.
     pub parameters: String,
-    /// Uploaded archives. Those that nothing uses are deleted when the operation ends.
+    /// Uploaded archives. The actor's own are deleted when the operation ends, unless a release uses them.
     pub files: Vec<ImageId>,
+    /// The user's limit for each wait. It applies where the runner's own is shorter.
+    pub wait_s: u32,
 }
 
 /// Creates an image from data that the servers can read by themselves.

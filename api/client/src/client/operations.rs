@@ -35,13 +35,15 @@ impl Client {
 
     /// Fails if the workflow could not start after an upload of that size.
     pub async fn check_operation(&self, request: &impl Serialize, size_bytes: u64) -> Result<()> {
-        let query = v1::OperationQuery { dry_run: Some(true), size_bytes: Some(size_bytes) };
+        let query = v1::OperationQuery { dry_run: Some(true), size_bytes: Some(size_bytes), wait_s: None };
         self.bytes(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await.map(drop)
     }
 
-    /// Starts a workflow, and does not wait for it.
-    pub async fn start_operation(&self, request: &impl Serialize) -> Result<Operation> {
-        self.json(Call::new(Method::POST, &["v1", "operations"]).body(request)).await
+    /// Starts a workflow, and does not wait for it. Each of its steps may wait for at least `wait_s`.
+    pub async fn start_operation(&self, request: &impl Serialize, wait_s: u64) -> Result<Operation> {
+        let query =
+            v1::OperationQuery { wait_s: Some(wait_s.try_into().unwrap_or(u32::MAX)), ..Default::default() };
+        self.json(Call::new(Method::POST, &["v1", "operations"]).query(&query).body(request)).await
     }
 
     /// Stores the input of a workflow, such as a dump, and returns its id.

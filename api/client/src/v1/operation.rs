@@ -88,6 +88,8 @@ pub struct OperationQuery {
     pub dry_run: Option<bool>,
     /// For a dry run: the total size of those files.
     pub size_bytes: Option<u64>,
+    /// Let each step wait at least this many seconds, for example for its database. The default is 900.
+    pub wait_s: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, IntoParams)]

@@ -33,7 +33,7 @@ use crate::{
     v1::{Node, Problem},
 };
 
-/// A wait that ends undoes the operation, so it is longer than a client's.
+/// A wait that ends undoes the operation, so it is longer than a client's default.
 const WAIT_S: u64 = 900;
 
 pub struct Runner<'a> {
@@ -75,7 +75,8 @@ impl Host for Runner<'_> {
     }
 
     fn wait_limit(&self) -> Duration {
-        Duration::from_secs(WAIT_S + self.extra_wait_s.load(Ordering::Relaxed))
+        let own_s = WAIT_S + self.extra_wait_s.load(Ordering::Relaxed);
+        Duration::from_secs(own_s.max(u64::from(self.work.wait_s)))
     }
 
     fn extend_wait(&self, seconds: u64) {
@@ -110,6 +111,10 @@ impl Host for Runner<'_> {
 
     async fn publishing_client(&self) -> scp_workflow::Result<&Client> {
         Ok(&self.publishing)
+    }
+
+    fn has_created(&self, id: &str) -> bool {
+        self.run.record().is_some_and(|it| !it.is_published && it.created.iter().any(|it| it.id() == id))
     }
 
     fn was_published(&self) -> bool {

@@ -63,6 +63,7 @@ pub fn new(call: &Call, kind: &str, subject: Subject, name: Name) -> Workflow {
         lock: None,
         parameters: String::new(),
         files: Vec::new(),
+        wait_s: 0,
     }
 }
 

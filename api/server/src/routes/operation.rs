@@ -16,6 +16,7 @@ use crate::{
     call::{Answer, Call},
     operations::{self, Prefer, files, workflow},
     page::{ByProject, Filter},
+    routes::resource::database::import::check_password,
     v1::{self, Problem},
     view::operation as view,
 };
@@ -71,6 +72,9 @@ pub(crate) async fn start_operation(
         let workflow::Admitted { mut work, output_bytes } = workflow::admit(&call, &mut request)?;
         call.needs_level(Level::FOURTH)?;
         operations::has_no_rival(&call, id, &Work::Workflow(work.clone()))?;
+        if let Request::DumpImport(import) = &request {
+            check_password(&call, &import.into)?;
+        }
         if let (Some(project), size_bytes @ 1..) =
             (work.project, output_bytes.max(query.size_bytes.unwrap_or(0)))
         {
@@ -79,6 +83,7 @@ pub(crate) async fn start_operation(
         if query.dry_run == Some(true) {
             return call.no_content();
         }
+        work.wait_s = query.wait_s.unwrap_or(0);
         workflow::attach_files(&call, &mut request, &mut work)?;
         let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
         // The error of an operation that has failed at once is in its record.

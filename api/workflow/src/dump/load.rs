@@ -3,7 +3,7 @@
 //! | engine | checkpoint | the next attempt |
 //! |---|---|---|
 //! | PostgreSQL | none, `committing` | repeats the import, unless the marker schema of its transaction exists |
-//! | MariaDB | `empty` | empties the database again and repeats the import, unless an application is bound to it |
+//! | MariaDB | `empty` | repeats the import if the database is still empty, or empties a disposable one first; otherwise fails |
 //! | MariaDB | `started` | fails: the database had other contents, and no transaction separates them from the dump |
 //! | both | `done` | only removes the marker |
 //!
@@ -63,8 +63,8 @@ pub struct Load {
     pub attempt: Option<Attempt>,
     /// What an earlier attempt has saved last.
     pub checkpoint: Option<String>,
-    /// An application may have written to the database since that attempt.
-    pub is_bound: bool,
+    /// The operation has created the database, and no application is bound to it. Any other may hold somebody's writes.
+    pub is_disposable: bool,
 }
 
 impl Load {
@@ -171,12 +171,14 @@ impl Import<'_> {
             // It fails if that session has ended.
             target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
         }
+        let contents = format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}");
         match load.checkpoint.as_deref() {
             Some(DONE) => return Ok(Some(Report::default())),
-            Some(EMPTY) if !load.is_bound => {
+            Some(EMPTY) if load.is_disposable => {
                 self.clear()?;
                 target.context.say(&format!("warning: {} was emptied to repeat the import. Any other writes since its start are only in its backups", target.login.title()));
             }
+            Some(EMPTY) if target.query(&contents)?.lines().all(|it| it == MARKER) => {}
             Some(_) => {
                 return Err(Error::failed(format!("the import into {name} was interrupted by a failure of a server"))
                     .because(INCOMPLETE)
@@ -190,10 +192,9 @@ impl Import<'_> {
         }
         let report = self.check()?;
         self.announce();
-        let contents = || {
-            target.query(&format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}")).map_err(|it| it.because(NOTHING))
-        };
-        let is_empty = is_seed || load.attempt.is_some() && contents()?.is_empty();
+        let is_empty = is_seed
+            || load.attempt.is_some()
+                && target.query(&contents).map_err(|it| it.because(NOTHING))?.is_empty();
         self.save(if is_empty { EMPTY } else { STARTED }).map_err(io_failed)?;
         let first = load.attempt.map(|it| format!("DO GET_LOCK('{}', 0);", session(it))).unwrap_or_default();
         if is_seed { self.seed_mariadb(&first) } else { self.send_to_mariadb(&first) }?;

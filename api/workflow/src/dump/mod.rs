@@ -94,13 +94,13 @@ pub(crate) async fn import(request: &DumpImport, host: &dyn Host) -> Result<Outc
 pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dyn Host) -> Result<Outcome> {
     let login = into.resolve(host).await?;
     let (attempt, checkpoint) = (host.attempt(), host.checkpoint(&login.checkpoint_name()));
-    let is_bound = checkpoint.is_some() && {
+    let is_disposable = checkpoint.is_some() && host.has_created(&login.id) && {
         let (client, query) =
             (host.client().await?, ListQuery { project: login.project.clone(), ..Default::default() });
         let apps: Vec<Resource<App>> = collect(query, |query| client.list_resources(query)).await?;
-        apps.iter().flat_map(|it| &it.spec.databases).any(|it| it.database.id == login.id)
+        apps.iter().flat_map(|it| &it.spec.databases).all(|it| it.database.id != login.id)
     };
-    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint, is_bound };
+    let load = Load { dump: dump.clone(), purpose, attempt, checkpoint, is_disposable };
     watched(Job::ImportDump(login.clone(), load), &login, &dump.file, host).await
 }
 

@@ -88,6 +88,7 @@ fn a_city(servers: &[Server]) -> State {
         snapshot: None,
         is_deleted: false,
         is_archive: false,
+        uploaded_by: None,
         pending: None,
         source: None,
         checksums: None,

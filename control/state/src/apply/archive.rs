@@ -1,7 +1,7 @@
 //! Archives: packages, results of builds and runtimes, which are stored and replicated as images are.
 
 use scp_model::{
-    Actor, ImageId, Level, ProjectId, Rejection, Subject,
+    Actor, ImageId, Level, ProjectId, Rejection, Subject, UserId,
     command::{CreateArchive, DeleteArchive},
     holding::Holding,
     image::{IMAGE_BYTES_MAX, Image, ReplicaStatus},
@@ -43,7 +43,18 @@ impl Effect for DeleteArchive {
     }
 }
 
+fn user_of(actor: Actor) -> Option<UserId> {
+    if let Actor::User(user, _) = actor.without_address() { Some(user) } else { None }
+}
+
 impl Change<'_> {
+    /// Deletes an archive, unless it is another user's or a release uses it.
+    pub(super) fn delete_upload_of(&mut self, actor: Actor, id: ImageId) {
+        if self.state.compute.images.get(&id).is_some_and(|it| it.uploaded_by == user_of(actor)) {
+            let _ = DeleteArchive { id }.apply(self);
+        }
+    }
+
     /// From level 4 on, users also store dumps as archives. The API limits their packages.
     fn has_valid_size(&self, archive: &CreateArchive) -> bool {
         let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
@@ -84,6 +95,7 @@ impl Change<'_> {
             snapshot: None,
             is_deleted: true,
             is_archive: true,
+            uploaded_by: user_of(self.actor).filter(|_| self.state.level >= Level::FOURTH),
             pending: None,
             source: None,
             checksums: None,

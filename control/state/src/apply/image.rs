@@ -84,6 +84,7 @@ impl Change<'_> {
             snapshot: None,
             is_deleted: false,
             is_archive: false,
+            uploaded_by: None,
             pending: Some(Pending::Queued),
             source: None,
             checksums: None,

@@ -207,8 +207,7 @@ impl Change<'_> {
             if let Work::Workflow(work) = &mut operation.work {
                 work.parameters.clear();
                 for id in std::mem::take(&mut work.files) {
-                    // A package that a release uses stays.
-                    let _ = DeleteArchive { id }.apply(self);
+                    self.delete_upload_of(operation.actor, id);
                 }
             }
             let ended = &mut self.state.operations.ended;

@@ -118,7 +118,8 @@ impl Import<'_> {
                 return decline("the uploads take longer than the city keeps them");
             }
         }
-        let started = self.client.start_operation(&Request::ProjectImport(request)).await?;
+        let started =
+            self.client.start_operation(&Request::ProjectImport(request), self.app.global.timeout).await?;
         workflow::result(self.wait_for(started).await?.report.result).map(Some)
     }
 

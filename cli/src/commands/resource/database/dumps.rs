@@ -85,7 +85,7 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     let into = DatabaseLogin { database: args.database.clone(), ..DatabaseLogin::default() };
     let ((into, login), (dump, _spooled)) = (with_password(&args.name, into, app).await?, open(&args.file)?);
     let dump = Dump { only: args.only.clone(), edited: args.edited, ..dump };
-    // An import on this machine must not run beside an operation either, whose next attempt could empty the database.
+    // An import on this machine must not run beside an operation either. The server checks that before the password.
     let trial = DumpImport {
         into: DatabaseLogin { password: Some(String::new()), ..into.clone() },
         dump: Dump::default(),

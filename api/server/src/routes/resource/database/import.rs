@@ -1,16 +1,37 @@
-//! Keeps a connection for an import honest. The client only claims that it imports, so a connection that returns much more than it
-//! was sent is recorded as an export after all.
+//! Checks the password and the connection of an import.
 
 use scp_cluster::Duplex;
-use scp_model::{Subject, command::Access};
+use scp_model::{Kind, Subject, command::Access, resource::Spec};
+use scp_workflow::dump::DatabaseLogin;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 
-use crate::call::Call;
+use crate::{Code, call::Call, v1::Problem};
 
 /// Enough for a login and for the queries with which an import inspects its database.
 const ALLOWANCE_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// Refuses a wrong password before the dump is uploaded. The proxy reports an unknown user.
+pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), Problem> {
+    let found = call.find_resource(Kind::Database, &login.name, None)?;
+    let (name, Spec::Database(database)) = (&found.name, &found.spec) else { return Ok(()) };
+    let user = match &login.user {
+        Some(user) => database.users.iter().find(|(it, _)| it.as_str() == user.as_str()),
+        None => database.users.get_key_value(name).or_else(|| database.users.iter().next()),
+    };
+    match user.zip(login.password.as_deref()) {
+        Some(((user, stored), password)) if !super::users::accepts(database.engine, stored, password) => {
+            Err(Problem::new(Code::Failed, format!("the password of user {user} in {name} is wrong"))
+                .reason("nothing was imported")
+                .remedy(
+                    "Repeat the command with the right password, or set a new one: scpctl db user --help",
+                ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The client only claims that it imports, so a connection that returns much more than it was sent is recorded as an export.
 pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {

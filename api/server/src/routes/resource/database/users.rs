@@ -32,6 +32,11 @@ pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> 
     })
 }
 
+/// Whether the database's proxy would accept this password of a user.
+pub(super) fn accepts(engine: Engine, stored: &str, password: &str) -> bool {
+    verifiers(stored).any(|known| verifier(engine, password, Some(known)).is_ok_and(|it| it == known))
+}
+
 /// By RFC 5802. The function of `postgres-protocol` takes no salt.
 fn scram(password: &str, salt: &[u8]) -> String {
     let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);

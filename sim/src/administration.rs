@@ -189,7 +189,15 @@ fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
     let value = LabelValue::try_from(format!("{}", rng.below(3))).expect("a digit is a value");
     let labels = [(name("floor"), rng.chance(800).then_some(value))].into();
     let tag = rng.chance(500).then(|| rng.draw());
-    Command::Amend(Box::new(Amend { subject, tag, labels, command: None, annotations: None, fence: None }))
+    Command::Amend(Box::new(Amend {
+        subject,
+        tag,
+        labels,
+        command: None,
+        annotations: None,
+        fence: None,
+        protects: false,
+    }))
 }
 
 fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {

@@ -75,6 +75,8 @@ pub struct Call {
     pub(crate) labels: LabelChanges,
     /// Annotations to commit with the change.
     pub annotations: Option<Box<AnnotationChange>>,
+    /// The change also protects its subject against deletion.
+    pub(crate) protects: bool,
     /// Where its change is proposed with others.
     proposals: Option<Proposals>,
     /// The change is a step of this operation.
@@ -124,6 +126,7 @@ impl Call {
             read: None,
             labels: LabelChanges::new(),
             annotations: None,
+            protects: false,
             proposals: None,
             fence: None,
         }
@@ -329,9 +332,10 @@ impl Call {
     /// With the condition and the labels that came with the request.
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
-        let (annotations, fence) = (self.annotations.take(), self.fence);
+        let (annotations, fence, protects) =
+            (self.annotations.take(), self.fence, std::mem::take(&mut self.protects));
         let is_plain = tag.is_none() && labels.is_empty() && annotations.is_none() && fence.is_none();
-        if is_plain || matches!(command, Command::Amend(_)) {
+        if is_plain && !protects || matches!(command, Command::Amend(_)) {
             return Ok(command);
         }
         let subject = subject_of(&command);
@@ -345,6 +349,7 @@ impl Call {
             command: Some(command),
             annotations,
             fence,
+            protects,
         })))
     }
 
@@ -358,6 +363,7 @@ impl Call {
             command: None,
             annotations: self.annotations.take(),
             fence: self.fence,
+            protects: false,
         };
         self.commit(Command::Amend(Box::new(amend))).await
     }

@@ -65,3 +65,18 @@ async fn a_disk_is_purged_from_by_a_recent_measurement_only() {
     };
     assert_eq!([is_full(2, 0), is_full(10, 0), is_full(2, 60_000)], [true, false, false]);
 }
+
+#[tokio::test]
+async fn an_object_is_created_and_protected_in_one_commit() {
+    let city = City::risen().await;
+    city.image("debian").await;
+    let vm = json!({ "name": "deeds", "flavor": "small", "image": "debian" });
+    for (path, body) in [("/v1/volumes", json!({ "name": "data", "size_mib": 10 })), ("/v1/vms", vm)] {
+        let before = city.cluster.snapshot().index;
+        let made = city.post("member", &format!("{path}?protected=true"), body).await.ok();
+        assert_eq!((&made["protected"], city.cluster.snapshot().index), (&json!(true), before + 1));
+        city.delete("member", &format!("{path}/{}", made["id"].as_str().expect("an id")))
+            .await
+            .problem("wrong_state");
+    }
+}

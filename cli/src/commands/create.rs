@@ -138,11 +138,14 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
         // Our id: when the answer is lost, the repeated request is the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
-        match client.create_vm(&v1::VmCreate { id, name: name.clone(), ..base.clone() }).await {
+        let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
+        let query = v1::CreateQuery { protected: order.protect.then_some(true) };
+        match client.create_with::<v1::Vm>("vms", &request, query).await {
             Ok(mut vm) => {
                 app.out.talk(format!("VM {} is created ({}).", vm.name, vm.id));
                 tell_hostname(&vm.name, app.out);
-                if order.protect {
+                // Release 0.3 ignores the query.
+                if order.protect && !vm.protected {
                     deletion::protect(app, "vms", &vm.id, &vm.name, true).await?;
                     vm.protected = true;
                 }

@@ -123,8 +123,15 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
     }
     let change = AnnotationChange::default().attribute(PASSWORD_ATTRIBUTE, Some(password));
     let annotations = Some(Box::new(change));
-    let amend =
-        Amend { subject, tag: None, labels: Default::default(), command: None, annotations, fence: None };
+    let amend = Amend {
+        subject,
+        tag: None,
+        labels: Default::default(),
+        command: None,
+        annotations,
+        fence: None,
+        protects: false,
+    };
     match proposer.command(Actor::Leader(proposer.me()), Command::Amend(Box::new(amend))).await {
         Ok(answer) if answer.result.is_ok() => StatusCode::OK,
         Ok(_) => StatusCode::CONFLICT,

@@ -1,14 +1,25 @@
 //! The trash, and protection against deletion. A `collection` is `vms`, `volumes` or `databases`.
 
 use reqwest::Method;
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Client, Result, send::Call};
 use crate::v1::{
-    DeleteQuery, List, ListQuery, Protection, TrashEntry, TrashQuery, TrashRestore, TrashSettings,
-    TrashSettingsSet,
+    CreateQuery, DeleteQuery, List, ListQuery, Protection, TrashEntry, TrashQuery, TrashRestore,
+    TrashSettings, TrashSettingsSet,
 };
 
 impl Client {
+    /// Creates an object, which the query can protect in the same commit.
+    pub async fn create_with<T: DeserializeOwned>(
+        &self,
+        collection: &str,
+        request: &impl Serialize,
+        query: CreateQuery,
+    ) -> Result<T> {
+        self.json(Call::new(Method::POST, &["v1", collection]).query(&query).body(request)).await
+    }
+
     pub async fn list_trash(&self, query: ListQuery) -> Result<List<TrashEntry>> {
         self.list(&["v1", "trash"], &query).await
     }

@@ -82,3 +82,12 @@ pub struct Protection {
     /// While it is true, a deletion is refused.
     pub protected: bool,
 }
+
+/// Unknown parameters are ignored, as release 0.3 ignores all of them.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, IntoParams)]
+#[serde(default)]
+#[into_params(parameter_in = Query)]
+pub struct CreateQuery {
+    /// Protect the new object against deletion. Ignored until every server runs release 0.4: check `protected` in the response.
+    pub protected: Option<bool>,
+}

@@ -54,6 +54,11 @@ fn actions(subject: Subject) -> (Action, Action) {
 }
 
 impl Call {
+    /// Has the next commit protect the object that it creates, if the query requests that.
+    pub(super) fn protect_new(&mut self, query: v1::CreateQuery) {
+        self.protects = query.protected == Some(true) && self.state.level >= Level::FOURTH;
+    }
+
     fn sees_entry(&self, entry: &Resource) -> bool {
         let (read, _) = actions(entry.trash_subject());
         entry.project.is_some_and(|project| self.allowed(read, Scope::Project(project)))

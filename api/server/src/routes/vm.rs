@@ -71,11 +71,15 @@ pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Para
 }
 
 /// A new VM. It is placed and started by itself; watch its phase.
-#[utoipa::path(post, path = "/v1/vms", tag = "vms", request_body = v1::VmCreate,
+#[utoipa::path(post, path = "/v1/vms", tag = "vms", params(v1::CreateQuery), request_body = v1::VmCreate,
     responses(
         (status = 201, body = v1::Vm),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> Answer {
+pub(crate) async fn create(
+    mut call: Call,
+    Params(query): Params<v1::CreateQuery>,
+    Body(body): Body<v1::VmCreate>,
+) -> Answer {
     let mut command = creation(&mut call, body)?;
     let id = command.id;
     // A city of the first level has no networks or volumes: a VM that requests nothing special goes without them.
@@ -84,6 +88,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::VmCreate>) -> An
             .attachments
             .take_if(|it| it.network == VmNetwork::default() && !matches!(it.disk, VmDisk::Existing(_)));
     }
+    call.protect_new(query);
     call.commit(Command::CreateVm(Box::new(command))).await?;
     call.created_one(Subject::Vm(id), &view::vm(&call.state, call.made(call.state.compute.vms.get(&id))?))
 }

@@ -122,6 +122,7 @@ fn amended(state: &State, amend: &Amend, previous: Option<&AuditPrevious>) -> Ve
         Some(value) => format!("label {key} = {value}"),
         None => format!("remove label {key}"),
     }));
+    all.extend(amend.protects.then(|| "protect".to_owned()));
     all
 }
 

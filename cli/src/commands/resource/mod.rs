@@ -176,8 +176,10 @@ async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: 
     if is_protected {
         deletion::require_protection(app).await?;
     }
-    let made = app.client().await?.create_resource::<T>(order).await?;
-    if is_protected {
+    let query = v1::CreateQuery { protected: is_protected.then_some(true) };
+    let made: Resource<T> = app.client().await?.create_with(T::PATH, order, query).await?;
+    // Release 0.3 ignores the query.
+    if is_protected && !made.protected {
         deletion::protect(app, T::PATH, &made.id, &made.name, true).await?;
     }
     Ok(Resource { protected: is_protected, ..made })

@@ -1,4 +1,4 @@
-//! Additions to a command of any kind: labels, annotations, a precondition, and an operation's fence.
+//! Additions to a command of any kind: labels, annotations, protection, a precondition, and an operation's fence.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,4 +25,7 @@ pub struct Amend {
     /// The command is a step of this operation.
     #[serde(default, with = "Since::<4>")]
     pub fence: Option<OperationFence>,
+    /// The subject is protected against deletion in the same commit.
+    #[serde(default, with = "Since::<4>")]
+    pub protects: bool,
 }

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use scp_model::{EventKind, Rejection, Subject, command::Amend, label::LabelChanges};
+use scp_model::{
+    EventKind, Rejection, Subject,
+    command::{Amend, SetProtection},
+    label::LabelChanges,
+};
 
 use super::{
     Change, Effect, Verdict,
@@ -45,6 +49,9 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
         }
         if let Some(annotations) = &it.annotations {
             change.annotate(it.subject, annotations, if is_there { Age::Existing } else { Age::New })?;
+        }
+        if it.protects {
+            SetProtection { subject: it.subject, is_protected: true }.apply(change)?;
         }
         change.label(it.subject, &it.labels)
     })

@@ -310,7 +310,11 @@ async fn show<T: Served>(
     call.one(Subject::Resource(resource.key()), &shown)
 }
 
-async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) -> Answer {
+async fn create<T: Made>(
+    mut call: Call,
+    Params(query): Params<v1::CreateQuery>,
+    Body(body): Body<Labelled<T::Create>>,
+) -> Answer {
     let Labelled { labels, rest: body, .. } = body;
     let head = T::head(&body);
     let (_, manage) = actions(T::KIND);
@@ -339,6 +343,7 @@ async fn create<T: Made>(mut call: Call, Body(body): Body<Labelled<T::Create>>) 
     let (id, spec) = (valid(id), valid(spec));
     T::of(&spec).map_or(Ok(()), |spec| spec.may_be_made(&call))?;
     let create = CreateResource { id, name: valid(name), project, spec };
+    call.protect_new(query);
     call.commit(Command::CreateResource(Box::new(create))).await?;
     let key = ResourceKey { kind: T::KIND, id };
     let made = call.state.resources.get(&key);

@@ -12,7 +12,8 @@ use utoipa::{
 
 use super::Served;
 use crate::v1::{
-    DeleteQuery, LabelsChange, ListQuery, OneQuery, PROBLEM_JSON, Problem, Resource, ResourceKind,
+    CreateQuery, DeleteQuery, LabelsChange, ListQuery, OneQuery, PROBLEM_JSON, Problem, Resource,
+    ResourceKind,
 };
 
 const JSON: &str = "application/json";
@@ -89,6 +90,8 @@ pub(super) fn describe<T: Served>(document: &mut OpenApi) {
     let page = ResponseBuilder::new().description("those of one page").content(JSON, of_schema(&list));
     add(&all, HttpMethod::Get, listed.response("200", page));
     let created = operation(&id("create"), format!("A new {word}."));
+    let created = created
+        .parameters(T::KIND.has_trash().then(|| CreateQuery::into_params(|| Some(ParameterIn::Query))));
     add(
         &all,
         HttpMethod::Post,

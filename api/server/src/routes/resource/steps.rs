@@ -27,7 +27,7 @@ pub(super) async fn after(call: &mut Call, answer: Answer) -> Result<(), Problem
 }
 
 pub(crate) async fn create_as_step<T: Made>(call: &mut Call, order: T::Create) -> Result<(), Problem> {
-    let answer = create::<T>(call.step(), unlabelled(order)).await;
+    let answer = create::<T>(call.step(), Params(v1::CreateQuery::default()), unlabelled(order)).await;
     after(call, answer).await
 }
 

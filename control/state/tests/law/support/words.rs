@@ -68,16 +68,23 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let (subject, command, actor) = if line.verb == "label" {
         let actor = actor(world, "user:root");
         (residency::subject(world, line), None, actor)
-    } else if ["labels", "tag", "description", "step-of"].iter().any(|key| line.setting(key).is_some()) {
+    } else if ["labels", "tag", "description", "step-of", "protects"]
+        .iter()
+        .any(|key| line.setting(key).is_some())
+    {
         let (command, actor) = plain(world, line);
         let subject = scp_state::audit::subject_of(&command);
         (subject, Some(command), actor)
     } else {
         return None;
     };
+    let protects = line.setting("protects").is_some();
     let now = world.state.tag(subject);
     let tag = line.setting("tag").map(|tag| if tag == "read" { now.unwrap_or_default() } else { 1 });
-    Some((Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations, fence })), actor))
+    Some((
+        Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations, fence, protects })),
+        actor,
+    ))
 }
 
 /// The command, and who asks unless the line says otherwise.

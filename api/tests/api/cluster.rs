@@ -76,6 +76,7 @@ pub struct TestCluster {
     pub proposals: AtomicU64,
     /// The number of reboots, which is also the boot id of every server.
     pub reboots: AtomicU64,
+    pub is_disk_full: Mutex<bool>,
     /// Receives all proposals, and answers them in place of the cluster.
     pub interceptor: OnceLock<mpsc::Sender<Intercepted>>,
     pub images: Mutex<BTreeMap<ImageId, Bytes>>,
@@ -119,6 +120,7 @@ impl TestCluster {
             meeting: Mutex::new(None),
             proposals: AtomicU64::new(0),
             reboots: AtomicU64::new(0),
+            is_disk_full: Mutex::new(false),
             interceptor: OnceLock::new(),
             images: Mutex::default(),
             quorum: Mutex::new(true),

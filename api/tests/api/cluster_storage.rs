@@ -29,6 +29,9 @@ impl Storage for TestCluster {
             };
             bytes.extend_from_slice(&chunk.map_err(broken)?);
         }
+        if *self.is_disk_full.lock().expect("no panic") {
+            return Err(ClusterError::DiskFull { why: "the disk is full".into() });
+        }
         if bytes.starts_with(b"lies") {
             let why = "has a backing file, which could be any file of the server".to_owned();
             return Err(ClusterError::BadContent { code: "backing_file", why });

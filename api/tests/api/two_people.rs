@@ -16,7 +16,7 @@ use crate::{
     city::{City, PASSWORD},
 };
 
-const RULE: &str = "/v1/two-person-rule?project=default";
+pub const RULE: &str = "/v1/two-person-rule?project=default";
 const LOG: &str = "/v1/vms/web/console-log";
 const ERASE: &str = "/v1/projects/default/erase";
 const HOUR_MS: u64 = 3_600_000;
@@ -31,7 +31,7 @@ async fn guarded() -> City {
 
 /// The number of the request that a refusal has opened.
 #[track_caller]
-fn opened(reply: Reply) -> String {
+pub fn opened(reply: Reply) -> String {
     let problem = reply.problem("approval_needed");
     let remedy = problem["remedy"].as_str().expect("a remedy");
     remedy.split_once("scpctl approval approve ").expect("the command for approvers").1.to_owned()
@@ -42,7 +42,7 @@ fn served(reply: Reply) {
     assert!(reply.status.is_success(), "{:?}", reply.bytes);
 }
 
-async fn approve(city: &City, user: &str, number: &str) -> Reply {
+pub async fn approve(city: &City, user: &str, number: &str) -> Reply {
     city.by(user, Method::POST, &format!("/v1/approvals/{number}/approve")).send().await
 }
 

@@ -1,5 +1,6 @@
 //! Operations and their files. A new kind needs an entry in `kinds.rs`.
 
+mod admission;
 mod faults;
 mod footprint;
 mod jobs;
@@ -70,9 +71,10 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
     let jobs = FakeJobs::new(chunk / ROW.len() + 100);
     let (city, dump) = (add_services(City::risen().await, &jobs).await, jobs.dump.as_bytes());
     let import = |file: String| json!({ "dump_import": { "into": login(), "dump": { "file": file } } });
-    let foreign = perform(&city, "manager", import(upload(&city, ROW).await)).await;
+    let file = upload(&city, &jobs.dump).await;
+    let foreign = perform(&city, "manager", import(file.clone())).await;
     assert!(foreign["error"].to_string().contains("not a file that you have uploaded"), "{foreign}");
-    let own = perform(&city, "member", import(upload(&city, &jobs.dump).await)).await;
+    let own = perform(&city, "member", import(file)).await;
     assert_eq!(own["phase"], "succeeded", "{own}");
 
     let export = perform(&city, "member", json!({ "dump_export": { "from": login() } })).await;
@@ -91,6 +93,6 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
     city.get("member", &path).await.problem("not_found");
 
     let stored = city.cluster.images.lock().expect("no panic");
-    assert_eq!(stored.len(), 3);
+    assert_eq!(stored.len(), 2);
     assert!(stored.values().all(|it| !String::from_utf8_lossy(it).contains(ROW)));
 }

@@ -1,0 +1,113 @@
+//! Who may start and cancel an operation, and the refusals by which `scpctl` decides where a dump runs.
+
+use std::time::Duration;
+
+use axum::http::Method;
+use futures::FutureExt;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{
+    jobs::FakeJobs,
+    kinds::{ID, Request, add_services, city, login},
+    perform,
+};
+use crate::{
+    city::City,
+    two_people::{RULE, approve, opened},
+};
+
+const DRY_RUN: &str = "/v1/operations?dry_run=true";
+
+async fn with_database() -> City {
+    add_services(City::risen().await, &FakeJobs::new(1)).await
+}
+
+fn export() -> Value {
+    json!({ "dump_export": { "from": login() } })
+}
+
+fn path_of(operation: &Value) -> String {
+    format!("/v1/operations/{}", operation["id"].as_str().expect("an id"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_administrator_cancels_in_a_guarded_project_only_after_two_approvers_agree() {
+    let (city, path) = (city().await, format!("/v1/operations/{ID}"));
+    Request::prepare(&city, "endless").await.start(&city).await;
+    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+    let cancel = format!("{path}/cancel");
+    for approver in ["manager", "auditor"] {
+        let number = opened(city.by("admin", Method::POST, &cancel).send().await);
+        assert_eq!(city.get("member", &path).await.ok()["phase"], "running");
+        approve(&city, approver, &number).await.ok();
+    }
+    assert_eq!(city.by("admin", Method::POST, &cancel).send().await.ok()["phase"], "cancelled");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_only_token_sees_its_users_operation_but_not_its_data_and_changes_nothing() {
+    let city = with_database().await;
+    let done = perform(&city, "member", export()).await;
+    let made =
+        city.post("member", "/v1/api-tokens", json!({ "name": "monitor", "read_only": true })).await.ok();
+    let bearer = format!("Bearer {}", made["token"].as_str().expect("a token"));
+    let ask = |method: Method, path: &str| city.ask(method, path).header("authorization", &bearer);
+    let seen = ask(Method::GET, &path_of(&done)).send().await.ok();
+    assert_eq!((&seen["phase"], &seen["report"]), (&json!("succeeded"), &json!({ "notes": [] })));
+    let file = format!("/v1/files/{}", done["report"]["result"]["file"].as_str().expect("an id"));
+    for refused in [
+        ask(Method::GET, &file),
+        ask(Method::DELETE, &file),
+        ask(Method::POST, &format!("{}/cancel", path_of(&done))),
+        ask(Method::POST, "/v1/operations").json(export()),
+    ] {
+        refused.send().await.problem("forbidden");
+    }
+}
+
+/// `scpctl db import --direct` sends an empty password.
+#[tokio::test(start_paused = true)]
+async fn a_dry_run_reports_a_running_import_and_otherwise_a_wrong_password() {
+    let city = with_database().await;
+    // Dropping this future stops the runners, so the import keeps its lock.
+    assert!(city.api.run_operations(Default::default()).now_or_never().is_none());
+    let import = |into: Value| json!({ "dump_import": { "into": into, "dump": {} } });
+    let with = |password: &str| import(json!({ "name": "ledger", "password": password }));
+    city.post("member", DRY_RUN, import(login())).await.ok();
+    city.post("member", DRY_RUN, with("another long password")).await.problem("failed");
+    Request::prepare(&city, "dump_import").await.start(&city).await;
+    city.post("manager", DRY_RUN, with("")).await.problem("name_taken");
+    let mut other = login();
+    other["database"] = json!("other");
+    city.post("member", DRY_RUN, import(other)).await.ok();
+}
+
+/// At `no_room`, `scpctl` writes the dump itself.
+#[tokio::test(start_paused = true)]
+async fn an_export_that_is_too_large_for_the_server_ends_with_no_room_and_leaves_nothing() {
+    let city = with_database().await;
+    let mut state = city.cluster.snapshot();
+    *city.cluster.is_disk_full.lock().expect("no panic") = true;
+    let failed = perform(&city, "member", export()).await;
+    assert_eq!(failed["error"]["code"], "no_room", "{failed}");
+    assert_eq!(city.cluster.snapshot().compute.images.len(), state.compute.images.len());
+
+    let id = *state.storage.databases.keys().next().expect("the ledger");
+    state.storage.databases.get_mut(&id).expect("the ledger").backup.size_mib = 1 << 30;
+    city.cluster.reset(state);
+    city.post("member", DRY_RUN, export()).await.problem("no_room");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_waits_as_long_as_its_user_has_requested() {
+    let city = with_database().await;
+    // Nothing places the new database.
+    let push = json!({ "push": { "name": "shop", "databases": [{ "name": "shop", "engine": "mysql" }] } });
+    let path = path_of(&city.post("member", "/v1/operations?wait_s=1000", push).await.expect(202));
+    for (seconds, error) in [(950, Value::Null), (100, json!("timeout"))] {
+        sleep(Duration::from_secs(seconds)).await;
+        let operation = city.get("member", &path).await.ok();
+        assert_eq!(operation["error"]["code"], error, "{operation}");
+    }
+}

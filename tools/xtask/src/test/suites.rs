@@ -40,6 +40,9 @@ pub fn tests() -> Result<Counts> {
         true => cargo(&["nextest", "run", "--locked", "--workspace", "--no-fail-fast", "--color", "never"]),
         false => cargo(&["test", "--locked", "--workspace", "--all-targets", "--no-fail-fast"]),
     };
+    if has_nextest && std::thread::available_parallelism().is_ok_and(|cores| cores.get() == 2) {
+        command.args(["--profile", "two-cores"]);
+    }
     command.arg("--");
     for test in tunnels::KERNEL_TESTS {
         match has_nextest {

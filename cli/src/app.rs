@@ -141,8 +141,11 @@ impl App {
 
     /// For slow requests: formatting a disk, sending a mail, opening a folder of backups.
     pub async fn slow_client(&self) -> Result<Client> {
-        let deadline = SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout));
-        Ok(self.client().await?.clone().with_slow_answers().with_deadline(deadline))
+        Ok(self.with_slow_deadline(self.client().await?.clone()))
+    }
+
+    pub fn with_slow_deadline(&self, client: Client) -> Client {
+        client.with_slow_answers().with_deadline(SLOW_DEADLINE.min(Duration::from_secs(self.global.timeout)))
     }
 
     /// How long each wait may take.

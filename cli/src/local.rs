@@ -36,6 +36,10 @@ impl Local {
         self.send(self.http.get("http://localhost/local/status")).await
     }
 
+    pub async fn devices(&self) -> Result<Vec<scp_client::v1::Device>> {
+        self.send(self.http.get("http://localhost/local/devices")).await
+    }
+
     pub async fn init(&self, order: &LocalInit) -> Result<LocalInitialised> {
         self.post("init", order).await
     }

@@ -9,6 +9,7 @@
 //! POST /local/join     LocalJoin  -> LocalJoined
 //! POST /local/leave    {}         -> LocalLeft
 //! POST /local/erase    {}         -> LocalLeft
+//! GET  /local/devices  the disks of this server, as an array of v1::Device
 //! GET  /local/recovery LocalRecovery: what remains of a city without a quorum
 //! POST /local/recover  {}         -> LocalRecovered
 //! POST /local/locate   LocalLocate -> {}

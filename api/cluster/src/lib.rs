@@ -18,10 +18,11 @@ use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt, stream};
 use scp_codec::Since;
 use scp_model::{
-    Digest, DiskId, Level, Name, NodeId, ResourceId, Timestamp, disk::DiskSeen, op::Failing, vm::Vm,
+    Digest, DiskId, Level, Name, NodeId, ResourceId, Timestamp, disk::DiskSeen, image::Image, op::Failing,
+    vm::Vm,
 };
 pub use scp_model::{
     backup::{BackupSet, SavedVolume},
@@ -296,6 +297,16 @@ pub fn node_of(vm: &Vm) -> Result<NodeId, ClusterError> {
 /// The digests in an image's list of chunks, which [`Storage::image_piece`] returns.
 pub fn chunks(list: &[u8]) -> impl Iterator<Item = Digest> + '_ {
     list.as_chunks().0.iter().map(|digest| Digest(*digest))
+}
+
+/// The file of an image or archive, which has `image.content.size_bytes`. Each chunk comes from a replica where it is intact.
+pub async fn read_image(cluster: Arc<dyn Cluster>, image: &Image) -> Result<ByteStream, ClusterError> {
+    let list = cluster.image_piece(image, image.content.manifest).await?;
+    let (digests, image) = (chunks(&list).collect::<Vec<_>>(), Arc::new(image.clone()));
+    Ok(Box::pin(stream::iter(digests).then(move |digest| {
+        let (cluster, image) = (cluster.clone(), image.clone());
+        async move { cluster.image_piece(&image, digest).await.map_err(std::io::Error::other) }
+    })))
 }
 
 /// Bytes that arrive.

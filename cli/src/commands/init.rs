@@ -19,6 +19,7 @@ use crate::{
         backup,
         encryption::{self, WithCode},
         status,
+        storage::first::FirstDisks,
     },
     contexts::Context,
     daemon::{self, Daemon},
@@ -85,6 +86,8 @@ pub struct Server {
     /// Do not start scpd
     #[arg(long)]
     no_start: bool,
+    #[command(flatten)]
+    pub disks: FirstDisks,
 }
 
 impl Server {
@@ -147,6 +150,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let admin_password =
         given.map(|file| terminal::password("Password of admin", Some(file), app.out)).transpose()?;
     let local = args.server.ready(app).await?;
+    let disks = args.server.disks.confirm(&local).await?;
     let order = LocalInit {
         city: args.city.clone().unwrap_or_default(),
         country: args.country.as_deref().unwrap_or_default().to_uppercase(),
@@ -169,12 +173,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
     encryption::enable_here(app, &code).await;
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
+    disks.add(app, &made.node_name).await?;
     status::say(app).await;
     Ok(())
 }
 
 async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
     let local = args.server.ready(app).await?;
+    let disks = args.server.disks.confirm(&local).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
     let (node_name, zone) = (args.server.node_name.clone(), args.server.zone.clone());
     let given =
@@ -214,7 +220,7 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
         ));
     }
     app.out.talk("The join command is for the next server, as root; for further ones: scpctl token create");
-    Ok(())
+    disks.add(app, &city.node_name).await
 }
 
 pub fn join_command(made: &LocalInitialised) -> String {

@@ -50,6 +50,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     if status.city.is_none() {
         args.server.confirm_address(app, &status)?;
     }
+    let disks = args.server.disks.confirm(&local).await?;
     let order = LocalJoin {
         address: mesh_address(&args.address),
         token: args.token.clone(),
@@ -82,6 +83,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         },
     );
     caught_up(app, &joined).await?;
+    disks.add(app, &joined.node_name).await?;
     app.out.data(&joined, show)?;
     status::say(app).await;
     Ok(())

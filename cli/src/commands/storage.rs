@@ -1,5 +1,7 @@
 //! `scpctl storage`: disks of servers that hold volumes.
 
+pub mod first;
+
 use std::path::PathBuf;
 
 use scp_client::{client::Client, v1};
@@ -115,13 +117,17 @@ async fn add(app: &App, client: &Client, order: &Add) -> Result<()> {
         request.chap = Some(v1::ChapCredentials { user, password });
     }
     let disk = app.slow_client().await?.add_disk(node, &request).await?;
+    say_added(app, &disk);
+    Ok(())
+}
+
+fn say_added(app: &App, disk: &v1::Disk) {
     app.out.talk(format!(
         "{} holds volumes of {}: {} for them. New ones go there first.",
         disk.name,
         disk.node.name,
         mib(disk.size_mib)
     ));
-    Ok(())
 }
 
 /// The lasting name of a disk that the server has already.
@@ -134,15 +140,18 @@ async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<Stri
     })?;
     if device.disk.is_none() {
         is_unused(node, device)?;
-        let model = if device.model.is_empty() { String::new() } else { format!("{}, ", device.model) };
-        let question = format!(
-            "{} of {node} ({model}{}) has nothing on it. Format it for volumes?",
-            device.name,
-            mib(device.size_mib)
-        );
-        terminal::confirm(&question, yes)?;
+        terminal::confirm(&format_question(node, device), yes)?;
     }
     Ok(device.name.clone())
+}
+
+fn format_question(node: &str, device: &v1::Device) -> String {
+    let model = if device.model.is_empty() { String::new() } else { format!("{}, ", device.model) };
+    format!(
+        "{} of {node} ({model}{}) has nothing on it. Format it for volumes?",
+        device.name,
+        mib(device.size_mib)
+    )
 }
 
 /// What somebody has on a disk is theirs to remove.

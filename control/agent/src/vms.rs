@@ -1,10 +1,9 @@
 //! Reconciles the VMs placed on this node: executes each intent and reports each phase.
 
 use scp_model::{
-    Epoch, ImageId, Op, Report, ResourceId, Subject, Unit,
+    Epoch, ImageId, Op, Report, Subject, Unit,
     fact::{RunState, VmFact},
     image::Image,
-    keys::KeyName,
     op::{OpSubject, Root, RootDisk, VmDevices, VolumeDisk},
     processor::GuestCpu,
     sandbox::Power,
@@ -193,8 +192,7 @@ impl<'a> Round<'a> {
         let (hardware, stores) = (vm.spec.hardware, vm.control.stores.clone());
         let eject = |why| format!("{why}. To go on without its CD: scpctl vm eject {}", vm.spec.name);
         let cd = hardware.cd_drive.image().map(|id| self.local_image(id).map_err(eject)).transpose()?;
-        let key = KeyName { project: vm.spec.project, resource: ResourceId(vm.id.0) };
-        let tpm_key = stores.tpm.is_encrypted.then_some(key);
+        let tpm_key = stores.tpm.is_encrypted.then(|| vm.key_name());
         Ok(VmDevices { hardware, cd: cd.map(|image| image.content.digest), stores, tpm_key, cpu })
     }
 

@@ -9,7 +9,7 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ImageId, image::Firmware};
+use crate::{Epoch, ImageId, image::Firmware, keys::Wrapped};
 
 /// The largest contents of one [`FirmwareStore`]. OVMF has 256 KiB for variables, and a TPM has less. Both stores and the VM's
 /// user data fit in one frame of a snapshot.
@@ -138,6 +138,9 @@ pub struct FirmwareStore {
     /// UEFI variables that trust Microsoft's CAs of 2011, but not their successors of 2023.
     #[serde(default, with = "crate::Since::<4>")]
     pub lacks_2023_cas: bool,
+    /// The passphrase of a TPM that was restored from a backup, wrapped with the VM's key. It replaces the derived one.
+    #[serde(default, with = "crate::Since::<4>")]
+    pub passphrase: Option<Wrapped>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

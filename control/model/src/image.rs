@@ -205,6 +205,11 @@ impl Image {
         self.content.virtual_size_bytes.div_ceil(1 << 20).max(self.settings.min_disk_mib)
     }
 
+    /// Whether it has had data, and no node has it.
+    pub fn is_lost(&self) -> bool {
+        self.pending.is_none() && self.holders().next().is_none()
+    }
+
     /// Nodes that have it whole.
     pub fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().filter(|(_, status)| **status == ReplicaStatus::Held).map(|(node, _)| *node)

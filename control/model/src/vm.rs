@@ -19,8 +19,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Name, NodeId, ProjectId, Resources, Since, Timestamp, VmId,
+    ImageId, Name, NodeId, ProjectId, ResourceId, Resources, Since, Timestamp, VmId,
     hardware::Hardware,
+    keys::KeyName,
     migration::{Migration, MigrationPhase},
     sandbox::{Placement, Power, RestartPolicy},
     vm_control::{GroupPolicy, VmControl},
@@ -195,6 +196,11 @@ pub(crate) mod shared {
 }
 
 impl Vm {
+    /// The key that protects the state of its TPM.
+    pub fn key_name(&self) -> KeyName {
+        KeyName { project: self.spec.project, resource: ResourceId(self.id.0) }
+    }
+
     /// A VM that is not placed yet.
     pub fn new(id: VmId, spec: Arc<VmSpec>, status: VmStatus, created_at: Timestamp) -> Self {
         Self {

@@ -86,6 +86,8 @@ pub enum VmAction {
     PowerOff,
     /// In seconds. None: the city's setting.
     SetShutdownTimeout(Option<u32>),
+    /// Replaces the UEFI variables and TPM state of a guest that is off. A store without contents is reset.
+    RestoreFirmware(Box<FirmwareStores>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@
 //!   A release of which no instance can be placed fails after [`PLACEMENT_MINUTES_MAX`].
 //! - Instances spread over nodes and zones. One that has to leave its node, or has been unhealthy for long, is drained only
 //!   after its replacement is healthy.
+//! - Nothing of a release starts while its data is lost or is being restored.
 //! - A [`persistent`] application stops first, and then starts.
 
 mod archives;
@@ -239,8 +240,12 @@ impl<'a> Plan<'_, 'a> {
         feasible.min_by_key(|slot| new.rank(board, slot)).map(|slot| slot.node.id)
     }
 
+    fn has_data(&self, release: u64) -> bool {
+        self.app.status.releases.get(&release).is_some_and(|it| self.round.state.awaited_data(it).is_none())
+    }
+
     fn place(&self, board: &mut Board<'a>, release: u64, job: Job) -> Option<AppStep> {
-        let new = NewInstance::of(self.app, release, job)?;
+        let new = NewInstance::of(self.app, release, job).filter(|_| self.has_data(release))?;
         let node = self.node_for(board, new)?;
         board.take(node, new.needs(board));
         Some(AppStep::Place { release, job, node })
@@ -287,6 +292,9 @@ impl<'a> Plan<'_, 'a> {
         if self.age_ms(root.map_or(since, |it| since.max(it.created_at))) < PLACEMENT_MINUTES_MAX * MINUTE_MS
         {
             return None;
+        }
+        if let Some(awaited) = state.awaited_data(release) {
+            return Some(AppStep::FailRollout { why: awaited.english() });
         }
         let new = NewInstance::of(self.app, number, job)?;
         let cause = |slot: &Slot<'a>| match new.obstacle(board, slot) {
@@ -337,7 +345,7 @@ impl<'a> Plan<'_, 'a> {
             })
         };
         let drain = old.iter().find(makes_room).map(|(epoch, _)| AppStep::Drain(*epoch));
-        drain.or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
+        drain.filter(|_| self.has_data(number)).or_else(|| self.fail_if_overdue(board, number, Job::Web(0)))
     }
 
     /// A new instance that was healthy and crashes now has failed as much as one that never started.
@@ -474,7 +482,7 @@ impl<'a> Plan<'_, 'a> {
 
     fn cron(&self) -> Option<AppStep> {
         let (status, now) = (self.app.status, self.round.view.now);
-        status.live.filter(|_| self.app.spec.power == Power::Running)?;
+        status.live.filter(|live| self.app.spec.power == Power::Running && self.has_data(*live))?;
         self.app.spec.cron.iter().find_map(|(name, job)| {
             let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);
             let due = job.schedule.parse::<Schedule>().ok()?.last_due(after, now)?;

@@ -67,6 +67,11 @@ pub fn explain_app(state: &State, id: ResourceId) -> Option<CopiesExplanation> {
         let remedy = Some(format!("See `scpctl app releases {name}` and `scpctl app logs {name}`."));
         return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
     };
+    if let Some(awaited) = state.awaited_data(release) {
+        let summary = format!("Release {number} of {name} cannot start: {}.", awaited.english());
+        let remedy = Some("It starts when its data is restored. See `scpctl operation list`.".to_owned());
+        return Some(CopiesExplanation { summary, nodes: Vec::new(), remedy });
+    }
     let (job, wanted) = match release.phase {
         ReleasePhase::Building => (Job::Build, 1),
         ReleasePhase::Preparing => (Job::Release, 1),

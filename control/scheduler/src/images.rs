@@ -6,6 +6,7 @@
 //!
 //! - A replica on a node that is down still counts for [`DOWN_GRACE_MS`], as long as two others
 //!   exist, so that a server restart does not move gigabytes.
+//! - An image without any replica, as in a rebuilt city, gets none: there is no source.
 //! - A failed replica is retried after [`RETRY_MS`] if its node needs it; to reach the replica count,
 //!   another node is chosen immediately.
 //! - A replica on a node that may no longer store its data is removed once another exists and nothing on the node uses it.
@@ -39,7 +40,7 @@ const HELD_MIN: usize = 2;
 
 /// At most `room` assignments, images in the order of their ids.
 pub(crate) fn images(round: &Round<'_>, room: usize) -> Vec<Command> {
-    let stored = round.state.compute.images.values().filter(|image| image.pending.is_none());
+    let stored = round.state.compute.images.values().filter(|image| !image.replicas.is_empty());
     let orders = stored.flat_map(|image| {
         let copies = Copies { round, image };
         let order = |(node, wanted)| Command::AssignImage(AssignImage { image: image.id, node, wanted });

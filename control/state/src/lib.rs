@@ -52,6 +52,7 @@ mod operations;
 mod outside;
 pub mod overhead;
 pub mod queries;
+mod recovery;
 mod requests;
 mod rerouting;
 pub mod residency;

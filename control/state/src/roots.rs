@@ -53,7 +53,7 @@ impl State {
         let added = self.app_settings().roots.get(&root.name).filter(|_| root.packages.is_empty());
         let built = || Some(self.apps.roots.get(root)?.revision?.archive);
         // A city that was restored from a backup has lost its files.
-        let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|it| !it.replicas.is_empty());
+        let is_stored = |id: &ImageId| self.compute.images.get(id).is_some_and(|it| !it.is_lost());
         added.map(|it| it.archive).or_else(|| built().filter(is_stored))
     }
 

@@ -13,6 +13,7 @@ use ring::{
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use scp_model::{
     Digest, ProjectId,
+    hardware::FirmwareStore,
     keys::{KeyName, Wrapped},
 };
 use tokio::sync::watch;
@@ -145,6 +146,18 @@ impl Keyring {
         // Printable, with 6 bits in each byte.
         passphrase.iter_mut().for_each(|byte| *byte = b'0' + *byte % 64);
         Ok(passphrase)
+    }
+
+    /// The passphrase of a TPM's state: the one that was restored with it, or else [`Self::tpm_passphrase`].
+    pub fn passphrase_of_store(
+        &self,
+        name: KeyName,
+        store: &FirmwareStore,
+    ) -> Result<Zeroizing<Vec<u8>>, Locked> {
+        Ok(Zeroizing::new(match &store.passphrase {
+            Some(wrapped) => self.open(name, wrapped)?.ok_or(Locked)?,
+            None => self.tpm_passphrase(name)?.to_vec(),
+        }))
     }
 
     /// Encrypts a secret of a resource for the state: a random nonce, then ChaCha20-Poly1305.

@@ -7,6 +7,8 @@
 //! - A file of the current placement is never replaced: it is at least as new as the city's copy, also after a power cut.
 //! - A file of another placement, or from before a reset, is neither used nor read.
 
+pub mod backup;
+
 use std::{
     fs::{self, File},
     io::{self, Read},

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, Read},
+    io::{self, Read, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
@@ -95,6 +95,35 @@ pub fn free_name(dir: &Path, index: u64) -> PathBuf {
 /// Nobody but root reads it: commands have what others keep to themselves.
 pub fn create(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().append(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Writes a complete file, by way of `part`.
+pub fn place(part: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let _ = fs::remove_file(part);
+    let mut file = create(part)?;
+    file.write_all(bytes)?;
+    file.sync_data()?;
+    fs::rename(part, path)?;
+    path.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all())
+}
+
+/// The length of a file without its entries after `index`, and without an end that is still being written.
+pub fn length_through(path: &Path, index: u64) -> io::Result<u64> {
+    let contents = read(path)?;
+    let later = contents.pieces.iter().rev().map_while(|piece| match piece {
+        Piece::Record(record) if record.index > index => Some(encode(record).len() as u64),
+        Piece::Record(_) | Piece::Damaged { .. } => None,
+    });
+    Ok(contents.torn_at.unwrap_or(contents.bytes).saturating_sub(later.sum()))
+}
+
+/// Records in a file's bytes that this node has not had the file before it.
+pub fn detach(bytes: &mut Vec<u8>) {
+    if let Ok((VERSION, payload, rest)) = codec::unframe(bytes, FRAME_BYTES_MAX)
+        && let Ok(Beginning { head, follows: true }) = codec::from_payload::<Beginning>(payload)
+    {
+        *bytes = [&encode(&Beginning { head, follows: false })[..], rest].concat();
+    }
 }
 
 /// Where a file begins, without reading it all; none: it was changed.

@@ -4,8 +4,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -104,7 +103,17 @@ fn end(path: &Path) -> io::Result<(u64, Digest)> {
 pub fn page(dir: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     let files = file::all(dir)?;
     let begins_before = |path: &&PathBuf| file::first_index(path).is_some_and(|first| first < gap.before);
-    let Some(path) = files.iter().rev().find(begins_before) else { return Ok(None) };
+    for path in files.iter().rev().filter(begins_before) {
+        // A file that follows a snapshot or a rebuild is named after an index below that of its first entry.
+        if file::beginning(path)?.is_none_or(|beginning| beginning.head != gap.head) {
+            let ends_gap = |page: &Page| page.records.last().is_some_and(|last| last.head == gap.head);
+            return Ok(page_of(path, gap)?.filter(ends_gap));
+        }
+    }
+    Ok(None)
+}
+
+fn page_of(path: &Path, gap: &Gap) -> io::Result<Option<Page>> {
     let contents = file::read(path)?;
     let mut head = contents.beginning.map(|beginning| beginning.head);
     let mut records: Vec<(Option<Digest>, Record)> = Vec::new();
@@ -142,13 +151,7 @@ pub fn keep_page(dir: &Path, page: &Page) -> io::Result<()> {
         bytes.extend(file::encode(record));
         bytes
     });
-    // Under its name it is whole.
-    let part = dir.join("fetched.part");
-    let _ = fs::remove_file(&part);
-    let mut file = file::create(&part)?;
-    file.write_all(&bytes)?;
-    file.sync_data()?;
-    fs::rename(part, file::free_name(dir, first.index))
+    file::place(&dir.join("fetched.part"), &file::free_name(dir, first.index), &bytes)
 }
 
 /// Fills the gaps of this node's audit log.

@@ -20,6 +20,7 @@
 //! A file is removed when the first entry after it is older than the retention period, or when all files are too large. The oldest
 //! retained entry, whose time the chain covers, or the size of the rest therefore proves that a missing beginning has expired.
 
+pub mod backup;
 mod check;
 mod file;
 pub mod missed;

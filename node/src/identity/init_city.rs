@@ -15,7 +15,7 @@ use scp_mesh::{Authority, CityKey, Clock, Identity, IdentityDirectory, authority
 use scp_model::{
     Actor, CityId, Command, Country, DepartmentId, Digest, FlavorId, JoinTokenId, Name, ProjectId, Proposal,
     RequestId, Resources, UserId,
-    command::{AdmitNode, CreateFlavor, CreateUser, InitCity},
+    command::{AdmitNode, Attempt, CreateFlavor, CreateUser, InitCity, RecordAttempt},
     node::NodeProfile,
     tenancy::{City, CityRole, ProjectRole},
 };
@@ -110,6 +110,16 @@ pub fn prepare_again(
     let state = backup.begin_again(&NewBeginning { city, node, public_key, profile, now })?;
     directory.store_city_key(&city_key)?;
     Ok((identity, state))
+}
+
+/// Marks the place in the audit log where the entries between the backup and the loss of the servers would be.
+pub async fn audit_rebuild(proposer: &Proposer) -> Result<()> {
+    let (attempt, subject) = (Attempt::Request("POST /local/begin-again".into()), scp_model::Subject::City);
+    let record = RecordAttempt { attempt, subject, who: None, failure: None, omitted: 0 };
+    Ok(proposer
+        .command(Actor::Local(proposer.me()), Command::RecordAttempt(Box::new(record)))
+        .await?
+        .result?)
 }
 
 /// Carries a prepared founding out; does nothing where there is none.

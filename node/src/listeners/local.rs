@@ -18,7 +18,7 @@ use axum::{
     routing::{get, post},
 };
 use data_encoding::BASE32_NOPAD;
-use scp_api::server::{PasswordCost, password, release_node};
+use scp_api::server::{PasswordCost, device_view, password, release_node};
 use scp_client::{
     input::address,
     local::{
@@ -28,7 +28,7 @@ use scp_client::{
     v1::{self, PROBLEM_JSON, Problem},
 };
 use scp_mesh::JoinToken;
-use scp_model::{Actor, Command, Country, JoinTokenId, Name, Rejection, command::CreateJoinToken};
+use scp_model::{Actor, Command, Country, JoinTokenId, Name, ProjectId, Rejection, command::CreateJoinToken};
 use tower::ServiceExt;
 use uuid::Uuid;
 
@@ -51,6 +51,7 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 pub fn router(daemon: Arc<Daemon>) -> Router {
     Router::new()
         .route("/local/status", get(status))
+        .route("/local/devices", get(devices))
         .route("/local/init", post(init))
         .route("/local/backup", post(backups::backup))
         .route(
@@ -97,6 +98,10 @@ async fn status(State(daemon): State<Arc<Daemon>>) -> Result<Json<LocalStatus>, 
         config: Some(daemon.config.file.as_deref().map(absolute).unwrap_or_default()),
         other_addresses: addresses::others(daemon.config.api_address.ip()).await,
     }))
+}
+
+async fn devices(State(daemon): State<Arc<Daemon>>) -> Result<Json<Vec<v1::Device>>, Failure> {
+    Ok(Json(daemon.devices().await?.into_iter().map(device_view).collect()))
 }
 
 fn absolute(path: &Path) -> String {
@@ -164,7 +169,10 @@ async fn first_token(member: &Member) -> Result<String, LifeError> {
         secret_digest: token.secret_digest(),
         expires_at: member.proposer.clock.now().plus_ms(FIRST_TOKEN_VALIDITY_MS),
     });
-    let answer = member.proposer.command(Actor::Local(member.proposer.me()), command).await;
+    // A rebuilt city may have a two-person rule, and no approver can log in before this answer names the new CA.
+    let has_rule = member.proposer.published.state().tenancy.approvers.contains_key(&None::<ProjectId>);
+    let actor = if has_rule { Actor::Leader } else { Actor::Local };
+    let answer = member.proposer.command(actor(member.proposer.me()), command).await;
     let answer = answer.map_err(anyhow::Error::from)?;
     answer.result.map_err(anyhow::Error::from)?;
     Ok(token.to_string())

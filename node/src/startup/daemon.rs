@@ -21,13 +21,14 @@ use std::{
 use anyhow::{Context, Result};
 use arc_swap::ArcSwapOption;
 use scp_mesh::{Clock, Identity, IdentityDirectory, JoinError, JoinReply, SystemClock, join};
-use scp_model::{Country, Name, Rejection};
+use scp_model::{Country, Name, Rejection, disk::Device};
 use scp_raft::{FileDisk, TooNew};
 use scp_state::State;
 use tokio::sync::{Mutex, MutexGuard, watch};
 
 use crate::{
     config::{Config, Names},
+    disks,
     init_city::{self, Founding},
     leave, log_owner,
     machine::Frozen,
@@ -224,6 +225,12 @@ impl Daemon {
         }
     }
 
+    /// The disks of this server, also before it is in a city.
+    pub async fn devices(&self) -> Result<Vec<Device>, LifeError> {
+        let found = disks::devices(self.server.engines.volumes.as_ref()).await;
+        found.map_err(|why| LifeError::Invalid { field: "disk", why })
+    }
+
     /// `scpctl init`.
     pub async fn init(&self, city: NewCity, names: Names) -> Result<Arc<Member>, LifeError> {
         let _alone = self.ready_for_a_city(&names).await?;
@@ -255,6 +262,7 @@ impl Daemon {
         let member = self.start_member(identity, Vec::new()).await?;
         recovery::leads(&member).await?;
         noted(data_dir, &member).await?;
+        init_city::audit_rebuild(&member.proposer).await?;
         Ok(member)
     }
 

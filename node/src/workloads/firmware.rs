@@ -145,8 +145,10 @@ impl FirmwareReports {
             let lacks_2023_cas = kind == StoreKind::Variables
                 && self.proposer.published.state().level >= Level::FOURTH
                 && scp_drivers::firmware::lacks_2023_cas(&contents);
-            let (node, store) =
-                (self.proposer.me(), FirmwareStore { epoch, contents, lacks_2023_cas, ..store });
+            let (node, store) = (
+                self.proposer.me(),
+                FirmwareStore { epoch, contents, lacks_2023_cas, passphrase: None, ..store },
+            );
             let batch = ReportBatch { node, reports: vec![Report::Firmware { vm, kind, store }] };
             self.proposer.command(Actor::Node(node), Command::Report(batch)).await?.result?;
         }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc};
 
+use futures::TryStreamExt;
 use scp_api::audit::{AuditCheck, AuditFound, AuditSearch};
 use scp_api::requests::{CheckAudit, SLOW};
 use scp_codec as codec;
@@ -176,6 +177,41 @@ fn a_beginning_that_was_cut_off_is_found_unless_it_has_expired() {
     let later = node.archive.check(&node.state, due).expect("the files are read");
     assert_eq!((later.from, later.changed, later.missing), (SECOND_FILE, vec![], vec![]));
     assert!(node.check().changed[0].why.contains("before they expired"), "the same files, 400 days earlier");
+}
+
+#[tokio::test]
+async fn the_audit_log_of_a_backup_is_verified_after_a_rebuild_and_reaches_later_nodes() {
+    const SAVED: u64 = SECOND_FILE + 2;
+    const REBUILT_AT: u64 = 1000;
+    let mut old = Node::new();
+    old.apply_to(SAVED);
+    let saved = old.state.clone();
+    old.apply_to(SAVED + 3);
+    for (withheld_through, entries, missing) in [(0, SAVED + 1, vec![]), (5, 4, vec![(0, SECOND_FILE)])] {
+        let mut first = Node { state: State { index: REBUILT_AT, ..saved.clone() }, ..Node::new() };
+        Arc::make_mut(&mut first.state.audit).complete_after = Some(REBUILT_AT);
+        first.archive.restored(&first.state);
+        // Raft's own entries come first.
+        first.state.index += 2;
+        first.apply_to(REBUILT_AT + 3);
+        for file in old.archive.files_to_back_up(NodeId(1), &saved, withheld_through).expect("listed") {
+            let pieces: Vec<_> = file.read().await.expect("opened").try_collect().await.expect("read");
+            first.archive.install(&first.state, &file.name, pieces.concat()).expect("installed");
+        }
+        let later = Node { state: first.state.clone(), ..Node::new() };
+        later.archive.restored(&later.state);
+        [&first, &later].into_iter().for_each(|node| node.archive.synced());
+        while let Some(gap) = newest_gap(later.dir.path(), &mut BTreeSet::new()).expect("read")
+            && let Some(found) = page(first.dir.path(), &gap).expect("read")
+        {
+            keep_page(later.dir.path(), &found).expect("written");
+        }
+        for node in [first, later] {
+            let check = node.check();
+            assert_eq!((check.entries, &check.missing, check.changed), (entries, &missing, vec![]));
+            assert_eq!(node.export().is_incomplete, !missing.is_empty());
+        }
+    }
 }
 
 #[test]

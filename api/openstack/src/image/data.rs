@@ -5,7 +5,6 @@
 //! is no operation, because only its client has the data.
 
 use std::{
-    io,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -15,11 +14,11 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
 };
 use data_encoding::HEXLOWER;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::TryStreamExt;
 use md5::{Digest as _, Md5};
 use ring::digest;
 use scp_client::v1::Problem;
-use scp_cluster::{ByteStream, Consistency, chunks};
+use scp_cluster::{ByteStream, Consistency};
 use scp_model::{
     Command, ImageId, Name, NodeId, ProjectId, Subject, Timestamp,
     annotation::AnnotationChange,
@@ -256,11 +255,5 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
 }
 
 pub(super) async fn read_image(os: &Os, image: &Image) -> Result<ByteStream> {
-    let manifest = os.cluster().image_piece(image, image.content.manifest).await.map_err(Problem::from)?;
-    let (cluster, image) = (os.server.shared.cluster.clone(), Arc::new(image.clone()));
-    let digests: Vec<_> = chunks(&manifest).collect();
-    Ok(Box::pin(stream::iter(digests).then(move |wanted| {
-        let (cluster, image) = (cluster.clone(), image.clone());
-        async move { cluster.image_piece(&image, wanted).await.map_err(io::Error::other) }
-    })))
+    Ok(scp_cluster::read_image(os.server.shared.cluster.clone(), image).await.map_err(Problem::from)?)
 }

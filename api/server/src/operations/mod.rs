@@ -21,6 +21,7 @@ mod host;
 mod job;
 mod project;
 mod restart;
+mod restore_image;
 mod run;
 mod runner;
 mod snapshot_vm;

@@ -44,7 +44,7 @@ use std::collections::BTreeMap;
 use scp_model::{NodeId, ProjectId, Subject};
 use scp_state::State;
 
-pub use self::{app::router_addresses, tenancy::grants};
+pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
     app::{app, app_settings, app_settings_at, issued, task},
     drain::drain_preview,
@@ -55,7 +55,7 @@ pub(crate) use self::{
     residency::{Period, holdings, legal_basis, project_data, warnings},
     safeguards::without_outside_backup,
     status::{Quorum, Seen, counts, in_grace, status},
-    storage::{added as added_disk, device, disks, iscsi_server},
+    storage::{added as added_disk, disks, iscsi_server},
     tenancy::{
         api_token, department, flavor, image, image_phase, keypair, project, project_role, quota_usage, user,
     },

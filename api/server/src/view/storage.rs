@@ -116,7 +116,7 @@ fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus,
     }
 }
 
-pub(crate) fn device(device: Device) -> v1::Device {
+pub fn device(device: Device) -> v1::Device {
     let Device { path, name, model, size_mib, in_use } = device;
     let (disk, in_use, empty_with) = match in_use {
         None => (None, None, None),

@@ -79,6 +79,7 @@ pub(super) fn verb(action: &VmAction) -> &'static str {
         VmAction::HardReboot => "hard reboot",
         VmAction::PowerOff => "power off",
         VmAction::SetShutdownTimeout(_) => "set shutdown timeout of",
+        VmAction::RestoreFirmware(_) => "restore firmware of",
         VmAction::Lock => "lock",
         VmAction::Unlock => "unlock",
         VmAction::Rebuild(..) => "rebuild",

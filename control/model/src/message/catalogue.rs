@@ -33,6 +33,7 @@ catalogue! {
 
     // Nodes and VMs.
     node_is_up(node) = "node {node} is up";
+    firmware_needs_stop(vm) = "is restored only while the VM is stopped: scpctl vm stop {vm} --wait";
     shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
 
     // Operations.
@@ -62,6 +63,8 @@ catalogue! {
     too_many_packages(limit) = "packages: at most {limit}";
     packages_need_built_runtime() =
         "can be added only to a runtime that the city builds from Debian: scpctl app runtime list";
+    app_awaits_data(kind, name) = "{kind} {name} is lost, or its restore has not finished";
+    app_awaits_archive(name) = "the package or runtime {name} is on no server";
     not_a_share() = "is a volume that is not a share";
     share_taken(app) = "holds the files of app {app}";
     too_many_shared_directories(limit) = "shared directories: at most {limit}";

@@ -148,7 +148,7 @@ impl<'a> Plan<'_, 'a> {
         is_due
             && self.is_persistent(number)
             && !status.needs_staging(number)
-            && (has_begun() || self.fits_alone(number))
+            && (has_begun() || self.has_data(number) && self.fits_alone(number))
     }
 
     /// `job` is the release command or the first web instance.

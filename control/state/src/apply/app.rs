@@ -233,6 +233,7 @@ impl Change<'_> {
         const WHY: &str = "the city was restored from a backup";
         for (id, status) in self.state.apps.statuses.clone() {
             self.remove_instances(id);
+            self.app_status(id).failures = None;
             status.tasks.keys().for_each(|number| self.fail_task(id, *number, WHY, None));
             status.next.into_iter().for_each(|number| self.fail_release(id, number, WHY.into()));
         }

@@ -7,6 +7,8 @@
 //! # Guarantees
 //! - No old server is a member, and none of their join tokens is valid.
 //! - New epochs are above all epochs that the old servers ever granted ([`INDICES_SKIPPED`]).
+//! - The audit chain continues at the backup's head, so the old servers' entries can still be verified.
+//! - An operation that was running is undone, unless it was published.
 
 use std::sync::Arc;
 
@@ -24,7 +26,7 @@ use scp_model::{
 };
 
 use super::{Change, admit_node};
-use crate::{ComputeTables, State, StorageTables, audit::Chain, derived};
+use crate::{ComputeTables, State, StorageTables, derived};
 
 /// So many changes may have been made after the backup. A server that keeps old disks of VMs refuses what is older than they are.
 pub const INDICES_SKIPPED: u64 = 1 << 40;
@@ -51,14 +53,15 @@ impl State {
         before.time = self.time.max(*now);
         self.nodes.keys().for_each(|node| before.leave_server(*node));
         // Its events are dropped: `CityBegunAgain` stands for them.
-        Change::new(&mut before, index, Actor::Local(*node)).lose_instances();
-        for (node, holding) in self.residency.holdings.keys() {
+        let mut loss = Change::new(&mut before, index, Actor::Local(*node));
+        loss.lose_instances();
+        loss.cancel_operations();
+        before.apps.router_node = None;
+        for (node, holding) in before.residency.holdings.clone().keys() {
             before.end_holding(*holding, *node);
         }
-        let chain = Chain { head: self.audit_head, covers_notes: self.level >= Level::RESOURCES };
         let mut state = Self {
             index,
-            audit_head: chain.link(index, city.ca_certificate.as_bytes(), Vec::new()).head,
             city: Some(city.clone()),
             nodes: Default::default(),
             join_tokens: Default::default(),

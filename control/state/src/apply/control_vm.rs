@@ -37,7 +37,9 @@ impl Effect for ControlVm {
         if vm.is_deleting() {
             return Err(wrong_state(&vm, "being deleted"));
         }
-        if !matches!(self.action, VmAction::Lock | VmAction::Unlock) {
+        // A locked VM of a rebuilt city is restored with its lock.
+        let is_recovery = matches!(self.action, VmAction::RestoreFirmware(_)) && vm.placement.is_none();
+        if !is_recovery && !matches!(self.action, VmAction::Lock | VmAction::Unlock) {
             change.state.is_unlocked(vm.id)?;
         }
         change.whole(|change| match &self.action {
@@ -69,6 +71,7 @@ impl Effect for ControlVm {
                 change.rebuild(&vm, *image)?;
                 change.set_up(vm.id, setup)
             }
+            VmAction::RestoreFirmware(stores) => change.restore_stores(&vm, stores),
             VmAction::SetUp(setup) => change.set_up(vm.id, setup),
             VmAction::Resize(size) => change.begin_resize(&vm, size),
             VmAction::ConfirmResize => change.confirm_resize(&vm),

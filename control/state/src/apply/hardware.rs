@@ -8,10 +8,14 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, ImageId, NodeId, Subject, Unit, VmId,
-    hardware::{BootDevice, CdDrive, FirmwareStore, Hardware, HardwareChange, STORE_BYTES_MAX, StoreKind},
+    Epoch, EventKind, ImageId, NodeId, Subject, Unit, VmId,
+    hardware::{
+        BootDevice, CdDrive, FirmwareStore, FirmwareStores, Hardware, HardwareChange, STORE_BYTES_MAX,
+        StoreKind,
+    },
     holding::Holding,
     image::{Firmware, ImageFormat},
+    message,
     sandbox::Power,
     vm::{Vm, VmPhase, VmSpec},
     vm_control::VmEvent,
@@ -19,7 +23,7 @@ use scp_model::{
 
 use super::{
     Change, Verdict,
-    check::{invalid, unfit},
+    check::{coded_bytes_within, invalid, unfit},
 };
 use crate::{State, derived, feasibility};
 
@@ -105,6 +109,27 @@ impl Change<'_> {
         let vm = self.state.compute.vms.get_mut(&id).expect("a VM whose store is reset is known");
         let is_encrypted = kind == StoreKind::Tpm && vm.spec.hardware.has_tpm && can_encrypt;
         *vm.control.stores.get_mut(kind) = FirmwareStore { serial, is_encrypted, ..Default::default() };
+    }
+
+    /// The new serials make the VM's node replace its files at the next start. The caller restores the state after a rejection.
+    pub(super) fn restore_stores(&mut self, vm: &Vm, stores: &FirmwareStores) -> Verdict {
+        let is_off =
+            vm.spec.power == Power::Stopped && matches!(vm.status.phase, VmPhase::Bound | VmPhase::Stopped);
+        if vm.placement.is_some() && !is_off {
+            return Err(message::firmware_needs_stop(&vm.spec.name).invalid("firmware"));
+        }
+        for kind in [StoreKind::Variables, StoreKind::Tpm] {
+            let store = FirmwareStore { serial: self.index, epoch: Epoch(0), ..stores.get(kind).clone() };
+            let bytes = store.contents.0.len() + store.passphrase.as_ref().map_or(0, |it| it.0.len());
+            if store.contents.0.is_empty() {
+                self.reset_store(vm.id, kind);
+            } else {
+                coded_bytes_within("firmware", bytes, STORE_BYTES_MAX)?;
+                *self.vm_mut(vm.id).control.stores.get_mut(kind) = store;
+            }
+        }
+        self.vm_event(vm, VmEvent::HardwareChanged);
+        Ok(())
     }
 
     pub(super) fn store_seen(&mut self, node: NodeId, id: VmId, kind: StoreKind, seen: &FirmwareStore) {

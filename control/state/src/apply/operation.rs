@@ -192,6 +192,16 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// Ends all operations in a city that is rebuilt. A half-imported database would otherwise pass for a complete one.
+    pub(super) fn cancel_operations(&mut self) {
+        for (_, operation) in self.state.operations.running.clone() {
+            self.store_operation(Operation {
+                phase: OperationPhase::Cancelled,
+                ..Operation::clone(&operation)
+            });
+        }
+    }
+
     fn store_operation(&mut self, mut operation: Operation) {
         operation.changed_at = self.now();
         if matches!(operation.phase, OperationPhase::Failed(_) | OperationPhase::Cancelled)

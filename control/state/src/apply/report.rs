@@ -6,7 +6,7 @@
 //! - Overlong text is truncated: a long message must not cause a fact to be lost.
 
 use scp_model::{
-    Epoch, EventKind, ImageId, NodeId, Report, Subject, Unit, VmId,
+    Epoch, EventKind, ImageId, Level, NodeId, Report, Subject, Unit, VmId,
     database::Engine,
     fact::{REPORTS_MAX, ReportBatch},
     holding::Holding,
@@ -217,8 +217,11 @@ fn image_held(change: &mut Change<'_>, node: NodeId, image: ImageId) {
     if known.pending.is_some() || known.replicas.get(&node) == Some(&ReplicaStatus::Held) {
         return;
     }
-    let project = known.owner();
+    let (project, is_restored_root) = (known.owner(), known.is_built_root() && known.is_lost());
     image_mut(change, image).replicas.insert(node, ReplicaStatus::Held);
+    if is_restored_root && change.state.level >= Level::FOURTH {
+        change.refresh_members(|_| true);
+    }
     change.state.begin_holding(Holding::Image(image), node);
     derived::settle_copy(change.state, image, node);
     change.event(Subject::Image(image), project, EventKind::ImageReplicated { node });

@@ -20,6 +20,7 @@ impl Change<'_> {
             return;
         }
         let known = self.state.apps.roots.get(root).cloned().unwrap_or_default();
+        let was_missing = self.state.root_archive(root).is_none();
         let failed = |why: &str| {
             let count = known.failure.as_ref().map_or(1, |it| it.count.saturating_add(1));
             let failure = RootFailure { count, at: now, why: clipped(why, MESSAGE_BYTES_MAX) };
@@ -52,9 +53,7 @@ impl Change<'_> {
         for root in unused.cloned().collect::<Vec<_>>() {
             self.state.apps.roots.remove(&root);
         }
-        if let Some(Software::Engine(engine)) =
-            root.recipe().map(|it| it.software).filter(|_| known.revision.is_none())
-        {
+        if let Some(Software::Engine(engine)) = root.recipe().map(|it| it.software).filter(|_| was_missing) {
             self.refresh_members(|database| database.engine == engine);
         }
     }

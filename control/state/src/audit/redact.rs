@@ -60,10 +60,13 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
         }
         Command::ControlVm(control) => {
             let mut control = control.clone();
-            let (VmAction::Rebuild(_, setup) | VmAction::SetUp(setup)) = &mut control.action else {
-                return None;
-            };
-            setup.root_password_hash.as_mut()?.clear();
+            match &mut control.action {
+                VmAction::Rebuild(_, setup) | VmAction::SetUp(setup) => {
+                    setup.root_password_hash.as_mut()?.clear()
+                }
+                VmAction::RestoreFirmware(stores) => **stores = Default::default(),
+                _ => return None,
+            }
             Some(Command::ControlVm(control))
         }
         Command::Report(batch) if batch.reports.iter().any(|it| matches!(it, Report::Firmware { .. })) => {

@@ -1,13 +1,16 @@
 //! Tests restoring a city on a new server: no data of the old servers is assumed to exist.
 
 use scp_model::{
-    CityId, Country, Kind, Level, PROTOCOL, PublicKey, Resources, Timestamp,
+    Actor, CityId, Command, Country, Kind, Level, PROTOCOL, PublicKey, Report, Resources, Timestamp,
+    fact::ReportBatch,
     node::{Compute, NodeProfile},
     sandbox::Power,
     tenancy::City,
     vm::VmPhase,
 };
 use scp_state::{NewBeginning, State, invariants, node_id_of};
+
+use crate::trash::ok;
 
 fn beginning() -> NewBeginning {
     let public_key = PublicKey([77; 32]);
@@ -51,7 +54,7 @@ fn check(backup: &State) {
 
     assert_eq!(state.nodes.keys().collect::<Vec<_>>(), [&new.node], "no old server is a member");
     assert!(state.join_tokens.is_empty() && state.evictions.is_empty());
-    assert_eq!(state.level, Level::KNOWN);
+    assert_eq!((state.level, state.audit_head), (Level::KNOWN, backup.audit_head));
     assert!(state.time >= backup.time && state.index > backup.index);
     assert_eq!(
         (&state.tenancy.users, &state.tenancy.projects),
@@ -180,4 +183,42 @@ fn a_lost_share_is_restored_although_its_application_has_an_instance() {
     assert_eq!(world.state.apps().next().expect("the application is there").status.instances.len(), 1);
     let restored = world.run("vault-restored valladolid volume files");
     assert!(restored.starts_with("ok"), "{restored}");
+}
+
+const SHOP: &str = "init protocol=4\n raise-level\n create treaty valladolid questions=backups
+    vault-set valladolid\n report a runtimes\n upload v1\n upload unused\n create-image debian
+    register-image queued\n create volume files share=yes\n create app shop share=files cron=daily
+    place shop 1 web.0 a\n report a instance shop 1 web.0 healthy\n promote shop";
+
+#[test]
+fn a_late_rebuild_keeps_all_settings_and_undoes_running_operations() {
+    let mut world = crate::support::World::new();
+    ok(&mut world, SHOP);
+    let mut settled = world.state.resources.clone();
+    // The port of an instance ends with the instance.
+    settled.remove(&world.state.resources_of(Kind::Port).next().expect("the instance has a port").key());
+    ok(&mut world, "operation import start\n create database half step-of=import");
+    let now = world.state.time.plus_ms(40 * 86_400_000);
+    let state = world.state.begin_again(&NewBeginning { now, ..beginning() }).expect("it begins again");
+    assert_eq!(state.resources, settled);
+    assert_eq!(state.archives_in_use(), world.state.archives_in_use());
+}
+
+#[test]
+fn an_application_awaits_its_share_and_its_package_until_they_are_restored() {
+    let mut world = crate::support::World::new();
+    ok(&mut world, SHOP);
+    let (node, project) = (world.node("a"), world.state.tenancy.projects.keys().next().copied());
+    let awaited = |state: &State| Some(state.awaited_data(state.apps().next()?.status.newest()?)?.code);
+    let saved: Vec<_> = world.state.images_to_back_up(project).map(|it| it.id).collect();
+    assert_eq!((saved.len(), awaited(&world.state)), (2, None), "the package in use, and debian");
+
+    world.state = world.state.without_projects(&[], node).expect("it begins again");
+    assert_eq!(world.state.lost_images(project).map(|it| it.id).collect::<Vec<_>>(), saved);
+    assert_eq!(awaited(&world.state).as_deref(), Some("app_awaits_data"));
+    ok(&mut world, "vault-restored valladolid volume files");
+    assert_eq!(awaited(&world.state).as_deref(), Some("app_awaits_archive"));
+    let reports = saved.into_iter().map(|image| Report::ImageHeld { image }).collect();
+    assert_eq!(world.apply(Command::Report(ReportBatch { node, reports }), Actor::Node(node)).0, Ok(()));
+    assert_eq!((world.state.lost_images(project).count(), awaited(&world.state)), (0, None));
 }

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use scp_model::{
     Actor, Command, Epoch, Proposal, Report, RequestId, VmId,
+    command::ControlVm,
     fact::ReportBatch,
-    hardware::{FirmwareStore, StoreContents, StoreKind},
+    hardware::{FirmwareStore, FirmwareStores, StoreContents, StoreKind},
     vm::Vm,
+    vm_control::VmAction,
 };
 
 use crate::{
@@ -90,4 +92,18 @@ fn the_audit_log_holds_no_tpm_state() {
     let applied = world.state.apply(world.state.index + 1, &proposal);
     let kept = applied.audit.and_then(|audited| audited.redacted).expect("the command has a secret");
     assert!(!kept.windows(8).any(|bytes| bytes == [0xa7; 8]));
+}
+
+#[test]
+fn a_tpm_is_restored_only_while_its_guest_is_off_and_a_late_report_does_not_undo_that() {
+    let world = &mut city(WEB);
+    let late = written(world, b"late");
+    let stores = FirmwareStores { tpm: written(world, b"saved"), ..Default::default() };
+    let restore = ControlVm { vm: web(world).id, action: VmAction::RestoreFirmware(Box::new(stores)) };
+    let (restore, root) = (Command::ControlVm(Box::new(restore)), Actor::Local(world.node("a")));
+    ok(world, "update-node a protocol=4\n update-node b protocol=4\n raise-level");
+    assert!(world.apply(restore.clone(), root).0.is_err());
+    ok(world, "stop web\n report a stopped web");
+    assert_eq!(world.apply(restore, root).0, Ok(()));
+    assert_eq!(after(world, "a", late), b"saved");
 }

@@ -161,12 +161,10 @@ impl Libvirt {
     ) -> Result<Record, DriverError> {
         self.files.prepare(order).await?;
         if let Some(key) = order.devices.tpm_key {
-            let passphrase = self.config.keys.tpm_passphrase(key);
+            let passphrase = self.config.keys.passphrase_of_store(key, &order.devices.stores.tpm);
             let (vm, passphrase) =
                 (order.vm, passphrase.map_err(|locked| DriverError::retryable(doing, locked))?);
-            self.link
-                .run(doing, move |connect| domain::set_tpm_passphrase(connect, vm, &*passphrase))
-                .await?;
+            self.link.run(doing, move |connect| domain::set_tpm_passphrase(connect, vm, &passphrase)).await?;
         }
         let record = Record {
             vm: order.vm,

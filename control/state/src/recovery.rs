@@ -1,0 +1,61 @@
+//! Queries for backups and rebuilds: the images that a backup contains, and the data that an application waits for.
+
+use scp_model::{
+    Kind, ProjectId, ResourceId, ResourceKey, Subject,
+    app::status::Release,
+    database::Database,
+    image::Image,
+    message::{self, Message},
+};
+
+use crate::State;
+
+impl State {
+    /// The images and archives of a project's backup. Unused packages and the files of operations are not among them.
+    ///
+    /// `None` selects those of the city: the roots that it has built, and images that have outlived their project.
+    pub fn images_to_back_up(&self, project: Option<ProjectId>) -> impl Iterator<Item = &Image> {
+        let used = self.archives_in_use();
+        self.compute.images.values().filter(move |image| {
+            image.owner().filter(|it| self.tenancy.projects.contains_key(it)) == project
+                && image.pending.is_none()
+                && (!image.is_archive || used.contains(&image.id))
+        })
+    }
+
+    /// Those of [`Self::images_to_back_up`] that no server has.
+    pub fn lost_images(&self, project: Option<ProjectId>) -> impl Iterator<Item = &Image> {
+        self.images_to_back_up(project).filter(|image| image.is_lost())
+    }
+
+    /// Names a share, database or archive of a release that is lost or is being restored. No instance may start meanwhile: an
+    /// application that finds no data may offer its installer, or delete the records of missing files.
+    pub fn awaited_data(&self, release: &Release) -> Option<Message> {
+        let template = &release.template;
+        let shares = template.shares().filter(|id| self.volume_awaits_data(*id));
+        let databases =
+            template.databases.values().map(|it| it.database).filter(|id| self.database_awaits_data(*id));
+        let mut keys = shares
+            .map(|id| ResourceKey { kind: Kind::Volume, id })
+            .chain(databases.map(|id| ResourceKey { kind: Kind::Database, id }));
+        if let Some(key) = keys.next() {
+            return Some(message::app_awaits_data(key.kind.word(), self.name_of(Subject::Resource(key))?));
+        }
+        let archives = [release.code.unwrap_or(template.package)].into_iter().chain(release.root);
+        let lost = archives.filter_map(|id| self.compute.images.get(&id)).find(|it| it.is_lost())?;
+        Some(message::app_awaits_archive(&lost.name))
+    }
+
+    fn volume_awaits_data(&self, id: ResourceId) -> bool {
+        self.storage.volumes.get(&id).is_some_and(|status| status.is_lost())
+    }
+
+    /// A restored database has neither a generation nor a backup until its primary first serves.
+    fn database_awaits_data(&self, id: ResourceId) -> bool {
+        let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
+        known.is_some_and(|(spec, status)| {
+            let has_served = status.generation > 0 || status.backup.full_at.0 > 0;
+            status.is_lost() || spec.from.is_some() && !has_served
+        })
+    }
+}

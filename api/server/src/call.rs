@@ -282,6 +282,12 @@ impl Call {
         self
     }
 
+    /// The same request, whose new volume or root disk waits for its operation to [fill](scp_model::fill) it.
+    pub fn filling(mut self) -> Self {
+        self.fence.iter_mut().for_each(|it| it.fills = true);
+        self
+    }
+
     /// Whether the request is a step of an attempt that has been cancelled or replaced.
     pub fn is_fenced_off(&self) -> bool {
         let running = &self.state.operations.running;

@@ -66,7 +66,7 @@ impl Round<'_> {
         if is_as_wanted && fact.is_some_and(|fact| fact.accepted == accepted) || !self.may_serve {
             return;
         }
-        let base = match volume.base_image() {
+        let base = match self.state.base_image_of(id) {
             None => None,
             Some(image) => {
                 let Some(known) = self.state.compute.images.get(&image) else { return };
@@ -154,7 +154,9 @@ impl Round<'_> {
         let replicas = status.replicas.iter().filter_map(replica).collect();
         let (revision, size_mib) = (status.revision, spec.size_mib);
         let (required, opened_as) = (status.mark, status.opened_as);
-        let (damaged, limits) = (status.with_damaged_blocks().collect(), spec.limits);
+        let damaged = status.with_damaged_blocks().collect();
+        // The limits are meant for the guest, and would slow a restore.
+        let limits = if status.fill.is_some() { Default::default() } else { spec.limits };
         let order =
             EnsureHead { volume, epoch, revision, size_mib, replicas, required, opened_as, damaged, limits };
         self.ask(Op::EnsureHead(Box::new(order)));

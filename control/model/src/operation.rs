@@ -16,6 +16,7 @@ use crate::{
     Actor, Command, Epoch, ImageId, Kind, Name, NodeId, OperationId, ProjectId, ResourceId, ResourceKey,
     Subject, Timestamp, VmId,
     command::SetNodeSchedulable,
+    fill::FillStep,
     image::{Firmware, Origin, Visibility},
 };
 
@@ -214,6 +215,8 @@ pub struct OperationFence {
     pub is_last: bool,
     /// The operation [is published](Operation::is_published) in the same commit.
     pub publishes: bool,
+    /// A volume that the command creates, also as a VM's root disk, waits for the operation to [fill](crate::fill) it.
+    pub fills: bool,
 }
 
 /// Changes an operation's record.
@@ -268,6 +271,10 @@ pub enum OperationUpdate {
     Publish,
     /// With the last report.
     Succeed(String),
+    Fill {
+        volume: ResourceId,
+        step: FillStep,
+    },
 }
 
 impl Operation {

@@ -15,7 +15,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, sandbox::Placement};
+use crate::{
+    DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, fill::Fill, sandbox::Placement,
+};
 
 /// The most replicas: a fourth would cost every write more than it could ever save.
 pub const REPLICAS_MAX: u8 = 3;
@@ -98,7 +100,7 @@ impl Volume {
         }
     }
 
-    /// The image that its replicas may need.
+    /// The image that its replicas may need, unless it was [restored](VolumeStatus::restored_mib).
     pub fn base_image(&self) -> Option<ImageId> {
         self.image.filter(|_| self.flattening != Flattening::Done)
     }
@@ -132,6 +134,12 @@ pub struct VolumeStatus {
     /// Of a share or an exported volume: the node that serves it, and has its head.
     #[serde(default, with = "Since::<3>")]
     pub server: Option<NodeId>,
+    /// The volume is being restored.
+    #[serde(default, with = "Since::<4>")]
+    pub fill: Option<Fill>,
+    /// The contents come from a backup with this much data. The replicas then do not use the volume's image.
+    #[serde(default, with = "Since::<4>")]
+    pub restored_mib: Option<u64>,
 }
 
 impl Default for VolumeStatus {
@@ -147,6 +155,8 @@ impl Default for VolumeStatus {
             opened_as: None,
             refused: BTreeSet::new(),
             server: None,
+            fill: None,
+            restored_mib: None,
         }
     }
 }

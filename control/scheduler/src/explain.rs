@@ -222,6 +222,12 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let node = &node.profile.name;
         return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
+    if let Some(fill) = state.fill_of_vm(vm.id) {
+        return format!(
+            "{name} waits for the restore of its disks: scpctl operation show {}",
+            fill.operation
+        );
+    }
     if let Some(node) = state.old_copy_on(vm.id) {
         let node = &node.profile.name;
         return format!(

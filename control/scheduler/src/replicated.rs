@@ -82,7 +82,9 @@ impl<'a> Replicated<'a> {
     /// The VM beside which the first copy of a volume is still to be made: it then reads without the network.
     pub(crate) fn first_beside(self, state: &'a State) -> Option<&'a Vm> {
         match self.data {
-            Data::Volume(volume, status) if status.replicas.is_empty() => state.compute.vms.get(&volume.vm?),
+            Data::Volume(volume, status) if status.replicas.is_empty() && status.fill.is_none() => {
+                state.compute.vms.get(&volume.vm?)
+            }
             Data::Volume(..) | Data::Database(..) => None,
         }
     }

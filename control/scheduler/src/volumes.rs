@@ -52,7 +52,7 @@ fn next_step<'a>(
     if copies.first_beside(state).is_some_and(|vm| vm.placement.is_none()) {
         return None;
     }
-    if copies.resource.is_trashed() && status.replicas.is_empty() {
+    if copies.resource.is_trashed() && status.replicas.is_empty() || state.fill_defers_replicas(id) {
         return None;
     }
     let leaving_disk =

@@ -318,7 +318,7 @@ fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<>
             cd = spec.and_then(|spec| spec.hardware.cd_drive.image());
             (spec.filter(|_| state.root_of(id).is_none()).and_then(|spec| spec.base_image()), None)
         }
-        Unit::Replica(volume) => (state.spec_of::<Volume>(volume).and_then(Volume::base_image), None),
+        Unit::Replica(volume) => (state.base_image_of(volume), None),
         Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
         Unit::Head(_) | Unit::Member(_) => (None, None),
     };

@@ -122,7 +122,16 @@ impl State {
 
     /// On which disk of a node a new replica or member is created; none: on its system disk.
     pub(crate) fn disk_for(&self, unit: Unit, node: NodeId, size_mib: u64) -> Option<DiskId> {
-        let rooms = self.rooms_on(self.nodes.get(&node)?)?;
+        let known = self.nodes.get(&node)?;
+        let mut rooms = self.rooms_on(known)?;
+        if let Unit::Replica(volume) = unit
+            && let Some(data_mib) = self.fill_data_mib(volume)
+        {
+            rooms.added.retain(|(disk, _)| self.space_for_data(volume, known, Some(*disk)) >= data_mib);
+            if self.space_for_data(volume, known, None) < data_mib {
+                rooms.system_mib = 0;
+            }
+        }
         let taken = self.sans_beside(unit, node);
         let mut apart = rooms.clone();
         apart.added.retain(|(disk, _)| self.san_of(node, Some(*disk)).is_none_or(|san| !taken.contains(san)));

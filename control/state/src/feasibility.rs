@@ -72,6 +72,7 @@ pub fn obstacle_of_replica(
         .or_else(|| refusal(node))
         .or_else(|| shortage(needs, room))
         .or_else(|| fits_on_no_disk(state, node, 0, [volume.size_mib].into_iter()))
+        .or_else(|| state.obstacle_of_fill(id, volume.size_mib, node))
 }
 
 /// The same for a copy of an image, which takes nothing that is promised.

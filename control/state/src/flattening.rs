@@ -35,6 +35,7 @@ impl State {
             return false;
         };
         volume.flattening == Flattening::InProgress
+            && status.fill.is_none()
             && !status.replicas.is_empty()
             && status.replicas.values().all(|replica| replica.storage.is_standalone)
     }

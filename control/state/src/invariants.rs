@@ -267,6 +267,15 @@ fn volumes_are_sound(state: &State) -> Verdict {
         ensure(holds, || {
             format!("volume {id} is {contents:?}, with {stale} stale copies of {}", replicas.len())
         })?;
+        if let Some(fill) = status.fill {
+            let vm = state.spec_of::<Volume>(*id).and_then(|it| state.compute.vms.get(&it.vm?)?.node());
+            let is_exclusive =
+                vm.or(status.server).is_none() && head.is_none_or(|it| Some(it.node) == fill.node);
+            let is_running = state.operations.running.contains_key(&fill.operation);
+            ensure(is_exclusive && is_running, || {
+                format!("volume {id} is filled while in use, or by no operation")
+            })?;
+        }
         let stray = replicas.iter().find(|(node, replica)| {
             replica.disk.is_some_and(|disk| !state.storage.disks.contains_key(&(**node, disk)))
         });

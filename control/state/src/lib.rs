@@ -41,6 +41,7 @@ mod directory;
 pub mod disks;
 pub mod evacuation;
 pub mod feasibility;
+mod fills;
 mod flattening;
 pub mod invariants;
 mod keys;

@@ -100,7 +100,7 @@ impl State {
     /// Each volume and database, with the nodes that have its latest contents on a disk that works.
     pub fn current_copies(&self) -> impl Iterator<Item = (&Resource, BTreeSet<NodeId>)> {
         let volumes = self.resources_of(Kind::Volume).filter_map(|volume| {
-            let status = self.storage.volumes.get(&volume.id)?;
+            let status = self.storage.volumes.get(&volume.id).filter(|status| status.fill.is_none())?;
             let down = status.in_sync().filter(|node| self.nodes.get(node).is_some_and(|node| !node.is_up()));
             Some((volume, self.openable(status).chain(down).collect()))
         });

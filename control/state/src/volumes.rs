@@ -54,12 +54,14 @@ impl State {
         slots
     }
 
-    /// A volume of the VM that cannot be opened: whoever has its latest contents is down, or gone for good.
+    /// A volume of the VM that cannot be opened: whoever has its latest contents is down or gone for good, or it is being restored.
     pub fn lost_volume(&self, vm: VmId) -> Option<&Resource> {
         let is_lost = |volume: &&Resource| {
             let status = self.storage.volumes.get(&volume.id);
             status.is_some_and(|status| {
-                status.is_lost() || !status.replicas.is_empty() && self.openable(status).next().is_none()
+                status.is_lost()
+                    || status.fill.is_some()
+                    || !status.replicas.is_empty() && self.openable(status).next().is_none()
             })
         };
         self.volumes_of(vm).map(|(volume, _)| volume).find(is_lost)
@@ -100,7 +102,7 @@ impl State {
 
     /// Why a volume cannot be used although replicas in sync are on servers that are up; none: that is not the case.
     pub fn data_loss(&self, volume: ResourceId) -> Option<String> {
-        let status = self.storage.volumes.get(&volume)?;
+        let status = self.storage.volumes.get(&volume).filter(|status| status.fill.is_none())?;
         if self.openable(status).any(|node| status.is_current(node))
             || status.in_sync().all(|node| status.is_current(node))
         {

@@ -95,6 +95,7 @@ pub(super) fn status(os: &Os, resource: &Resource, volume: &Volume) -> &'static 
     }
     match volume.vm {
         _ if os.state.storage.volumes.get(&resource.id).is_some_and(|status| status.is_lost()) => "error",
+        _ if os.state.fill_of(resource.id).is_some() => "restoring-backup",
         Some(_) => "in-use",
         None if attribute(&os.state, resource, RESERVED).is_some() => "attaching",
         None => "available",

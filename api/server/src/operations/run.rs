@@ -87,6 +87,7 @@ impl Run {
             epoch: operation.epoch,
             is_last: false,
             publishes: false,
+            fills: false,
         });
         Self { call, fence, live, unrecorded: Vec::new() }
     }

@@ -154,6 +154,10 @@ fn served_volume(state: &State, resource: &Resource, now: Timestamp) -> Option<S
             state.each::<IscsiExport>().any(|(_, it)| it.volume == id).then_some(Target::IscsiTarget(id))?
         }
     };
+    if let Some(fill) = state.fill_of(id) {
+        let probes = Err("it is being restored".into());
+        return Some(Service { is_new: fill.is_new, ..service(ServiceKind::Share, resource, probes) });
+    }
     let probes = head(state, id).map(|(node, volume)| vec![(node, volume), (node, server)]);
     let is_new = now.since_ms(resource.created_at) < SERVED_WITHIN_MS;
     Some(Service { is_new, ..service(ServiceKind::Share, resource, probes.ok_or("it has no server".into())) })
@@ -169,6 +173,7 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
         return None;
     }
     let (status, age_ms) = (&vm.status, now.since_ms(vm.status.since));
+    let fill = state.fill_of_vm(vm.id);
     let probes = match vm.node().filter(|_| status.phase == VmPhase::Running) {
         Some(node) => {
             let disks = state.volumes_of(vm.id).map(|(volume, _)| {
@@ -178,17 +183,19 @@ pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
             let guest = [Target::Guests([vm.id].into())].into_iter().chain(boot);
             disks.chain(guest.map(|target| Ok((node, target)))).collect()
         }
+        None if fill.is_some() => Err("its disks are being restored".into()),
         None => Err(status.message.clone().unwrap_or_else(|| "its guest is not running".into())),
     };
     // A VM that restarts in place after a failure has no new order to execute, and is down meanwhile.
     let is_requested = status.observed_generation < vm.generation && status.failures == 0;
+    let is_starting = is_requested && status.phase != VmPhase::Crashed && age_ms < STARTED_WITHIN_MS;
     Some(Service {
         kind: ServiceKind::Vm,
         id: vm.id.to_string(),
         name: vm.spec.name.clone(),
         project: Some(vm.spec.project),
         probes,
-        is_new: is_requested && status.phase != VmPhase::Crashed && age_ms < STARTED_WITHIN_MS,
+        is_new: fill.map_or(is_starting, |fill| fill.is_new),
         dependencies: Vec::new(),
     })
 }

@@ -154,7 +154,10 @@ fn warn_of_shares(state: &State, names: Names, out: &mut Warnings) {
     let shares = state.each::<Volume>().filter(|(it, volume)| {
         let head = state.storage.volumes.get(&it.id).and_then(|status| status.head);
         let is_served = head.and_then(|head| state.nodes.get(&head.node)).is_some_and(|node| node.is_up());
-        volume.share.is_some() && !is_served && state.time.since_ms(it.created_at) >= RECOVERED_WITHIN_MS
+        volume.share.is_some()
+            && state.fill_of(it.id).is_none()
+            && !is_served
+            && state.time.since_ms(it.created_at) >= RECOVERED_WITHIN_MS
     });
     for (resource, _) in shares.take(WARNINGS_EACH) {
         let name = names.of(&resource.name, resource.id);

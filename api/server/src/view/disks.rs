@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_cluster::{LiveNode, full_disks::percent_full};
-use scp_model::{DiskId, Kind, NodeId, disk::Disk, resource::Resource, volume::Defect};
+use scp_model::{DiskId, Kind, NodeId, disk::Disk, message, resource::Resource, volume::Defect};
 use scp_state::State;
 
 use super::{
@@ -59,6 +59,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let (mut lost, mut gone) = (Vec::new(), Vec::new());
     let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
+    restoring(state, seen, out);
     damaged_blocks(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
@@ -108,6 +109,7 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     }
     let exports = state.each::<scp_model::iscsi::IscsiExport>().filter(|(resource, export)| {
         super::iscsi_server(state, export).is_none()
+            && state.fill_of(export.volume).is_none()
             && state.time.since_ms(resource.created_at) >= SERVED_WITHIN_MS
     });
     for (resource, export) in exports.take(WARNINGS_EACH) {
@@ -118,6 +120,17 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
             export.volume
         );
         out.add("iscsi_export_unavailable", message, remedy).about(resource.id).critical();
+    }
+}
+
+/// A restore into a new volume is no warning: no service is missing.
+fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
+    let volumes =
+        state.resources_of(Kind::Volume).filter(|it| state.fill_of(it.id).is_some_and(|fill| !fill.is_new));
+    let names: Vec<String> = volumes.map(|it| seen.names.of(&it.name, it.id)).collect();
+    if !names.is_empty() {
+        let remedy = "Wait. See the progress: scpctl operation list";
+        out.add_coded("volume_restoring", &message::volumes_restoring(named(&names)), remedy);
     }
 }
 
@@ -209,7 +222,7 @@ enum Copies {
 }
 
 fn copies(state: &State, resource: &Resource) -> Copies {
-    match state.storage.volumes.get(&resource.id) {
+    match state.storage.volumes.get(&resource.id).filter(|status| status.fill.is_none()) {
         Some(status) if status.is_lost() => Copies::Gone,
         Some(status) if !status.replicas.is_empty() && state.openable(status).next().is_none() => {
             Copies::None

@@ -59,9 +59,10 @@ fn counts<T: Of>(state: &State, of: fn(&State, ResourceId, &T) -> EncryptionStat
 
 /// Encrypted volumes that read what they have not overwritten from a private image.
 fn on_private_images(state: &State) -> usize {
-    let volumes = state.resources_and_trash_of(Kind::Volume).filter_map(|it| Volume::of(&it.spec));
-    let images =
-        volumes.filter(|it| it.is_encrypted).filter_map(|it| state.compute.images.get(&it.base_image()?));
+    let volumes = state
+        .resources_and_trash_of(Kind::Volume)
+        .filter(|it| Volume::of(&it.spec).is_some_and(|volume| volume.is_encrypted));
+    let images = volumes.filter_map(|it| state.compute.images.get(&state.base_image_of(it.id)?));
     images.filter(|image| image.visibility == Visibility::Private).count()
 }
 

@@ -2,7 +2,9 @@
 
 use scp_model::{
     Actor, Subject,
-    operation::{CopySource, Operation, OperationChange, OperationError, OperationPhase, Work},
+    operation::{
+        CopySource, Operation, OperationChange, OperationError, OperationPhase, OperationUpdate, Work,
+    },
 };
 use scp_state::State;
 use scp_workflow::{Attempt, dump::what_remains};
@@ -53,6 +55,7 @@ pub(super) fn verb(change: &OperationChange) -> &'static str {
     match change {
         OperationChange::Start { .. } => "start operation on",
         OperationChange::Assign { .. } => "move operation on",
+        OperationChange::Update { update: OperationUpdate::Fill { .. }, .. } => "restore volume for",
         OperationChange::Claim { .. } | OperationChange::Update { .. } => "run operation on",
         OperationChange::Fail { .. } => "end failed operation on",
         OperationChange::Cancel => "cancel operation on",

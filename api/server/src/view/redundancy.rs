@@ -36,7 +36,7 @@ pub(super) fn fewest_replicas(state: &State) -> Option<usize> {
     let volumes = volumes.filter_map(|(resource, _)| {
         let status = state.storage.volumes.get(&resource.id)?;
         let is_intact = |node: &NodeId| status.replicas[node].storage.damaged_blocks == 0;
-        let has_data = status.contents != Contents::Untouched && !status.is_lost();
+        let has_data = status.contents != Contents::Untouched && !status.is_lost() && status.fill.is_none();
         has_data.then(|| current_replicas(state, status).filter(is_intact).count())
     });
     let databases = state.each::<Database>().filter(|(_, database)| database.members > 1);
@@ -69,7 +69,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
 
 fn warn_of_volumes(state: &State, seen: &Seen, out: &mut Warnings) {
     let few = state.each::<Volume>().filter_map(|(resource, volume)| {
-        let status = state.storage.volumes.get(&resource.id)?;
+        let status = state.storage.volumes.get(&resource.id).filter(|status| status.fill.is_none())?;
         let is_new = status.contents == Contents::Untouched
             && state.time.since_ms(resource.created_at) < PLACED_WITHIN_MS;
         let wanted = usize::from(volume.replicas).min(state.nodes.len());

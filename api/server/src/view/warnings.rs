@@ -295,7 +295,8 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     let name = |vm: &Vm| shown.of(&vm.spec.name, vm.id);
     let names = |vms: &[&Vm]| named(&vms.iter().map(|vm| name(vm)).collect::<Vec<_>>());
     let since = |vms: &[&Vm]| vms.iter().map(|vm| vm.status.since).min();
-    let pending = late(VmPhase::Pending, PENDING_MS_MAX);
+    let mut pending = late(VmPhase::Pending, PENDING_MS_MAX);
+    pending.retain(|vm| state.fill_of_vm(vm.id).is_none());
     if let Some(first) = pending.first() {
         let message = format!("{} without a node: {}", plural(pending.len() as u64, "VM"), names(&pending));
         let remedy = format!("See why: scpctl explain {}", name(first));

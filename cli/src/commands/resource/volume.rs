@@ -185,7 +185,12 @@ impl Shown for Volume {
     fn columns(&self) -> [String; 3] {
         let current = self.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
         let user = if self.share.is_some() { "(share)".into() } else { name_of(self.vm.as_ref()) };
-        [mib(self.size_mib), format!("{current} of {}", self.wanted_replicas), user]
+        let copies = if self.restoring {
+            "restoring".into()
+        } else {
+            format!("{current} of {}", self.wanted_replicas)
+        };
+        [mib(self.size_mib), copies, user]
     }
 
     fn details(&self) -> Vec<(&'static str, String)> {

@@ -41,6 +41,21 @@ catalogue! {
     other_runner() = "is another node";
     too_many_operations(limit) = "running operations of one project: at most {limit}";
 
+    // Restores of volumes.
+    volume_is_restoring(operation) = "the volume is being restored; wait for that: scpctl operation wait {operation}";
+    volume_not_lost(volume) = "{volume} is not lost, so a restore would overwrite its data; restore it under another name";
+    restored_volume_in_use(volume, vm) =
+        "{volume} is attached to VM {vm}, which is on a server; detach it first: scpctl volume detach {volume}";
+    fill_head_replaced() = "the head of the volume that is being restored was replaced";
+    fill_not_ready() = "the restore of the volume is not ready for replicas";
+    no_disk_for_size(volume, size_mib) =
+        "volume {volume} has a size of {size_mib} MiB, and no available server can reserve that much on one disk. Add a disk \
+         (scpctl storage add NODE) or, for a mostly empty volume, raise the ratio for disks: scpctl overcommit show";
+    no_disk_for_data(volume, data_mib, free_mib) =
+        "the backup of volume {volume} has {data_mib} MiB of data, and no suitable disk has more than {free_mib} MiB free. \
+         Add a disk: scpctl storage add NODE";
+    volumes_restoring(volumes) = "lost volumes are being restored, and their users wait: {volumes}";
+
     // Keys and logins.
     ca_replaced() = "the CA was replaced meanwhile";
     secrets_changed() = "the secrets have changed";

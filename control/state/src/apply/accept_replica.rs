@@ -14,6 +14,7 @@ impl Effect for AcceptReplica {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let state = &*change.state;
         let subject = Subject::Resource(ResourceKey { kind: Kind::Volume, id: self.volume });
+        state.is_not_filling(self.volume)?;
         let known = state.spec_of::<Volume>(self.volume).zip(state.storage.volumes.get(&self.volume));
         let ((volume, status), name) =
             known.zip(state.name_of(subject)).ok_or(Rejection::NotFound { subject })?;

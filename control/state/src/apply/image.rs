@@ -130,7 +130,11 @@ impl Effect for DeleteImage {
         }
         // One that is being flattened keeps the deleted image until it has its data.
         let keeps_reading = |it: &Volume| it.flattening == Flattening::Off;
-        let is_obstacle = |it: &&Resource| !it.is_trashed() && Volume::of(&it.spec).is_none_or(keeps_reading);
+        let is_obstacle = |it: &&Resource| {
+            !it.is_trashed()
+                && change.state.restored_mib(it.id).is_none()
+                && Volume::of(&it.spec).is_none_or(keeps_reading)
+        };
         if let Some(volume) = change.state.volumes_from(self.id).find(is_obstacle) {
             return Err(Rejection::InUse { subject, by: format!("volume {}", volume.name) });
         }

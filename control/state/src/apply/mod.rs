@@ -66,6 +66,7 @@ mod egress;
 mod erasure;
 mod evacuate_vm;
 mod file_disk;
+mod fill;
 mod flavor;
 mod hardware;
 mod image;

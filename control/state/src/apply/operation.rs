@@ -62,7 +62,8 @@ impl Effect for ChangeOperation {
                 }
             }
             OperationChange::Update { epoch, runner, update } => {
-                updated(state.operation_of(id, epoch, runner)?, update)?
+                let operation = state.operation_of(id, epoch, runner)?;
+                updated(change, operation, update)?
             }
             OperationChange::Fail { epoch, runner, error } => {
                 if let OperationError::Step(text) = &error {
@@ -84,11 +85,16 @@ impl Effect for ChangeOperation {
     }
 }
 
-fn updated(mut operation: Operation, update: OperationUpdate) -> Result<Operation, Rejection> {
+fn updated(
+    change: &mut Change<'_>,
+    mut operation: Operation,
+    update: OperationUpdate,
+) -> Result<Operation, Rejection> {
     match update {
         OperationUpdate::Progress(progress) => operation.progress = progress,
         OperationUpdate::Report(report) => operation.report = report,
         OperationUpdate::Checkpoint { name, value } => drop(operation.checkpoints.insert(name, value)),
+        OperationUpdate::Fill { volume, step } => change.step_fill(&operation, volume, step)?,
         OperationUpdate::Publish => operation.is_published = true,
         OperationUpdate::Succeed(report) => {
             (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
@@ -173,7 +179,8 @@ impl Change<'_> {
     ) -> Verdict {
         let mut operation = self.state.operation_at(fence.operation, fence.epoch)?;
         let created = command.filter(|it| audit::created(it).is_some()).map(audit::subject_of);
-        operation.created.extend(created.filter(|it| self.state.name_of(*it).is_none()));
+        let created = created.filter(|it| self.state.name_of(*it).is_none());
+        operation.created.extend(created);
         if let Some(Command::ChangeResource(it)) = command
             && let (Spec::Database(new), Some(old)) = (&it.spec, self.state.spec_of::<Database>(it.id))
         {
@@ -183,7 +190,13 @@ impl Change<'_> {
         if let Some(command) = command {
             self.note_maintenance(&mut operation, command);
         }
-        step(self)?;
+        match created.filter(|_| fence.fills) {
+            Some(created) => self.whole(|change| {
+                step(change)?;
+                change.reserve_for_fill(fence.operation, created)
+            })?,
+            None => step(self)?,
+        }
         operation.is_published |= fence.publishes;
         if fence.is_last {
             operation.phase = OperationPhase::Succeeded;
@@ -209,7 +222,11 @@ impl Change<'_> {
         {
             self.undo(&mut operation);
         }
+        if operation.epoch == Epoch(self.index) {
+            self.pause_fills(|fill| fill.operation == operation.id);
+        }
         if operation.phase != OperationPhase::Running {
+            self.abandon_fills_of(operation.id);
             self.end_maintenance(&mut operation);
             operation.ended_at = Some(self.now());
             // Those of a failed operation tell what it has left.

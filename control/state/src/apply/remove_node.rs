@@ -44,6 +44,7 @@ impl Effect for RemoveNode {
         change.state.leave_server(self.node);
         change.purge_only_copies_on(self.node);
         change.end_share_servers_on(self.node);
+        change.pause_fills(|fill| fill.node == Some(self.node));
         // VMs first: their volumes' heads go with them.
         let placed: Vec<Unit> = change.state.units_on(self.node).collect();
         for unit in placed {

@@ -230,7 +230,10 @@ impl Change<'_> {
     /// Stops or starts what serves a resource that has entered or left the trash. A new kind adds its arm here.
     pub(super) fn settle_processes(&mut self, key: ResourceKey) {
         match key.kind {
-            Kind::Volume => self.settle_head(key.id),
+            Kind::Volume => {
+                self.abandon_fill(key.id);
+                self.settle_head(key.id);
+            }
             Kind::App => self.settle_app_in_trash(key.id),
             Kind::Database => self.set_dormant(key.id, self.state.is_trashed(Subject::Resource(key))),
             _ => {}

@@ -28,6 +28,7 @@ use scp_model::{
     DiskId, Epoch, EventKind, Kind, Level, NodeId, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     command::AssignReplica,
     holding::Holding,
+    message,
     resource::Resource,
     sandbox::Placement,
     volume::{Contents, Defect, FileDisk, Mark, REPLICAS_MAX, Replica, ReplicaStorage, Volume, VolumeStatus},
@@ -73,6 +74,9 @@ impl Effect for AssignReplica {
             change.drop_replica(self.volume, self.node);
             return Ok(());
         }
+        if state.fill_defers_replicas(self.volume) {
+            return Err(message::fill_not_ready().stale());
+        }
         // One more than there may be for as long as one is replaced.
         if status.replicas.len() > usize::from(REPLICAS_MAX) {
             return Err(stale("it has enough copies"));
@@ -97,7 +101,7 @@ impl Change<'_> {
     }
 
     /// Changes where a volume is. It is another revision afterwards.
-    fn status<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut VolumeStatus) -> T) -> T {
+    pub(super) fn status<T>(&mut self, id: ResourceId, change: impl FnOnce(&mut VolumeStatus) -> T) -> T {
         let status = self.state.storage.volumes.get_mut(&id).expect("a volume that changes is known");
         status.revision = self.index;
         change(status)
@@ -165,6 +169,7 @@ impl Change<'_> {
         self.drop_contents(id);
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Untouched, None));
         self.status(id, |status| (status.mark, status.opened_as) = (Mark::EMPTY, None));
+        self.status(id, |status| (status.fill, status.restored_mib) = (None, None));
     }
 
     fn drop_contents(&mut self, id: ResourceId) {
@@ -193,7 +198,8 @@ impl Change<'_> {
                 derived::promise_on(self.state, (node, replica.disk), less.disk_mib, more.disk_mib);
             }
         }
-        if let Some(image) = before.base_image().filter(|_| volume.base_image().is_none()) {
+        let used = before.base_image().filter(|_| self.state.restored_mib(id).is_none());
+        if let Some(image) = used.filter(|_| volume.base_image().is_none()) {
             let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
             nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
         }
@@ -437,21 +443,24 @@ fn note_closed(status: &mut VolumeStatus) {
     }
 }
 
-/// Beside the VM, or the server of the share or the export. Otherwise there is a head only while a replica is to be resynced or
-/// repaired, or a flattened volume is to be marked.
+/// Beside the runner of a fill, the VM, or the server of the share or the export. Otherwise there is a head only while a replica
+/// is to be resynced or repaired, or a flattened volume is to be marked.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
-    if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
-        return state.compute.vms.get(&vm)?.node();
-    }
-    if status.server.is_some() && state.needs_server(id) {
-        return status.server;
-    }
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
     let may_be_on = |node: &NodeId| {
         let known = state.nodes.get(node);
         known.is_some_and(|it| state.forbids(Holding::Unit(Unit::Head(id)), it, state.time).is_none())
     };
+    if let Some(fill) = status.fill {
+        return fill.node.filter(|node| is_up(node) && may_be_on(node));
+    }
+    if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
+        return state.compute.vms.get(&vm)?.node();
+    }
+    if status.server.is_some() && state.needs_server(id) {
+        return status.server;
+    }
     let head = status.head.map(|head| head.node).filter(|node| is_up(node) && may_be_on(node));
     let mut replicas = status.replicas.iter();
     let needs_resync = |replica: &Replica| !replica.is_in_sync || replica.defect.is_some();

@@ -100,7 +100,10 @@ impl State {
 
     /// Whether there is anything in a volume that could be saved.
     pub fn is_written(&self, volume: ResourceId) -> bool {
-        self.storage.volumes.get(&volume).is_some_and(|status| !status.replicas.is_empty())
+        self.storage
+            .volumes
+            .get(&volume)
+            .is_some_and(|status| !status.replicas.is_empty() && status.fill.is_none())
     }
 
     /// Whether a volume has no backup although it should have one.

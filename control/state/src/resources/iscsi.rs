@@ -46,6 +46,7 @@ fn is_unused(state: &State, id: ResourceId) -> Result<(), Rejection> {
     let subject = Subject::Resource(key);
     let volume = state.resources.get(&key).filter(|it| !it.is_trashed()).and_then(|it| Volume::of(&it.spec));
     let volume = volume.ok_or(Rejection::NotFound { subject })?;
+    state.is_not_filling(id)?;
     if volume.share.is_some() {
         return Err(invalid("volume", "is a share, which is served by NFS"));
     }
@@ -68,9 +69,9 @@ impl State {
         users.find_map(|user| Some((user, IscsiExport::of(&user.spec)?)))
     }
 
-    /// Whether a volume needs a server: it is a share in use, or it is exported.
+    /// Whether a volume needs a server: it is a share in use or is exported, and is not being restored.
     pub fn needs_server(&self, volume: ResourceId) -> bool {
-        self.is_share_in_use(volume) || self.export_of(volume).is_some()
+        (self.is_share_in_use(volume) || self.export_of(volume).is_some()) && self.fill_of(volume).is_none()
     }
 
     /// The node that serves a share or an exported volume.

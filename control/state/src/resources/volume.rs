@@ -79,7 +79,11 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     quota_suffices(state, draft.project, Resources { disk_mib, ..Resources::default() })?;
     has_room_to_grow(state, draft.id, disk_mib)?;
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
-    Ok(Volume { share: share(state, draft, &asked)?, flattening, ..asked })
+    let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
+    if before.is_some_and(|it| *it != Volume { replicas: it.replicas, limits: it.limits, ..volume }) {
+        state.is_not_filling(draft.id)?;
+    }
+    Ok(volume)
 }
 
 /// ext4 needs room for its journal.

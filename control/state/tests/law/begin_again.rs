@@ -222,3 +222,40 @@ fn an_application_awaits_its_share_and_its_package_until_they_are_restored() {
     assert_eq!(world.apply(Command::Report(ReportBatch { node, reports }), Actor::Node(node)).0, Ok(()));
     assert_eq!((world.state.lost_images(project).count(), awaited(&world.state)), (0, None));
 }
+
+#[test]
+fn a_lost_disk_is_filled_in_place_where_its_data_fits_and_is_usable_only_when_complete() {
+    let mut world = crate::support::World::new();
+    ok(
+        &mut world,
+        "init\n update-node a protocol=2\n raise-level\n create-image debian\n create-connected web replicas=1",
+    );
+    ok(&mut world, "create volume thin size=200000");
+    let mut new = NewBeginning { node: world.node("a"), public_key: world.key("a"), ..beginning() };
+    new.profile.capacity.disk_mib = 50_000;
+    world.state = world.state.begin_again(&new).expect("it begins again");
+    let vm = world.state.compute.vms.values().next().expect("the VM is there").clone();
+    let (root, resources) =
+        (world.state.root_of(vm.id).expect("it has a volume"), world.state.resources.clone());
+
+    ok(&mut world, "operation one start\n operation one fill web begin\n copy web a");
+    assert!(!world.state.may_bind(&vm) && !world.state.is_written(root));
+    ok(&mut world, "operation one fail\n report a head-gone web\n report a copy-gone web");
+    assert!(world.state.storage.volumes[&root].is_lost());
+    ok(
+        &mut world,
+        "operation two start\n operation two fill web begin\n copy web a\n operation two fill web finish",
+    );
+    assert!(world.state.may_bind(&vm) && world.state.base_image_of(root).is_none());
+    assert_eq!(world.state.resources, resources);
+
+    assert!(world.run("operation two fill thin begin data=30000").contains("can reserve"));
+    world.state.overcommit.disk_percent = 3200;
+    ok(&mut world, "add-disk a sdb size=20000");
+    assert!(world.run("operation two fill thin begin data=60000").contains("more than 50000 MiB"));
+    ok(&mut world, "operation two fill thin begin data=30000\n copy thin a");
+    assert!(
+        world.state.derived.on_disks.is_empty(),
+        "the added disk could reserve the size, but not hold the data"
+    );
+}

@@ -48,7 +48,11 @@ impl Run {
         let mut empty = Vec::new();
         for (resource, volume) in state.each::<Volume>().filter(|(it, _)| is_sent(it)) {
             let status = state.storage.volumes.get(&resource.id);
-            if status.is_some_and(|it| it.contents == Contents::Untouched) && volume.image.is_none() {
+            if let Some(fill) = state.fill_of(resource.id) {
+                if !fill.is_new {
+                    self.count(Subject::Resource(resource.key()), Err(failed("it is being restored")))?;
+                }
+            } else if status.is_some_and(|it| it.contents == Contents::Untouched) && volume.image.is_none() {
                 empty.push(resource.key());
             } else if state.is_written(resource.id) {
                 by_vm.entry(volume.vm).or_default().push(resource.id);

@@ -65,6 +65,7 @@ impl Served for Volume {
             share: self.share.map(|share| share_view(state, resource, share)),
             encryption: encryption::of_volume(state, resource.id, self),
             flattened: self.flattening == Flattening::Done,
+            restoring: state.fill_of(resource.id).is_some(),
         }
     }
 

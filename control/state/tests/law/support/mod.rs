@@ -297,6 +297,9 @@ impl World {
                 .head
                 .map_or_else(String::new, |head| format!(", head on {} epoch {}", head.node, head.epoch.0));
             out += &format!("volume {id} {:?} on [{copies}]{head}\n", status.contents);
+            if let Some(fill) = status.fill {
+                out += &format!("volume {id} is filled up to {}\n", fill.cursor);
+            }
         }
         for (id, status) in &self.state.storage.databases {
             let member = |(node, member): (&NodeId, &Member)| {

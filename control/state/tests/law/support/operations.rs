@@ -1,14 +1,16 @@
 //! Script lines for operations. `epoch=old` stands for a runner that was replaced.
 
 use scp_model::{
-    Actor, Command, Epoch, OperationId,
+    Actor, Command, Digest, Epoch, Kind, OperationId,
     command::CreateImage,
+    fill::FillStep,
     operation::{
-        ChangeOperation, CopyImage, CopySource, OperationChange, OperationError, OperationFence, Work,
+        ChangeOperation, CopyImage, CopySource, OperationChange, OperationError, OperationFence,
+        OperationUpdate, Work,
     },
 };
 
-use super::{Line, World, words};
+use super::{Line, World, resources, words};
 
 fn id_and_epoch(world: &mut World, line: &Line<'_>, name: &str) -> (OperationId, Epoch) {
     let id = OperationId::from_u128(world.number("operation", name));
@@ -16,10 +18,27 @@ fn id_and_epoch(world: &mut World, line: &Line<'_>, name: &str) -> (OperationId,
     (id, current.map_or(Epoch(1), |it| it.epoch))
 }
 
-/// `step-of=OPERATION` on any command, and `last=yes`.
+/// `step-of=OPERATION` on any command, with `last=yes` or `fills=yes`.
 pub(super) fn fence(world: &mut World, line: &Line<'_>) -> Option<OperationFence> {
     let (operation, epoch) = id_and_epoch(world, line, line.setting("step-of")?);
-    Some(OperationFence { operation, epoch, is_last: line.setting("last").is_some(), publishes: false })
+    let [is_last, fills] = ["last", "fills"].map(|key| line.setting(key).is_some());
+    Some(OperationFence { operation, epoch, is_last, publishes: false, fills })
+}
+
+/// `operation NAME fill VOLUME begin source=1 data=MIB`, or `advance cursor=7`, `finish` or `abandon`; `head=` is an epoch.
+fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
+    let volume = resources::id(world, Kind::Volume, line.subject(2));
+    let current = world.state.storage.volumes.get(&volume).map_or(Epoch(0), |it| it.epoch);
+    let head = line.number("head").map_or(current, Epoch);
+    let [source, data_mib, cursor] = ["source", "data", "cursor"].map(|key| line.number(key).unwrap_or(0));
+    let step = match line.subject(3) {
+        "begin" => FillStep::Begin { source: Digest([source as u8; 32]), data_bytes: data_mib << 20 },
+        "advance" => FillStep::Advance { head, cursor },
+        "finish" => FillStep::Finish { head },
+        "abandon" => FillStep::Abandon,
+        other => panic!("{other} is no step of a fill"),
+    };
+    OperationUpdate::Fill { volume, step }
 }
 
 /// `operation NAME start`, or with `assign`, `claim`, `fail` or `cancel`; `runner=` is the node a by default.
@@ -36,6 +55,7 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         "fail" => {
             (OperationChange::Fail { epoch, runner, error: OperationError::NoRunner }, Actor::Node(runner))
         }
+        "fill" => (OperationChange::Update { epoch, runner, update: fill(world, line) }, Actor::Node(runner)),
         "cancel" => (OperationChange::Cancel, root),
         other => panic!("{other} is no change of an operation"),
     };

@@ -42,9 +42,10 @@ pub use listeners::{cluster_access, local, serve};
 pub use peers::{contacts, facts, finder, follow, live, profile, server_checks, service, wire};
 pub use startup::{addresses, config, core, daemon, member, private_files, release, server, services};
 pub use workloads::{
-    agent_loop, apps, chunks, databases, metadata, networks, probes, reboot, scrub, shutdown, volume_backups,
+    agent_loop, apps, chunks, databases, metadata, networks, probes, reboot, scrub, shutdown, vm_capture,
+    volume_backups, volume_capture,
 };
 
 use identity::{erase, succession};
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, jobs, leftovers, vm_capture, volumes};
+use workloads::{database_certificates, disks, firmware, jobs, leftovers, volumes};

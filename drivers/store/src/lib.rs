@@ -43,7 +43,7 @@ pub use cipher::Cipher;
 pub use layout::{BLOCK_BYTES, Header, NO_WITNESSES, REGION_BYTES, Scrub, WitnessRecord};
 pub use rebuild::Remains;
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};
-pub use store::{Extent, Source, Store, contradicted};
+pub use store::{Extent, REGION_SEGMENTS, Source, Store, contradicted};
 
 /// Whether an operation failed because stored data does not match its checksum.
 pub fn is_damage(error: &io::Error) -> bool {

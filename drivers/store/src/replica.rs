@@ -18,7 +18,7 @@ use std::{
 use tokio::sync::RwLock;
 
 use crate::{
-    Buffer, Header, Store,
+    Buffer, Header, REGION_SEGMENTS, Store,
     disk::Disk,
     is_zero,
     locks::{Locks, Mode},
@@ -46,11 +46,18 @@ fn chunks(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES)
 }
 
+struct Digests {
+    region: u64,
+    segments: [u64; REGION_SEGMENTS],
+}
+
 /// The contents of a replica at one moment.
 pub struct Snapshot {
     /// It has the replica's key.
     saved: Store,
     chunks: RefCell<Chunks>,
+    /// By region, from before its first change.
+    digests: RefCell<BTreeMap<u64, Digests>>,
     locks: Locks,
     is_valid: Cell<bool>,
 }
@@ -60,7 +67,22 @@ impl Snapshot {
         self.saved.header().size_bytes
     }
 
+    async fn save_digests(&self, store: &Store, bytes: &Range<u64>) -> io::Result<()> {
+        let unit = store.header().region_bytes;
+        // After the store has grown, a write beyond the snapshot's end can change the digest of its last region.
+        for index in bytes.start / unit..bytes.end.min(self.size_bytes()).div_ceil(unit) {
+            if self.is_valid.get() && !self.digests.borrow().contains_key(&index) {
+                let (region, segments) =
+                    (store.region_digest(index).await?, store.segment_digests(index).await?);
+                // Only the first of several concurrent writes is sure to have seen the region unchanged.
+                self.digests.borrow_mut().entry(index).or_insert(Digests { region, segments });
+            }
+        }
+        Ok(())
+    }
+
     async fn save(&self, store: &Store, bytes: &Range<u64>) -> io::Result<()> {
+        self.save_digests(store, bytes).await?;
         for chunk in chunks(&(bytes.start..bytes.end.min(self.size_bytes()))) {
             let offset = chunk * CHUNK_BYTES;
             let _lock = self.locks.lock(chunk..chunk + 1, Mode::Exclusive).await;
@@ -90,9 +112,26 @@ impl Snapshot {
                 buffer[(part.start - offset) as usize..][..old.len()].copy_from_slice(&old);
             }
         }
-        // Last: writes have not saved anything since the snapshot became invalid.
+        self.if_valid(buffer)
+    }
+
+    /// [`Store::region_digest`] at the snapshot's instant.
+    pub async fn region_digest(&self, store: &Store, index: u64) -> io::Result<u64> {
+        // The store is queried first: a write that overtakes the query has saved the digest.
+        let live = store.region_digest(index).await?;
+        self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.region))
+    }
+
+    /// The digests of a region's segments at the snapshot's instant. 0 stands for zeros. They do not identify the image.
+    pub async fn segment_digests(&self, store: &Store, index: u64) -> io::Result<[u64; REGION_SEGMENTS]> {
+        let live = store.segment_digests(index).await?;
+        self.if_valid(self.digests.borrow().get(&index).map_or(live, |saved| saved.segments))
+    }
+
+    /// The last step of a query: writes have not saved anything since the snapshot became invalid.
+    fn if_valid<T>(&self, result: T) -> io::Result<T> {
         if self.is_valid.get() {
-            Ok(buffer)
+            Ok(result)
         } else {
             Err(io::Error::other("the snapshot has ended or failed"))
         }
@@ -174,8 +213,14 @@ impl Replica {
         let saved = Store::open(scratch, None, cipher).await?;
         let _no_writes = self.writes.write().await;
         self.thaw();
-        let (chunks, locks) = Default::default();
-        self.snapshot.replace(Some(Rc::new(Snapshot { saved, chunks, locks, is_valid: Cell::new(true) })));
+        let (chunks, digests, locks) = Default::default();
+        self.snapshot.replace(Some(Rc::new(Snapshot {
+            saved,
+            chunks,
+            digests,
+            locks,
+            is_valid: Cell::new(true),
+        })));
         Ok(())
     }
 

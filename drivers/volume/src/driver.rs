@@ -37,7 +37,7 @@ use crate::{
     head::{self, orders},
     native::{self, Native, Status},
     paths::{Paths, volumes_in},
-    read,
+    read::{self, FrozenVolume, Lineage},
     store::{self, ReplicaStore},
 };
 
@@ -148,13 +148,18 @@ impl Volumes {
         volume: ResourceId,
         from: (NodeId, IpAddr),
     ) -> io::Result<(u64, read::Contents)> {
+        Ok(self.freeze(Lineage { volume, ..Lineage::default() }, from).await?.into_contents())
+    }
+
+    /// Freezes the replica on a node. Fails with [`io::ErrorKind::ResourceBusy`] while that replica has another reader.
+    pub async fn freeze(&self, lineage: Lineage, from: (NodeId, IpAddr)) -> io::Result<FrozenVolume> {
         let (node, address) = from;
         if node == self.config.me {
             self.ensure_gate().await?;
-            return read::here(self.paths(), volume).await;
+            return FrozenVolume::here(self.paths(), lineage).await;
         }
         let gate = std::net::SocketAddr::new(address, self.config.gate.port());
-        read::there(&self.config.identity, node, gate, volume).await
+        FrozenVolume::there(&self.config.identity, node, gate, lineage).await
     }
 
     /// Has the head on this node zero some of the blocks that no replica has intact. Returns their offsets.

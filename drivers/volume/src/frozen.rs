@@ -28,6 +28,8 @@ use crate::{
 
 /// Name of the export that is read.
 pub const EXPORT: &str = "frozen";
+/// The same export with digests. A qcow2 replica does not have it, nor does a process of release 0.3.
+pub(crate) const EXPORT_WITH_DIGESTS: &str = "frozen/digests";
 const FILTER: &str = "filter";
 const SAVED: &str = "saved";
 
@@ -191,9 +193,12 @@ mod tests {
         freeze(&paths, volume).await.expect("a snapshot");
         io(&socket, "5", false, "write -P 2 1M 2M");
         io(&socket, EXPORT, true, "read -P 1 0 8M");
-        let (size, read) = crate::read::of(tokio::net::UnixStream::connect(&socket).await.expect("a copy"))
-            .await
-            .expect("the snapshot");
+        let stream = tokio::net::UnixStream::connect(&socket).await.expect("a copy");
+        let frozen = crate::FrozenVolume::open(stream, Default::default()).await.expect("the snapshot");
+        let map = frozen.segments(&Default::default()).await.expect("its segments");
+        let again = frozen.segments(&map).await.expect("its segments");
+        assert_eq!(map.iter().zip(again.iter()).filter(|(old, new)| old.digest != new.digest).count(), 2);
+        let (size, read) = frozen.into_contents();
         let read: Vec<bytes::Bytes> = futures::TryStreamExt::try_collect(read).await.expect("all of it");
         assert!(read.concat().iter().all(|byte| *byte == 1) && read.concat().len() as u64 == size);
         end(&paths, volume).await.expect("its end");

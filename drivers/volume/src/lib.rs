@@ -42,11 +42,14 @@ pub mod read;
 mod sealed;
 mod stamp;
 pub mod store;
+mod write;
 
 pub use driver::{Config, Volumes};
 pub use native::Native;
 pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
+pub use read::{FrozenVolume, Lineage, SEGMENT_BYTES, Segment, SegmentMap};
+pub use write::VolumeWriter;
 
 /// The allocator returns freed memory only while it is being used, so an idle volume would keep its buffers.
 async fn return_memory() {

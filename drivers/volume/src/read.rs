@@ -1,33 +1,52 @@
 //! Reads a point-in-time view of a volume from any node that has a replica.
 
-use std::{io, net::SocketAddr, path::Path, pin::Pin};
+mod segments;
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    io,
+    net::SocketAddr,
+    path::Path,
+    pin::Pin,
+};
 
 use bytes::Bytes;
-use futures::{Stream, stream};
+use futures::{Stream, future::try_join_all, stream};
+use scp_host::patience;
 use scp_model::{NodeId, ResourceId};
+use scp_store::{REGION_BYTES, REGION_SEGMENTS};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
     net::UnixStream,
 };
 
+pub use self::segments::{Lineage, SEGMENT_BYTES, Segment, SegmentMap};
+use self::segments::{Region, offsets};
 use crate::{
-    frozen::EXPORT,
+    frozen::{EXPORT, EXPORT_WITH_DIGESTS},
     gate,
-    nbd::{client, map},
+    nbd::{
+        Kind,
+        checksums::numbers,
+        client,
+        pipeline::{Pipeline, REPLY_TIMEOUT},
+    },
     paths::Paths,
 };
 
-/// One piece is in flight. It occupies a link of 100 Mbit/s for 84 ms.
+/// The size of one request. It occupies a link of 100 Mbit/s for 84 ms.
 const PIECE_BYTES: u64 = 1 << 20;
+/// The pieces of two segments.
+const IN_FLIGHT_MAX: usize = 8;
+/// Regions in one request for digests. After a crash, the replica may have to read their data first.
+const BATCH_REGIONS: u64 = 128;
 
 /// A volume's bytes, from the first to the last.
 pub type Contents = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 
 /// The copy of this node.
 pub async fn here(paths: &Paths, volume: ResourceId) -> io::Result<(u64, Contents)> {
-    let mut stream = UnixStream::connect(paths.gate_socket()).await?;
-    ask(&mut stream, volume).await?;
-    of(stream).await
+    Ok(FrozenVolume::here(paths, Lineage { volume, ..Lineage::default() }).await?.into_contents())
 }
 
 /// The copy of another node.
@@ -37,9 +56,8 @@ pub async fn there(
     gate: SocketAddr,
     volume: ResourceId,
 ) -> io::Result<(u64, Contents)> {
-    let mut stream = gate::reach(identity, node, gate).await?;
-    ask(&mut stream, volume).await?;
-    of(stream).await
+    let lineage = Lineage { volume, ..Lineage::default() };
+    Ok(FrozenVolume::there(identity, node, gate, lineage).await?.into_contents())
 }
 
 /// Fails with [`io::ErrorKind::ResourceBusy`] while the replica has another reader.
@@ -52,21 +70,145 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), volume: Resourc
     })
 }
 
-/// What is behind the gate.
-pub(crate) async fn of(
-    mut stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-) -> io::Result<(u64, Contents)> {
-    let size = client::open_structured(&mut stream, EXPORT).await?;
-    let pieces = stream::try_unfold((stream, 0), move |(mut stream, from)| async move {
-        if from == size {
+/// A replica as it was at one instant. The snapshot ends when this is dropped, or when a request fails.
+pub struct FrozenVolume {
+    pipeline: Pipeline,
+    size_bytes: u64,
+    lineage: Lineage,
+    has_digests: bool,
+}
+
+impl FrozenVolume {
+    pub(crate) async fn here(paths: &Paths, lineage: Lineage) -> io::Result<Self> {
+        let mut stream = UnixStream::connect(paths.gate_socket()).await?;
+        ask(&mut stream, lineage.volume).await?;
+        Self::open(stream, lineage).await
+    }
+
+    pub(crate) async fn there(
+        identity: &Path,
+        node: NodeId,
+        gate: SocketAddr,
+        lineage: Lineage,
+    ) -> io::Result<Self> {
+        let mut stream = patience::timeout(REPLY_TIMEOUT, gate::reach(identity, node, gate)).await??;
+        ask(&mut stream, lineage.volume).await?;
+        Self::open(stream, lineage).await
+    }
+
+    /// `stream` leads to the process of a replica that is frozen.
+    pub(crate) async fn open(mut stream: impl gate::Stream + 'static, lineage: Lineage) -> io::Result<Self> {
+        let handshake = async {
+            match client::open_structured(&mut stream, EXPORT_WITH_DIGESTS).await {
+                Err(error) if error.kind() == client::REFUSED => {
+                    client::go(&mut stream, EXPORT).await.map(|size| (size, false))
+                }
+                opened => opened.map(|size| (size, true)),
+            }
+        };
+        let (size_bytes, has_digests) = patience::timeout(REPLY_TIMEOUT, handshake).await??;
+        Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests })
+    }
+
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Lists the segments without reading data. `previous` may be any earlier result, or the default; it only saves requests.
+    pub async fn segments(&self, previous: &SegmentMap) -> io::Result<SegmentMap> {
+        let (count, mut regions) = (self.size_bytes.div_ceil(REGION_BYTES), Vec::new());
+        for first in (0..count).step_by(BATCH_REGIONS as usize) {
+            let digests =
+                self.digests(Kind::RegionDigests, first, BATCH_REGIONS.min(count - first) as usize).await?;
+            let mut batch = Vec::new();
+            for (index, digest) in (first..).zip(digests).filter(|(_, digest)| *digest != 0) {
+                batch.push(self.region(index, digest, previous.region(index)));
+            }
+            regions.extend(try_join_all(batch).await?);
+        }
+        Ok(SegmentMap { size_bytes: self.size_bytes, regions })
+    }
+
+    async fn region(&self, index: u64, digest: u64, previous: Option<Region>) -> io::Result<Region> {
+        let digest = self.lineage.bind(digest, self.clip(index * REGION_BYTES, REGION_BYTES));
+        if let Some(region) = previous.filter(|region| region.digest == digest) {
+            return Ok(region);
+        }
+        let digests = self.digests(Kind::SegmentDigests, index, REGION_SEGMENTS).await?;
+        let lengths = offsets(index).map(|offset| self.clip(offset, SEGMENT_BYTES));
+        Ok(Region {
+            index,
+            digest,
+            segments: std::array::from_fn(|at| self.lineage.bind(digests[at], lengths[at])),
+        })
+    }
+
+    /// A replica without digests gets random ones, which match nothing and denote no hole.
+    async fn digests(&self, kind: Kind, region: u64, count: usize) -> io::Result<Vec<u64>> {
+        if !self.has_digests {
+            return Ok(vec![RandomState::new().hash_one(region).max(1); count]);
+        }
+        Ok(numbers(&self.pipeline.call(kind, region, count as u32 * 8, Bytes::new()).await?))
+    }
+
+    /// The length of the part of a range that is within the volume.
+    fn clip(&self, offset: u64, length: u64) -> u64 {
+        self.size_bytes.saturating_sub(offset).min(length)
+    }
+
+    /// Reads a range of the volume within the server's budget for background work. Calls may be concurrent, and cancelled.
+    pub async fn read(&self, offset: u64, length: u64) -> io::Result<Bytes> {
+        if self.clip(offset, length) < length {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the range is not within the volume"));
+        }
+        let (end, mut pieces) = (offset + length, Vec::new());
+        for from in (offset..end).step_by(PIECE_BYTES as usize) {
+            pieces.push(self.read_piece(from, PIECE_BYTES.min(end - from)));
+        }
+        let mut pieces = try_join_all(pieces).await?;
+        Ok(if pieces.len() == 1 { pieces.remove(0) } else { Bytes::from(pieces.concat()) })
+    }
+
+    async fn read_piece(&self, offset: u64, length: u64) -> io::Result<Bytes> {
+        let bytes = self.pipeline.call(Kind::Read, offset, length as u32, Bytes::new()).await?;
+        if !scp_store::is_zero(&bytes) {
+            scp_host::background::spend(length).await;
+        }
+        Ok(bytes)
+    }
+
+    /// The size and all bytes, with one piece in flight. Holes are not read.
+    pub fn into_contents(self) -> (u64, Contents) {
+        let (size, zeros) = (self.size_bytes, Bytes::from(vec![0; PIECE_BYTES as usize]));
+        let scan = Scan { frozen: self, offset: 0, digests: Vec::new(), zeros };
+        (size, Box::pin(stream::try_unfold(scan, Scan::next_piece)))
+    }
+}
+
+/// The position of a sequential reader.
+struct Scan {
+    frozen: FrozenVolume,
+    offset: u64,
+    /// Of the segments of the current region.
+    digests: Vec<u64>,
+    zeros: Bytes,
+}
+
+impl Scan {
+    async fn next_piece(mut self) -> io::Result<Option<(Bytes, Self)>> {
+        let (offset, length) = (self.offset, self.frozen.clip(self.offset, PIECE_BYTES));
+        if length == 0 {
             return Ok(None);
         }
-        let bytes = map::read(&mut stream, from, (size - from).min(PIECE_BYTES)).await?;
-        if !scp_store::is_zero(&bytes) {
-            scp_host::background::spend(bytes.len() as u64).await;
+        if offset.is_multiple_of(REGION_BYTES) {
+            self.digests =
+                self.frozen.digests(Kind::SegmentDigests, offset / REGION_BYTES, REGION_SEGMENTS).await?;
         }
-        let next = from + bytes.len() as u64;
-        Ok(Some((bytes, (stream, next))))
-    });
-    Ok((size, Box::pin(pieces)))
+        let piece = match self.digests[(offset % REGION_BYTES / SEGMENT_BYTES) as usize] {
+            0 => self.zeros.slice(..length as usize),
+            _ => self.frozen.read_piece(offset, length).await?,
+        };
+        self.offset += length;
+        Ok(Some((piece, self)))
+    }
 }

@@ -9,7 +9,7 @@ use std::{
 use async_trait::async_trait;
 use axum::{body::Body, http};
 use bytes::Bytes;
-use futures::{TryStreamExt, future::join_all};
+use futures::future::join_all;
 use scp_cluster::{
     Agreement, ByteStream, CityQuestion, ClusterError, Connections, Consensus, Consistency, Contact,
     Credentials, Duplex, Federation, JoinHint, LiveNode, Nodes, OpenFolder, OpenedFolder, Placement,
@@ -41,9 +41,7 @@ use crate::{
     audit::{self, Archive},
     chunks::Engines,
     cities::Cities,
-    cluster_errors::{
-        ReplicaReadError, console_error, internal, no_quorum, not_taken, refused, screen_error, unreachable,
-    },
+    cluster_errors::{console_error, internal, no_quorum, not_taken, refused, screen_error, unreachable},
     contacts::Contacts,
     issuer::Issuer,
     live::LiveNodes,
@@ -55,6 +53,7 @@ use crate::{
     treaty::{self, Signer},
     vm_capture,
     volume_backups::folders,
+    volume_capture,
     wire::{self, Opening, WantChunk},
 };
 
@@ -370,32 +369,7 @@ impl Storage for ClusterAccess {
     }
 
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
-        let not_found = |why: &str| ClusterError::NotFound { why: why.into() };
-        let volumes = self.engines.volumes.as_ref();
-        let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
-        let state = self.proposer.published.state();
-        let status =
-            state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
-        if status.replicas.is_empty() {
-            return Err(not_found("nothing was ever written to the volume"));
-        }
-        // Without the network, if it can be.
-        let nearest = state
-            .openable(status)
-            .filter(|node| status.is_current(*node))
-            .min_by_key(|node| (status.replicas[node].storage.damaged_blocks > 0, *node != self.me()));
-        let node = nearest.and_then(|node| state.nodes.get(&node));
-        let node = node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))?;
-        let read = volumes.read(volume, (node.id, node.profile.mesh_address.ip())).await;
-        let (size, contents) = read.map_err(|error| match error.kind() {
-            std::io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
-            _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
-        })?;
-        let name = node.profile.name.clone();
-        let explain = move |cause: std::io::Error| {
-            std::io::Error::new(cause.kind(), ReplicaReadError { volume, node: name.clone(), cause })
-        };
-        Ok((size, Box::pin(contents.map_err(explain))))
+        volume_capture::read(&self.proposer, &self.engines, volume).await
     }
 
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {

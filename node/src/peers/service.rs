@@ -35,6 +35,7 @@ use crate::{
     vault::Vaults,
     vm_capture,
     volume_backups::folders,
+    volume_capture,
     wire::{self, Opening, PeerRequest},
 };
 
@@ -245,6 +246,9 @@ impl Parts {
             }
             PeerRequest::GetKeyPart(it) => {
                 it.reply(&encryption::part_for(proposer, self.custody()?, from, it.check).await)
+            }
+            PeerRequest::SyncShare(it) => {
+                it.reply(&volume_capture::sync_here(&self.engines, it.volume).await)
             }
             PeerRequest::GetShutdownStage(it) => it.reply(&self.power.stage().borrow()),
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),

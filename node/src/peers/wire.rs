@@ -57,6 +57,8 @@ scp_cluster::requests! {
         [22] CertifyDatabase { database: ResourceId, public_half: Bytes } -> HttpsPapers;
         /// The same for one host name of the sender's router.
         [33] CertifyRouter { name: String, public_half: Bytes } -> HttpsPapers;
+        /// Writes what the node has cached of a share's file system to the volume.
+        [63] SyncShare { volume: ResourceId } -> Result<(), String>;
         /// How far the node is with its shutdown.
         [82] GetShutdownStage {} -> crate::shutdown::Stage;
         /// Stores a share of a secret that is about to become the city's.

@@ -15,8 +15,9 @@ pub mod probes;
 pub mod reboot;
 pub mod scrub;
 pub mod shutdown;
-pub(crate) mod vm_capture;
+pub mod vm_capture;
 pub mod volume_backups;
+pub mod volume_capture;
 pub(crate) mod volumes;
 
 use scp_state::limits::MESSAGE_BYTES_MAX;

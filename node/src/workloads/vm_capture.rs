@@ -17,7 +17,7 @@ use scp_mesh::Lane;
 use scp_model::{Epoch, NodeId, ResourceId, VmId, vm::VmPhase, vm_snapshot::SnapshotConsistency};
 use scp_state::State;
 use scp_volume::{
-    Volumes,
+    FrozenVolume, Volumes,
     head::{HOLD_MAX, orders::Held},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -29,6 +29,7 @@ use tokio::{
 use crate::{
     chunks::Engines,
     proposer::Proposer,
+    volume_capture::{Captured, lineage},
     wire::{self, Opening},
 };
 
@@ -46,13 +47,26 @@ struct HeldVolume {
     sources: Vec<NodeId>,
 }
 
-/// The reader's side.
-pub async fn capture(
+/// [`freeze`] with a byte stream for each volume.
+pub(crate) async fn capture(
     proposer: &Proposer,
     engines: &Engines,
     vm: VmId,
     volumes: &[ResourceId],
 ) -> Result<VmCapture, ClusterError> {
+    let Captured { at, consistency, frozen } = freeze(proposer, engines, vm, volumes).await?;
+    let streams = frozen.into_iter().map(FrozenVolume::into_contents);
+    let disks = streams.map(|(size_bytes, contents)| CapturedDisk { size_bytes, contents }).collect();
+    Ok(VmCapture { at, consistency, disks })
+}
+
+/// The reader's side. The result is in the order of `volumes`.
+pub async fn freeze(
+    proposer: &Proposer,
+    engines: &Engines,
+    vm: VmId,
+    volumes: &[ResourceId],
+) -> Result<Captured<Vec<FrozenVolume>>, ClusterError> {
     let captured = async {
         let state = proposer.published.state();
         let node = state.compute.vms.get(&vm).and_then(|vm| state.nodes.get(&vm.node()?));
@@ -80,7 +94,7 @@ async fn read(
     engines: &Engines,
     volumes: &[ResourceId],
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-) -> io::Result<VmCapture> {
+) -> io::Result<Captured<Vec<FrozenVolume>>> {
     let driver = driver(engines)?;
     let held: Vec<HeldVolume> = receive(&mut stream).await?;
     let (at, state) = (proposer.clock.now(), proposer.published.state());
@@ -88,28 +102,28 @@ async fn read(
         let nearest = held.sources.iter().min_by_key(|node| **node != proposer.me());
         let node = nearest.and_then(|node| state.nodes.get(node));
         let node = node.ok_or_else(|| about(&state, *volume, "no current replica is reachable"))?;
-        let frozen = driver.read(*volume, (node.id, node.profile.mesh_address.ip())).await;
-        let (size_bytes, contents) = frozen.map_err(|error| about(&state, *volume, error))?;
-        io::Result::Ok(CapturedDisk { size_bytes, contents })
+        let frozen = driver.freeze(lineage(&state, *volume), (node.id, node.profile.mesh_address.ip())).await;
+        frozen.map_err(|error| about(&state, *volume, error))
     });
-    let disks =
+    let frozen =
         timeout(HOLD_MAX, try_join_all(freezes)).await.map_err(|_| failed("a replica is too slow"))??;
     stream.write_u8(0).await?;
     stream.flush().await?;
     let consistency = receive(&mut stream).await?;
     // A head that is cut off does not know that it has a successor, which holds nothing.
     proposer.raft.linearizable().await.map_err(failed)?;
-    let state = proposer.published.state();
+    let now = proposer.published.state();
     for (volume, held) in volumes.iter().zip(&held) {
-        if state.storage.volumes.get(volume).is_none_or(|status| status.epoch != held.head) {
+        let is_reverted = lineage(&now, *volume) != lineage(&state, *volume);
+        if is_reverted || now.storage.volumes.get(volume).is_none_or(|status| status.epoch != held.head) {
             return Err(about(&state, *volume, "its head was replaced meanwhile"));
         }
     }
-    Ok(VmCapture { at, consistency, disks })
+    Ok(Captured { at, consistency, frozen })
 }
 
 /// The side of the VM's node. It serves one reader.
-pub async fn hold(
+pub(crate) async fn hold(
     proposer: Proposer,
     engines: Engines,
     vm: VmId,

@@ -39,6 +39,18 @@ impl Shares {
         let path = Path::new("/share").join(EXPORTED);
         Local { server: files.local(), path, users: files.users(), owner: OWNER }
     }
+
+    /// Writes what the file system has cached to the volume. Does nothing if this node has not mounted it.
+    pub async fn sync(&self, volume: ResourceId) -> io::Result<()> {
+        let files = self.server_files(volume);
+        let Some(server) = process::find(&files.ganesha()).filter(|_| files.device().exists()) else {
+            return Ok(());
+        };
+        // In a child process: a thread that waits for a hung volume would keep `scpd` from exiting.
+        let mut sync = tokio::process::Command::new("sync");
+        sync.arg("--file-system").arg(format!("/proc/{}/root/share", server.as_raw_nonzero()));
+        scp_host::program::run(&mut sync).await.map(drop)
+    }
 }
 
 impl Files {

@@ -2,10 +2,13 @@
 
 mod ring;
 
-use std::{cell::Cell, fs::File, io, os::unix::fs::FileExt, rc::Rc, sync::Arc};
+use std::{cell::Cell, fs::File, io, ops::Range, os::unix::fs::FileExt, rc::Rc, sync::Arc};
 
 use futures::future::LocalBoxFuture;
-use rustix::fs::{FallocateFlags, OFlags};
+use rustix::{
+    fs::{FallocateFlags, OFlags, SeekFrom},
+    io::Errno,
+};
 
 use self::ring::Ring;
 use crate::Buffer;
@@ -40,6 +43,11 @@ pub trait Disk {
     /// Returns the operation's buffer, or an empty one.
     fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>>;
     fn length(&self) -> u64;
+
+    /// Whether the range is known to be zero without reading it.
+    fn is_hole(&self, _bytes: Range<u64>) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// How a [`FileDisk`] executes operations.
@@ -105,6 +113,16 @@ impl Disk for FileDisk {
 
     fn length(&self) -> u64 {
         self.length.get()
+    }
+
+    fn is_hole(&self, bytes: Range<u64>) -> LocalBoxFuture<'_, bool> {
+        let (file, length) = (self.file.clone(), self.length.get());
+        let seek = move || match rustix::fs::seek(&*file, SeekFrom::Data(bytes.start)) {
+            Ok(data) => data >= bytes.end,
+            // The missing end of a truncated file is not a hole.
+            Err(error) => error == Errno::NXIO && file.metadata().is_ok_and(|it| it.len() >= length),
+        };
+        Box::pin(async move { tokio::task::spawn_blocking(seek).await.unwrap_or(false) })
     }
 }
 

@@ -1,9 +1,15 @@
-//! Describes the contents without reading them, so that a resync copies only blocks that differ.
+//! Describes the contents without reading them, so that a resync or a backup copies only what differs.
 
 use std::{io, ops::Range};
 
 use super::{Store, regions::Stored, split};
-use crate::layout::{BLOCK_BYTES, Entry, Summary};
+use crate::{
+    damage,
+    layout::{BLOCK_BYTES, Entry, Summary},
+};
+
+/// The number of segments in a region. A segment is the unit in which backups read and store a volume.
+pub const REGION_SEGMENTS: usize = 4;
 
 /// Enters the digests of blocks that may be read from an image. Unwritten blocks are zeros in a flattened replica of the same
 /// volume, so the two must not compare as equal.
@@ -95,5 +101,38 @@ impl Store {
             false => Entry::digest(entries),
         };
         Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
+    }
+
+    /// A digest for each segment of a region, or 0 if the segment is known to be zero. Checksums cover the ciphertext, so
+    /// the digest of data depends on the key. It does not identify the image.
+    pub(crate) async fn segment_digests(&self, index: u64) -> io::Result<[u64; REGION_SEGMENTS]> {
+        self.ensure_usable()?;
+        let (header, mut digests) = (self.header(), [0; REGION_SEGMENTS]);
+        let (first, count) = (index.saturating_mul(header.region_blocks()), header.region_blocks());
+        if index >= header.regions() || self.summary(index) == Summary::EMPTY && !self.is_in_image(first) {
+            return Ok(digests);
+        }
+        let region = self.region(index).await?;
+        let segments = split(first..first + count, count.div_ceil(REGION_SEGMENTS as u64));
+        for (digest, blocks) in digests.iter_mut().zip(segments) {
+            *digest = self.segment_digest(&region.get(&blocks), blocks).await?;
+        }
+        Ok(digests)
+    }
+
+    async fn segment_digest(&self, entries: &[Entry], blocks: Range<u64>) -> io::Result<u64> {
+        if entries.contains(&Entry::LOST) {
+            return Err(damage("the checksum of a block is lost"));
+        }
+        let unwritten = entries.iter().position(|entry| entry.accepted() == Entry::UNWRITTEN);
+        let salt = unwritten.map_or(0, |at| self.image_salt(blocks.start + at as u64));
+        let is_zero = match &self.image {
+            _ if entries.iter().any(|entry| entry.is_data()) => false,
+            Some(image) if salt != 0 => {
+                image.is_hole(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES).await
+            }
+            Some(_) | None => true,
+        };
+        Ok(if is_zero { 0 } else { (Entry::digest(entries) ^ salt).max(1) })
     }
 }

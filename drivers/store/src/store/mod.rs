@@ -34,7 +34,7 @@ use std::{
 use tokio::sync::Mutex;
 
 pub use self::{
-    compare::{Extent, Source},
+    compare::{Extent, REGION_SEGMENTS, Source},
     unverified::contradicted,
 };
 use self::{journal::Journal, regions::Region};

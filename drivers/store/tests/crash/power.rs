@@ -347,3 +347,50 @@ fn a_full_disk_fails_the_snapshot_and_not_the_write() {
         assert!(replica.snapshot().unwrap().read(replica.store(), 0, SECTOR).await.is_err());
     });
 }
+
+#[test]
+fn the_digests_of_a_snapshot_stay_while_the_store_changes() {
+    async fn digests(replica: &Replica, region: u64) -> (u64, [u64; 4]) {
+        let (snapshot, store) = (replica.snapshot().unwrap(), replica.store());
+        (
+            snapshot.region_digest(store, region).await.unwrap(),
+            snapshot.segment_digests(store, region).await.unwrap(),
+        )
+    }
+    // A segment has two blocks. The image ends in the tenth segment.
+    let shape = Shape { size: 30 * BLOCK, ..ENCRYPTED };
+    for seed in 0..20 {
+        run(async {
+            let (replica, twin) =
+                (Replica::new(shape.create(seed).await.1), Replica::new(shape.create(seed).await.1));
+            for it in [&replica, &twin] {
+                it.write(22 * BLOCK, filled(1, 4 * BLOCK)).await.unwrap();
+                it.zero(16 * BLOCK..19 * BLOCK).await.unwrap();
+                it.zero(24 * BLOCK..26 * BLOCK).await.unwrap();
+                it.freeze(SimDisk::new(seed)).await.unwrap();
+            }
+            twin.store().clean().await.unwrap();
+            let before = join_all((0..4).map(|region| digests(&twin, region))).await;
+            assert_eq!(before[2].1.map(|it| it == 0), [true, false, true, false], "trim, image, hole, data");
+            assert_eq!(before[3], (0, [0; 4]));
+
+            replica.store().grow(32 * BLOCK).await.unwrap();
+            let step = async |block: u64| {
+                replica.write(block * BLOCK, filled(2, BLOCK)).await.unwrap();
+                for region in 0..4 {
+                    assert_eq!(digests(&replica, region).await, before[region as usize]);
+                }
+            };
+            join_all([0, 1, 16, 22, 23, 31].map(step)).await;
+
+            replica.freeze(SimDisk::new(seed)).await.unwrap();
+            let after = digests(&replica, 2).await;
+            assert_ne!(after.0, before[2].0);
+            assert_eq!(
+                [0, 1, 2, 3].map(|at: usize| after.1[at] == before[2].1[at]),
+                [false, true, true, false]
+            );
+            assert_eq!(digests(&replica, 1).await, before[1]);
+        });
+    }
+}

@@ -83,7 +83,7 @@ pub(super) async fn accept(listener: UnixListener, daemon: Rc<Daemon>) {
 impl Daemon {
     pub(super) fn offer(&self, name: &str) -> Option<Offer<Export>> {
         let size = self.store().header().size_bytes;
-        if name == frozen::EXPORT {
+        if name == frozen::EXPORT || name == frozen::EXPORT_WITH_DIGESTS {
             let snapshot = self.replica.snapshot()?;
             return Some(Offer {
                 size: snapshot.size_bytes(),
@@ -230,6 +230,10 @@ impl Connection {
             (Kind::Read, _) => store.read(from, bytes as usize).await,
             (Kind::Flush, _) => store.flush().await.map(nothing),
             (Kind::BlockStatus, _) => self.status(from, u64::from(bytes).min(STATUS_BYTES_MAX)).await,
+            (Kind::RegionDigests, _) if count <= NUMBERS_MAX => self.region_digests(from, count).await,
+            (Kind::SegmentDigests, Export::Snapshot(snapshot)) => {
+                snapshot.segment_digests(store, from).await.map(numbers)
+            }
             _ if !offer.is_writable => Err(io::ErrorKind::InvalidInput.into()),
             (Kind::Write, _) => replica.write(from, payload).await.map(nothing),
             (Kind::Zero | Kind::Trim, _) => replica.zero(range).await.map(nothing),
@@ -239,13 +243,6 @@ impl Connection {
             }
             (Kind::Checksum, _) => Ok(numbers([store.checksum(from).await?])),
             (Kind::BlockDigests, _) => store.digests(from, BLOCK_BYTES).await.map(numbers),
-            (Kind::RegionDigests, _) if count <= NUMBERS_MAX => {
-                let mut digests = Vec::new();
-                for region in from..from.saturating_add(count.into()) {
-                    digests.push(store.region_digest(region).await?);
-                }
-                Ok(numbers(digests))
-            }
             (Kind::Damage, _) if count <= NUMBERS_MAX => {
                 let mut offsets = store.damage(from, count as usize).await?;
                 offsets.resize(count as usize, u64::MAX);
@@ -264,6 +261,7 @@ impl Connection {
             (Kind::RecordWitnesses, _) => store.record_witnesses(record_in(&payload)?).await.map(nothing),
             (
                 Kind::RegionDigests
+                | Kind::SegmentDigests
                 | Kind::Damage
                 | Kind::UnverifiedRegions
                 | Kind::Entries
@@ -271,6 +269,17 @@ impl Connection {
                 _,
             ) => Err(io::ErrorKind::InvalidInput.into()),
         }
+    }
+
+    async fn region_digests(&self, first: u64, count: u32) -> io::Result<Buffer> {
+        let (store, mut digests) = (self.daemon.store(), Vec::new());
+        for region in first..first.saturating_add(count.into()) {
+            digests.push(match &self.session.offer.export {
+                Export::Snapshot(snapshot) => snapshot.region_digest(store, region).await?,
+                Export::Head(_) | Export::Conversion => store.region_digest(region).await?,
+            });
+        }
+        Ok(numbers(digests))
     }
 
     /// A read records the damage that it meets. The city then has a head repair it from another replica.

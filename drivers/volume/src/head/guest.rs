@@ -166,6 +166,7 @@ async fn ask(
             Kind::RegionDigests | Kind::BlockDigests | Kind::Damage | Kind::Checksum | Kind::Expect => None,
             Kind::UnverifiedRegions
             | Kind::Entries
+            | Kind::SegmentDigests
             | Kind::Replace
             | Kind::Accept
             | Kind::RecordWitnesses => None,

@@ -56,7 +56,8 @@ pub async fn open(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &s
     go(stream, export).await
 }
 
-async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
+/// Chooses an export after the greeting, or another one after a refusal.
+pub async fn go(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), export: &str) -> io::Result<u64> {
     // The name behind its length, and no wishes for information.
     let length = u32::try_from(export.len()).map_err(io::Error::other)?.to_be_bytes();
     write_option(stream, option::GO, &[&length[..], export.as_bytes(), &[0, 0]].concat()).await?;

@@ -19,6 +19,7 @@ const ASKED_BYTES: u64 = 1 << 30;
 const CHUNK_BYTES_MAX: u32 = 16 << 20;
 /// The flag of `base:allocation` for an extent that reads as zeros.
 const IS_ZERO: u32 = 2;
+const MISMATCH: &str = "a block does not match its checksum";
 
 /// Which blocks of a replica are listed.
 #[derive(Debug, Clone, Copy)]
@@ -126,30 +127,51 @@ pub async fn read(
 ) -> io::Result<Bytes> {
     let length = u32::try_from(bytes).map_err(io::Error::other)?;
     ask(stream, Request { kind: Kind::Read, handle: 0, from, bytes: length }).await?;
-    let (mut read, mut told) = (vec![0; length as usize], 0);
+    let mut assembly = Assembly::new(from, length);
     loop {
-        let Chunk { is_last, kind, data } = chunk(stream).await?;
-        if let (DATA | HOLE, Some((offset, data))) = (kind, data.split_first_chunk()) {
-            let at = usize::try_from(u64::from_be_bytes(*offset).wrapping_sub(from)).unwrap_or(usize::MAX);
-            let length = match (kind, data.first_chunk()) {
-                (HOLE, Some(length)) => u32::from_be_bytes(*length) as usize,
-                _ => data.len(),
-            };
-            let place = at.checked_add(length).and_then(|to| read.get_mut(at..to));
-            let place = place.ok_or_else(|| invalid("the copy sends what nobody asked for"))?;
-            if kind == DATA {
-                place.copy_from_slice(data);
-            }
-            told += length;
+        let chunk = chunk(stream).await?;
+        assembly.add(&chunk)?;
+        if chunk.is_last {
+            return assembly.finish();
         }
-        if is_last {
-            // A snapshot without room for what it saves breaks off.
-            return if told == read.len() {
-                Ok(read.into())
-            } else {
-                Err(invalid("the copy sends too little"))
-            };
+    }
+}
+
+/// Collects the chunks of the reply to a read.
+#[derive(Default)]
+pub(super) struct Assembly {
+    from: u64,
+    bytes: Vec<u8>,
+    received: usize,
+}
+
+impl Assembly {
+    pub(super) fn new(from: u64, length: u32) -> Self {
+        Self { from, bytes: vec![0; length as usize], received: 0 }
+    }
+
+    pub(super) fn add(&mut self, chunk: &Chunk) -> io::Result<()> {
+        let (DATA | HOLE, Some((offset, data))) = (chunk.kind, chunk.data.split_first_chunk()) else {
+            return Ok(());
+        };
+        let at = usize::try_from(u64::from_be_bytes(*offset).wrapping_sub(self.from)).unwrap_or(usize::MAX);
+        let length = match (chunk.kind, data.first_chunk()) {
+            (HOLE, Some(length)) => u32::from_be_bytes(*length) as usize,
+            _ => data.len(),
+        };
+        let place = at.checked_add(length).and_then(|to| self.bytes.get_mut(at..to));
+        let place = place.ok_or_else(|| invalid("the copy sends what nobody asked for"))?;
+        if chunk.kind == DATA {
+            place.copy_from_slice(data);
         }
+        self.received += length;
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> io::Result<Bytes> {
+        // A snapshot without room for what it saves breaks off.
+        let is_complete = self.received == self.bytes.len();
+        if is_complete { Ok(self.bytes.into()) } else { Err(invalid("the copy sends too little")) }
     }
 }
 
@@ -165,20 +187,22 @@ pub fn last_chunk_header(kind: u16, handle: u64, bytes: usize) -> Vec<u8> {
     [&magic[..], &flags, &kind.to_be_bytes(), &handle.to_be_bytes(), &bytes.to_be_bytes()].concat()
 }
 
-struct Chunk {
-    is_last: bool,
+pub(super) struct Chunk {
+    pub(super) handle: u64,
+    pub(super) is_last: bool,
     kind: u16,
     data: Vec<u8>,
 }
 
-async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
+pub(super) async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
     let magic = stream.read_u32().await?;
     // Answers without data may come in the simple form.
     if magic == super::REPLY_MAGIC {
         let error = stream.read_u32().await?;
-        stream.read_u64().await?;
+        let handle = stream.read_u64().await?;
         return match error {
-            0 => Ok(Chunk { is_last: true, kind: 0, data: Vec::new() }),
+            0 => Ok(Chunk { handle, is_last: true, kind: 0, data: Vec::new() }),
+            DAMAGED => Err(io::Error::other(MISMATCH)),
             error => Err(io::Error::from_raw_os_error(i32::try_from(error).unwrap_or(i32::MAX))),
         };
     }
@@ -186,7 +210,7 @@ async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
         return Err(invalid("what came is no NBD reply"));
     }
     let (flags, kind) = (stream.read_u16().await?, stream.read_u16().await?);
-    stream.read_u64().await?;
+    let handle = stream.read_u64().await?;
     let length = stream.read_u32().await?;
     if length > CHUNK_BYTES_MAX {
         return Err(invalid("an NBD reply is too long"));
@@ -194,7 +218,7 @@ async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
     let mut data = vec![0; length as usize];
     stream.read_exact(&mut data).await?;
     if kind & IS_ERROR != 0 && data.starts_with(&DAMAGED.to_be_bytes()) {
-        return Err(io::Error::other("a block does not match its checksum"));
+        return Err(io::Error::other(MISMATCH));
     }
     if kind & IS_ERROR != 0 {
         return Err(io::Error::other(format!(
@@ -202,5 +226,5 @@ async fn chunk(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Chunk> {
             String::from_utf8_lossy(data.get(6..).unwrap_or_default())
         )));
     }
-    Ok(Chunk { is_last: flags & IS_LAST != 0, kind, data })
+    Ok(Chunk { handle, is_last: flags & IS_LAST != 0, kind, data })
 }

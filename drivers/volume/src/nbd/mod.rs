@@ -5,6 +5,7 @@ pub mod checksums;
 pub mod client;
 pub mod exports;
 pub mod map;
+pub mod pipeline;
 pub mod server;
 
 use std::{io, ops::Range};
@@ -73,6 +74,8 @@ pub enum Kind {
     Accept = 0x5309,
     /// The request has the numbers of a record: see [`scp_store::Store::record_witnesses`].
     RecordWitnesses = 0x530a,
+    /// The digests of the segments of region `from`: see [`scp_store::Snapshot::segment_digests`].
+    SegmentDigests = 0x530b,
 }
 
 impl Kind {
@@ -96,6 +99,7 @@ impl Kind {
             Self::BlockStatus
                 | Self::RegionDigests
                 | Self::BlockDigests
+                | Self::SegmentDigests
                 | Self::Damage
                 | Self::UnverifiedRegions
         )
@@ -162,6 +166,7 @@ impl Request {
             0x5308 => Kind::Replace,
             0x5309 => Kind::Accept,
             0x530a => Kind::RecordWitnesses,
+            0x530b => Kind::SegmentDigests,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");

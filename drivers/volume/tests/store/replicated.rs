@@ -1,6 +1,7 @@
 //! A volume with two replicas and a head: damage, resyncs, conversions and limits. The guest is `qemu-io`.
 
 mod absence;
+mod backup;
 mod hardship;
 mod witnesses;
 

@@ -161,6 +161,10 @@ impl Applications {
         self.shares.mount(**lease).await
     }
 
+    pub(crate) async fn sync_share(&self, volume: ResourceId) -> io::Result<()> {
+        self.shares.sync(volume).await
+    }
+
     fn leased_shares(&self) -> Vec<ResourceId> {
         let mut leases = scp_host::lock(&self.share_leases);
         leases.retain(|it| it.strong_count() > 0);

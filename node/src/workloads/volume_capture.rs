@@ -1,0 +1,162 @@
+//! Freezes one volume, for backups, snapshots and exports. [`vm_capture`](crate::vm_capture) freezes several at one instant.
+//!
+//! ```text
+//! a share:  sync ─▶ the instant T ─▶ sync ─▶ freeze a replica
+//! ```
+//! The snapshot has everything that was written before T. The first sync writes the backlog, so that the second is short and
+//! adds little from after T. The file system is not frozen, because it would stay so if `scpd` ended.
+
+use std::{io, time::Duration};
+
+use futures::TryStreamExt;
+use scp_cluster::{ByteStream, ClusterError, requests::QUICK};
+use scp_model::{
+    NodeId, ResourceId, Timestamp, message, node::Node, vm_snapshot::SnapshotConsistency, volume::Volume,
+};
+use scp_state::State;
+use scp_volume::{FrozenVolume, Lineage};
+
+use crate::{
+    chunks::Engines,
+    cluster_errors::{ReplicaReadError, no_quorum},
+    proposer::Proposer,
+    wire::{self, SyncShare},
+};
+
+/// A share's server may have cached gigabytes.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// One or several frozen volumes.
+pub struct Captured<T> {
+    /// They have every write that had completed at this time.
+    pub at: Timestamp,
+    pub consistency: SnapshotConsistency,
+    pub frozen: T,
+}
+
+/// Freezes a volume for a backup. It needs a quorum, which confirms that the replica was current.
+pub async fn freeze(
+    proposer: &Proposer,
+    engines: &Engines,
+    volume: ResourceId,
+) -> Result<Captured<FrozenVolume>, ClusterError> {
+    proposer.raft.linearizable().await.map_err(no_quorum)?;
+    let state = proposer.published.state();
+    let (node, server) = (source(&state, proposer.me(), volume)?, share_server(&state, volume));
+    let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
+    if let Some(server) = server {
+        sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
+        (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
+        sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
+    }
+    let frozen = freeze_replica(engines, lineage(&state, volume), node).await?;
+    proposer.raft.linearizable().await.map_err(no_quorum)?;
+    // A revert replaces the replica, so this also confirms the lineage.
+    let standing = |state: &State| {
+        let status = state.storage.volumes.get(&volume).filter(|status| status.is_current(node.id))?;
+        status.replicas.get(&node.id).map(|replica| (replica.epoch, replica.since, status.server))
+    };
+    if standing(&proposer.published.state()) != standing(&state) {
+        let why = format!(
+            "the volume's replica or server changed meanwhile; try again, or see: scpctl volume show {volume}"
+        );
+        return Err(ClusterError::refused(why));
+    }
+    Ok(Captured { at, consistency, frozen })
+}
+
+/// A volume's size and bytes. This also works without a quorum, and for a share that cannot be synced.
+pub(crate) async fn read(
+    proposer: &Proposer,
+    engines: &Engines,
+    volume: ResourceId,
+) -> Result<(u64, ByteStream), ClusterError> {
+    let server = share_server(&proposer.published.state(), volume);
+    if let Some(server) = server
+        && let Err(error) = sync(proposer, engines, server, volume, QUICK).await
+    {
+        tracing::warn!(%volume, %error, "a share is read without its cached writes");
+    }
+    let state = proposer.published.state();
+    let node = source(&state, proposer.me(), volume)?;
+    let (size, contents) = freeze_replica(engines, lineage(&state, volume), node).await?.into_contents();
+    let name = node.profile.name.clone();
+    let explain = move |cause: io::Error| {
+        io::Error::new(cause.kind(), ReplicaReadError { volume, node: name.clone(), cause })
+    };
+    Ok((size, Box::pin(contents.map_err(explain))))
+}
+
+pub(crate) fn lineage(state: &State, volume: ResourceId) -> Lineage {
+    let image = state.base_image_of(volume).and_then(|image| state.compute.images.get(&image));
+    let reverts = state.spec_of::<Volume>(volume).map_or(0, |it| it.reverts);
+    Lineage { volume, base: image.map(|it| it.content.digest), reverts }
+}
+
+fn not_found(why: &str) -> ClusterError {
+    ClusterError::NotFound { why: why.into() }
+}
+
+/// The node of a current replica: an intact one if possible, and then the local one.
+fn source(state: &State, me: NodeId, volume: ResourceId) -> Result<&Node, ClusterError> {
+    let status = state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
+    if let Some(fill) = status.fill {
+        return Err(ClusterError::refused(message::volume_is_restoring(fill.operation).english()));
+    }
+    if status.is_lost() {
+        return Err(not_found(
+            "the volume was lost with its servers; for its backups, see: scpctl backup list",
+        ));
+    }
+    if status.replicas.is_empty() {
+        return Err(not_found("nothing was ever written to the volume"));
+    }
+    let current = state.openable(status).filter(|node| status.is_current(*node));
+    let best = current.min_by_key(|node| (status.replicas[node].storage.damaged_blocks > 0, *node != me));
+    let node = best.and_then(|node| state.nodes.get(&node));
+    node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))
+}
+
+async fn freeze_replica(
+    engines: &Engines,
+    lineage: Lineage,
+    node: &Node,
+) -> Result<FrozenVolume, ClusterError> {
+    let volumes = engines.volumes.as_ref();
+    let volumes = volumes.ok_or_else(|| not_found("this server has no volumes; ask another one"))?;
+    let frozen = volumes.freeze(lineage, (node.id, node.profile.mesh_address.ip())).await;
+    frozen.map_err(|error| match error.kind() {
+        io::ErrorKind::ResourceBusy => ClusterError::VolumeBusy,
+        _ => ClusterError::NodeUnreachable { node: node.id, why: error.to_string() },
+    })
+}
+
+fn share_server(state: &State, volume: ResourceId) -> Option<NodeId> {
+    let server = state.server_of(volume).filter(|_| state.is_share_in_use(volume));
+    server.filter(|node| state.nodes.get(node).is_some_and(Node::is_up))
+}
+
+async fn sync(
+    proposer: &Proposer,
+    engines: &Engines,
+    server: NodeId,
+    volume: ResourceId,
+    within: Duration,
+) -> Result<(), ClusterError> {
+    let synced = if server == proposer.me() {
+        let synced = tokio::time::timeout(within, sync_here(engines, volume)).await;
+        synced.unwrap_or_else(|_| Err(format!("it took more than {} s", within.as_secs())))
+    } else {
+        let synced = wire::call(&*proposer.transport, server, SyncShare { volume }, within).await;
+        synced.unwrap_or_else(|error| Err(error.to_string()))
+    };
+    synced.map_err(|why| {
+        ClusterError::refused(format!("the share cannot be synced: {why}; see: scpctl status"))
+    })
+}
+
+/// The side of the share's server.
+pub(crate) async fn sync_here(engines: &Engines, volume: ResourceId) -> Result<(), String> {
+    let Some(apps) = &engines.apps else { return Ok(()) };
+    apps.sync_share(volume).await.map_err(|error| error.to_string())
+}

@@ -47,7 +47,7 @@ impl State {
     }
 
     fn volume_awaits_data(&self, id: ResourceId) -> bool {
-        self.storage.volumes.get(&id).is_some_and(|status| status.is_lost())
+        self.storage.volumes.get(&id).is_some_and(|status| status.is_lost() || status.fill.is_some())
     }
 
     /// A restored database has neither a generation nor a backup until its primary first serves.

@@ -310,6 +310,8 @@ pub fn database_of(members: u8) -> Spec {
         encryption: Default::default(),
         settings: BTreeMap::new(),
         former_versions: Vec::new(),
+        restored_at: Default::default(),
+        main_schema: None,
         version: None,
     })
 }

@@ -98,6 +98,7 @@ impl Round<'_> {
             level: self.state.level,
             version: database.recipe().version.into(),
             period_since: database.period().since,
+            is_restoring: status.is_restoring,
             built_versions: built_versions(self.state, database),
             update_to: status.update_to,
             upgrade: status.upgrade_in_progress().cloned(),

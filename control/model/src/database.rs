@@ -12,6 +12,7 @@
 //! theirs and none still follows it. See [decision 31](../../../docs/decisions/0031-databases.md).
 
 pub mod extensions;
+pub mod fetched;
 pub mod locale;
 pub mod settings;
 pub mod upgrade;
@@ -151,6 +152,12 @@ pub struct Database {
     /// The oldest first.
     #[serde(default, with = "Since::<4>")]
     pub former_versions: Vec<FormerVersion>,
+    /// When it was last restored in place; 0: never. Earlier backup files belong to another history.
+    #[serde(default, with = "Since::<4>")]
+    pub restored_at: Timestamp,
+    /// The inner database that clients use by default, if it was restored from fetched files.
+    #[serde(default, with = "Since::<4>")]
+    pub main_schema: Option<Name>,
 }
 
 /// Whether a database's disks are encrypted, and what its `secret` is worth without the key of its project.
@@ -273,6 +280,8 @@ impl Database {
             encryption: Encryption::Off,
             version: None,
             former_versions: Vec::new(),
+            restored_at: Timestamp(0),
+            main_schema: None,
         }
     }
 
@@ -289,7 +298,7 @@ impl Database {
     /// The period of the backups that it makes now.
     pub fn period(&self) -> Period {
         let since = self.former_versions.last().map(|it| it.until.plus_ms(1)).unwrap_or_default();
-        Period { since, until: None }
+        Period { since: since.max(self.restored_at), until: None }
     }
 
     /// Each version that it has had, with the period of its backups. The current one is the last.
@@ -297,6 +306,7 @@ impl Database {
         let mut since = Timestamp::default();
         let former = self.former_versions.iter().map(|it| {
             let since = std::mem::replace(&mut since, it.until.plus_ms(1));
+            let since = if self.restored_at <= it.until { since.max(self.restored_at) } else { since };
             (it.version.as_str(), Period { since, until: Some(it.until) })
         });
         former.chain([(self.recipe().version, self.period())]).collect()
@@ -332,6 +342,9 @@ pub struct DatabaseStatus {
     pub update_to: Option<Digest>,
     #[serde(default, with = "Since::<4>")]
     pub upgrade: Option<Box<Upgrade>>,
+    /// It starts from [fetched] files, and admits no clients yet.
+    #[serde(default, with = "Since::<4>")]
+    pub is_restoring: bool,
 }
 
 impl DatabaseStatus {

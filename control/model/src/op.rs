@@ -363,6 +363,8 @@ pub struct EnsureMember {
     pub version: String,
     /// When the current period of backups started. Data of an earlier period is replaced by a copy.
     pub period_since: Timestamp,
+    /// Its restore can still be abandoned, so it admits no clients.
+    pub is_restoring: bool,
     /// The versions of its engine for which the city has a root. The node's own packages serve for others.
     pub built_versions: BTreeSet<String>,
     /// A running engine restarts when this revision of its root is on the node.

@@ -43,6 +43,8 @@ pub struct Operation {
     pub drained: Option<SetNodeSchedulable>,
     /// The database whose upgrade the operation has ordered. An undo cancels it, and the new version publishes the operation.
     pub upgraded: Option<ResourceId>,
+    /// The ids of the [database files](crate::database::fetched) that its runners have fetched.
+    pub fetched: Vec<ResourceId>,
     /// The result may be in use, so the operation is neither cancelled nor undone any more.
     pub is_published: bool,
     /// What an attempt has saved for the later ones.
@@ -274,6 +276,12 @@ pub enum OperationUpdate {
     Fill {
         volume: ResourceId,
         step: FillStep,
+    },
+    /// The runner is about to store backup files for the database `name` under the id `files`.
+    Fetch {
+        files: ResourceId,
+        project: ProjectId,
+        name: Name,
     },
 }
 

@@ -226,12 +226,13 @@ impl<'a> Placeable<'a> for Replicated<'a> {
     }
 
     fn uses_added_disks(self, board: &Board<'a>) -> bool {
-        // Of a member, the reserve for test restores is on the system disk.
+        // Below level 4, a member's reserve for test restores is on the system disk.
         let needs = |slot: &Slot<'_>| self.needs_on(board.state(), Some(slot.node.id)).disk_mib;
         let has_reserve =
             |slot: &Slot<'_>, size_mib| board.state().free_on_system(slot.node) + size_mib >= needs(slot);
         match self.data {
             Data::Volume(..) => true,
+            Data::Database(..) if board.state().level >= Level::FOURTH => true,
             Data::Database(database, _) => {
                 board.state().level >= Level::THIRD
                     && self.candidates(board).any(|slot| has_reserve(slot, database.resources.disk_mib))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    NodeId, ResourceId,
+    Name, NodeId, ResourceId, Unit,
     database::{Database, DatabaseStatus, Durability, Engine, MemberPhase},
     op::{Acks, Role},
     resource::Resource,
@@ -11,7 +11,24 @@ use scp_model::{
 
 use crate::State;
 
+/// Clients choose ids, so a chain of restores could be made a circle.
+const RESTORES_MAX: usize = 32;
+
 impl State {
+    /// The inner database that clients use by default. It is named after the database at the start of a chain of restores.
+    /// None: that database is gone.
+    pub fn main_schema(&self, mut id: ResourceId) -> Option<&Name> {
+        for _ in 0..RESTORES_MAX {
+            let database = self.spec_of::<Database>(id)?;
+            match (&database.main_schema, &database.from) {
+                (Some(name), _) => return Some(name),
+                (None, Some(from)) => id = from.of,
+                (None, None) => return self.name_of(Unit::Member(id).subject()),
+            }
+        }
+        None
+    }
+
     /// The name by which clients find a database.
     pub fn database_name(&self, resource: &Resource) -> String {
         let project = resource.project.and_then(|project| self.tenancy.projects.get(&project));

@@ -3,6 +3,7 @@
 //! Replicas and database members go to the added disks, or to the system disk if they fit on none of those. Everything else
 //! (images, database backups, file-backed VM disks) is on the system disk. A node's capacity is the sum of its disks; a separate
 //! check ensures that each item fits on a single disk.
+//! From level 4 on, database backups and test restores use the added disks if they would crowd the system disk.
 //!
 //! The disks of one SAN are one failure domain. A second replica goes to the same SAN only if no other disk of its node has
 //! room, because it still survives the loss of a node there.
@@ -10,7 +11,7 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use scp_model::{
-    DiskId, Kind, Name, NodeId, ResourceId, Resources, Unit,
+    DiskId, Kind, Level, Name, NodeId, ResourceId, Resources, Unit,
     disk::Disk,
     node::Node,
     resource::Resource,
@@ -93,14 +94,22 @@ impl State {
     fn rooms(&self, node: &Node, allocated: Resources) -> Option<Rooms> {
         self.disks_on(node.id).next()?;
         let promised = self.derived.on_disks.range(whole(node.id));
-        let on_system = allocated.disk_mib.saturating_sub(promised.map(|(_, mib)| mib).sum());
+        let mut on_system = allocated.disk_mib.saturating_sub(promised.map(|(_, mib)| mib).sum());
         let added = self.disks_on(node.id).filter(|(_, disk)| disk.takes_copies());
         let free =
             |(id, disk): (DiskId, &Disk)| self.offered_on(disk).saturating_sub(self.promised_on(node.id, id));
-        Some(Rooms {
-            system_mib: self.offered_by_system(node).disk_mib.saturating_sub(on_system),
-            added: added.map(|(id, disk)| (id, free((id, disk)))).collect(),
-        })
+        let offered = self.offered_by_system(node).disk_mib;
+        let mut added: Vec<(DiskId, u64)> = added.map(|(id, disk)| (id, free((id, disk)))).collect();
+        let mut reserve =
+            if self.level >= Level::FOURTH { self.database_reserve(node.id).disk_mib } else { 0 };
+        if reserve > 0 && offered.saturating_sub(on_system) < offered / 4 {
+            added.sort_by_key(|(_, mib)| Reverse(*mib));
+            for (_, mib) in &mut added {
+                let moved = reserve.min(*mib);
+                (*mib, reserve, on_system) = (*mib - moved, reserve - moved, on_system.saturating_sub(moved));
+            }
+        }
+        Some(Rooms { system_mib: offered.saturating_sub(on_system), added })
     }
 
     /// What is free on each disk of a node that has more than one.

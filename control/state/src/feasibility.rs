@@ -125,14 +125,17 @@ pub fn obstacle_of_member(
         })
     };
     let needs = state.member_needs(database.resources, Some(node.id));
-    // The reserve for test restores is on the system disk in any case.
     let on_any_disk = (state.level >= Level::THIRD).then_some(database.resources.disk_mib);
-    let on_system = needs.disk_mib - on_any_disk.unwrap_or(0);
+    // Below level 4, the reserve for test restores is on the system disk in any case.
+    let reserve = needs.disk_mib - on_any_disk.unwrap_or(0);
+    let on_system = if state.level >= Level::FOURTH { 0 } else { reserve };
     ban(state, Holding::Unit(Unit::Member(id)), node)
         .or_else(|| refusal(node))
         .or_else(missing)
         .or_else(|| shortage(needs, room))
-        .or_else(|| fits_on_no_disk(state, node, on_system, on_any_disk.into_iter()))
+        .or_else(|| {
+            fits_on_no_disk(state, node, on_system, on_any_disk.into_iter().chain([reserve - on_system]))
+        })
 }
 
 /// The same for an instance of a release, which takes so much.

@@ -120,13 +120,13 @@ impl State {
     }
 
     /// Records files with an object's data that a node has for a while, and confirms the removal of.
-    pub(crate) fn list_files(&mut self, subject: Subject, files: Holding, node: NodeId) {
-        let Some((known, name)) = self.nodes.get(&node).zip(self.name_of(subject)) else { return };
+    pub(crate) fn list_files(&mut self, subject: Subject, name: &Name, files: Holding, node: NodeId) {
+        let Some(known) = self.nodes.get(&node) else { return };
         self.add_outside(OutsideCopy {
             content: CopyContent::Holding(files),
             name: name.clone(),
             project: self.with_name(self.project_of(subject)),
-            class: self.class_of_parts(&self.parts_of_subject(subject)),
+            class: self.class_of_parts(&self.parts_of_copy(subject)),
             place: CopyPlace::Server { node, name: known.profile.name.clone() },
             country: Some(known.profile.country),
             since: self.time,

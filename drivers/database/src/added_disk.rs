@@ -22,7 +22,7 @@ fn disks(paths: &Paths) -> PathBuf {
     paths.data.with_file_name("disks")
 }
 
-fn copies(disk: &Path) -> PathBuf {
+pub(crate) fn copies(disk: &Path) -> PathBuf {
     disk.join("mount").join("copies")
 }
 
@@ -60,15 +60,19 @@ impl MemberHome {
 
 /// Deletes a member's data from the added disks: now, or when a missing disk returns.
 pub(crate) fn remove(paths: &Paths, database: ResourceId, epoch: Epoch) -> io::Result<()> {
-    let name = name(database, epoch);
-    for disk in fs::read_dir(disks(paths)).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        let is_gone = match fs::remove_dir_all(copies(&disk).join(&name)) {
-            Ok(()) => true,
+    remove_named(&disks(paths), &name(database, epoch))
+}
+
+/// The same for any directory in `copies`.
+pub(crate) fn remove_named(disks: &Path, name: &str) -> io::Result<()> {
+    for disk in fs::read_dir(disks).into_iter().flatten().flatten().map(|entry| entry.path()) {
+        let is_gone = match fs::remove_dir_all(copies(&disk).join(name)) {
+            Ok(()) => sync_dir(&copies(&disk)).is_ok(),
             Err(error) => error.kind() == io::ErrorKind::NotFound && copies(&disk).is_dir(),
         };
         if !is_gone {
             make_dir(&disk.join("left"))?;
-            replace(&disk.join("left").join(&name), b"")?;
+            replace(&disk.join("left").join(name), b"")?;
         }
     }
     Ok(())

@@ -26,7 +26,10 @@ use scp_model::{
     fact::{MemberFact, MemberRun},
     op::{EnsureMember, Role},
 };
-use scp_model::{database::Database, keys::KeyName};
+use scp_model::{
+    database::{Database, fetched::DatabaseDescription},
+    keys::KeyName,
+};
 use scp_sandbox::Sandboxes;
 use tokio::{
     net::UnixStream,
@@ -35,7 +38,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{BackupNodes, FetchedBackup, NewestBackup, Vaults, vault},
+    backup::{ArchiveListing, BackupNodes, FetchedBackup, NewestBackup, Vaults, vault},
     engine,
     lease::Lease,
     member::{MemberThread, Tells},
@@ -154,7 +157,24 @@ impl Databases {
         spec: &Database,
         files: ResourceId,
     ) -> io::Result<FetchedBackup> {
-        FetchedBackup::start(self.vaults(), &self.config.keys, name, spec, files)
+        let (password, files) = (self.secrets(name, spec)?.password, KeyName { resource: files, ..name });
+        let fetched = FetchedBackup::open(self.vaults(), &self.config.keys, files, password)?;
+        fetched.discard().map(|()| fetched)
+    }
+
+    /// Starts or resumes storing files of a chain. `files` has their id, and the project of the database that starts from them.
+    pub fn fetch_chain(&self, files: KeyName, original: &DatabaseDescription) -> io::Result<FetchedBackup> {
+        FetchedBackup::open(self.vaults(), &self.config.keys, files, original.engine_secret)
+    }
+
+    /// Lists a database's backup files, with one request to each server. The caller limits the rate at which they are read.
+    pub async fn list_archive(&self, name: KeyName, spec: &Database) -> io::Result<ArchiveListing> {
+        let (vaults, secrets) = (Vaults { is_paced: false, ..self.vaults() }, self.secrets(name, spec)?);
+        Ok(ArchiveListing::new(vaults, name.resource, secrets).await)
+    }
+
+    fn secrets(&self, name: KeyName, spec: &Database) -> io::Result<Secrets> {
+        Secrets::derive(&self.config.keys, name, spec.encryption, spec.secret).map_err(io::Error::other)
     }
 
     /// Renews the leases of primaries here. The endpoints have everything that the city had decided at that moment.

@@ -49,7 +49,10 @@ mod tls;
 mod version;
 mod witness;
 
-pub use backup::{FetchedBackup, NewestBackup, sealed};
+pub use backup::{
+    ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, NewestBackup, OutOfRange,
+    sealed,
+};
 pub use driver::{Config, Databases};
 pub use paths::Paths;
 #[cfg(fuzzing)]

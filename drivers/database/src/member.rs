@@ -21,6 +21,7 @@ mod monitor;
 mod pace;
 mod programs;
 mod replica;
+mod restore;
 mod run;
 mod sequence;
 mod staleness;
@@ -38,7 +39,7 @@ use scp_host::{
 use scp_model::{
     Fact, Timestamp,
     database::{
-        MemberHealth, Restore,
+        MemberHealth,
         upgrade::{Period, UpgradeReport},
     },
     fact::{MemberFact, MemberRun},
@@ -58,13 +59,11 @@ use self::{
     watchdog::Watchdog,
 };
 use crate::{
-    backup::{self, Keeper, Standby, aside},
+    backup::{Keeper, Standby, aside},
     engine::{Engine, Mode, Seen, Site, engine_of},
     engine_log,
     place::{MemberHome, Note},
-    proof,
-    secrets::Secrets,
-    storage,
+    proof, storage,
 };
 
 /// A primary whose crash recovery takes longer reports that it fails, so that a replica takes over. Its recovery continues.
@@ -124,6 +123,8 @@ struct Member {
     flushing: Option<JoinHandle<()>>,
     /// A program makes its data, or did when the turn was broken off.
     is_making: bool,
+    /// It has reported that it is starting, so no earlier failure stays visible during a long restore.
+    has_announced_restore: bool,
     /// A start of the engine may have been broken off before its process was noted.
     may_have_strays: bool,
     begun: Instant,
@@ -167,6 +168,7 @@ impl Member {
             bringing: None,
             flushing: None,
             is_making: false,
+            has_announced_restore: false,
             may_have_strays: true,
             begun: Instant::now(),
             site: None,
@@ -199,6 +201,9 @@ impl Member {
         let engine = self.shared_engine();
         match &order.role {
             Role::Primary { acks, confirmed, others, may_be_alone, .. } => {
+                if order.is_restoring && !std::mem::replace(&mut self.has_announced_restore, true) {
+                    return Ok(MemberRun::Starting);
+                }
                 let seen = self.make_primary(&*engine, order).await?;
                 let (revision, may_be_alone) = (order.revision, *may_be_alone);
                 let wanted = ReplicationSpec { revision, acks, confirmed, others, may_be_alone };
@@ -444,16 +449,6 @@ impl Member {
         self.settle(engine, order).await;
         // `Followers` takes the position for the current one.
         if seen.is_replica || polled_at.elapsed() > pace::HURRIED { engine.look().await } else { Ok(seen) }
-    }
-
-    async fn restore(&self, order: &EnsureMember, from: &Restore) -> io::Result<()> {
-        let site = self.current_site();
-        let (logs, password) = (site.data.join("restore"), site.password());
-        let source = Secrets::of_source(&self.place.keys, order, from).map_err(io::Error::other)?;
-        let engine =
-            engine_of(order.engine, Site { secret: source.password, ..site }.with_default_settings());
-        let vaults = backup::Vaults { is_paced: false, ..self.place.vaults.clone() };
-        backup::restore(&vaults, from, source.backups, &*engine, &password, &logs).await
     }
 
     /// Users, databases and extensions, as they were asked for.

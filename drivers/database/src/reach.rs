@@ -19,8 +19,13 @@ use tokio::{
 };
 
 use crate::{
-    backup::vault, clients::Connection, engine::COPY_PORT, lease::Lease, mariadb, paths::running, postgres,
-    witness,
+    backup::{request_archive, vault},
+    clients::Connection,
+    engine::COPY_PORT,
+    lease::Lease,
+    mariadb,
+    paths::running,
+    postgres, witness,
 };
 
 pub(crate) use gateway::Stream;
@@ -85,7 +90,13 @@ impl gateway::Others for Members {
                 let stored = witness::record(dir, member, number.map_err(io::Error::other)?).await?;
                 Ok(Box::new(tokio::io::join(io::Cursor::new(stored.to_be_bytes()), tokio::io::sink())))
             }
-            ["vault", id, ref words @ ..] => Ok(Box::new(vault::open(&self.vault, database(id)?, words)?)),
+            ["vault", id, ref words @ ..] => {
+                Ok(Box::new(vault::open(&self.vault, database(id)?, words).await?))
+            }
+            ["archive", id] => {
+                request_archive(&self.run, database(id)?)?;
+                Ok(Box::new(tokio::io::empty()))
+            }
             _ => Err(io::Error::other("nobody understands what it wants")),
         }
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use scp_database::Databases;
+use scp_database::{BackupFolders, Databases};
 use scp_model::{
     Actor, Command, ResourceId, Unit,
     command::ConfirmErasure,
@@ -51,11 +51,14 @@ impl Service for Leftovers {
                 CopyContent::Holding(Holding::Backup(database)) => {
                     // A member that still runs may write another file, and a test restore is a whole copy.
                     let is_in_use = has_test_restore || state.holdout(Unit::Member(database)).is_some();
-                    if is_in_use && is_erased(&state, database) {
+                    let is_needed = state.needs_fetched(database, self.proposer.clock.now());
+                    if is_needed == Some(true) || is_in_use && is_erased(&state, database) {
                         return None;
                     }
                     let is_deleted = !state.storage.databases.contains_key(&database);
-                    let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS || state.has_outlived_fetched(database);
+                    let is_old = age_ms >= DELETED_BACKUPS_KEPT_MS
+                        || state.has_outlived_fetched(database)
+                        || is_needed == Some(false);
                     Check::Backups { database, has_expired: is_deleted && is_old }
                 }
                 CopyContent::AuditEntries { last_index } if age_ms >= AUDIT_FETCHED_MS => {
@@ -135,12 +138,11 @@ impl Check {
         match *self {
             Self::Backups { database, has_expired } => {
                 let vault = scp_database::paths::vault(&data_dir.join("databases"));
-                let dir = vault.join(database.to_string());
-                if has_expired && dir.try_exists()? {
-                    fs::remove_dir_all(&dir)?;
-                    fs::File::open(&vault)?.sync_all()?;
+                let folders = BackupFolders::new(&vault, database);
+                if has_expired {
+                    folders.remove()?;
                 }
-                Ok(names(&dir)?.is_empty())
+                folders.is_empty()
             }
             // A file's name begins with the index of its first entry.
             Self::AuditEntries { last_index } => {

@@ -112,6 +112,8 @@ pub(super) fn step_verb(step: &scp_model::command::DatabaseStep) -> &'static str
         DatabaseStep::Upgrade { .. } => "upgrade",
         DatabaseStep::Revert => "revert upgrade of",
         DatabaseStep::Cancel => "cancel upgrade of",
+        DatabaseStep::Restore { .. } => "restore",
+        DatabaseStep::AbandonRestore => "abandon restore of",
         DatabaseStep::Advance => "continue upgrade of",
     }
 }

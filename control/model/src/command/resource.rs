@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Name, NodeId, ProjectId, ResourceId,
+    database::fetched::FetchedFiles,
     resource::{Kind, ResourceKey, Spec},
 };
 
@@ -75,7 +76,7 @@ pub struct AllowDatabaseExtension {
     pub is_allowed: bool,
 }
 
-/// Changes the software that a database runs.
+/// Changes the software that a database runs, or restores a lost one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepDatabase {
     pub database: ResourceId,
@@ -94,4 +95,8 @@ pub enum DatabaseStep {
     Cancel,
     /// Takes an upgrade to its next phase. Refused as stale if none is due.
     Advance,
+    /// Starts a lost database from files that a running operation has fetched, and that this major version wrote.
+    Restore { files: FetchedFiles, version: String },
+    /// Removes the members of a database that has not started from its fetched files. It is lost again.
+    AbandonRestore,
 }

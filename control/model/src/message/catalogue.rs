@@ -94,6 +94,12 @@ catalogue! {
     runtime_unchecked(runtime, since, error) =
         "the runtime {runtime} has had no check for security updates since {since}: {error}";
 
+    // Restores of databases from fetched files.
+    database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
+    database_restored_meanwhile() = "the database was restored meanwhile";
+    files_not_fetched() = "no running operation has fetched these backup files";
+    no_restore_to_abandon() = "it is not being restored, and may have new data";
+
     // Versions and upgrades of databases.
     unknown_version(product, version) = "there is no {product} {version}";
     already_newest_version(product, version) = "it has {product} {version}, which is the newest version";

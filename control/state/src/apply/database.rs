@@ -25,7 +25,10 @@ use std::collections::BTreeSet;
 use scp_model::{
     Epoch, EventKind, Kind, Level, NodeId, ResourceId, ResourceKey, Subject, Unit,
     command::{AssignMember, ReplacePrimary},
-    database::{Database, DatabaseStatus, Durability, MEMBERS_MAX, Member, Position, upgrade::UpgradePhase},
+    database::{
+        Database, DatabaseStatus, Durability, MEMBERS_MAX, Member, MemberPhase, Position,
+        upgrade::UpgradePhase,
+    },
     fact::{MemberFact, MemberRun},
     holding::Holding,
     message,
@@ -157,7 +160,9 @@ impl Change<'_> {
 
     /// A new database is nowhere yet.
     pub(super) fn begin_database(&mut self, id: ResourceId) {
-        self.state.storage.databases.insert(id, DatabaseStatus::default());
+        let source = self.state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
+        let is_restoring = source.is_some_and(|it| self.state.is_fetching(it.of));
+        self.state.storage.databases.insert(id, DatabaseStatus { is_restoring, ..DatabaseStatus::default() });
     }
 
     /// Its record goes in a moment, and all that is in it.
@@ -234,7 +239,7 @@ impl Change<'_> {
         left.into_iter().for_each(|node| self.take_member_off(id, node));
     }
 
-    fn take_member_off(&mut self, id: ResourceId, node: NodeId) {
+    pub(super) fn take_member_off(&mut self, id: ResourceId, node: NodeId) {
         let takes = self.state.takes_of_member(id);
         let Some(member) = self.database(id, |status| status.members.remove(&node)) else { return };
         self.evict(Unit::Member(id), node, member.epoch, takes);
@@ -298,6 +303,10 @@ impl Change<'_> {
             member.oom_killed_at = Some(now);
         }
         (member.sequence, member.health) = (member.sequence.max(fact.sequence), health_of(fact));
+        if status.is_restoring && phase == MemberPhase::Serving {
+            // The new revision tells the primary to admit clients.
+            (status.is_restoring, status.revision) = (false, self.index);
+        }
         if !is_current {
             return self.pass_restart_on(id);
         }

@@ -60,6 +60,8 @@ impl Effect for StepDatabase {
                 change.enter_phase(id, UpgradePhase::Failed(message::upgrade_cancelled()));
                 Ok(())
             }
+            DatabaseStep::Restore { files, version } => change.restore_from_fetched(id, *files, version),
+            DatabaseStep::AbandonRestore => change.abandon_restore(id),
             DatabaseStep::Advance => {
                 match state
                     .upgrade_step(id, change.now())
@@ -97,7 +99,10 @@ fn way_back(database: &Database, now: Timestamp) -> Result<(String, Period), scp
         |version| database.engine.recipe(version).is_some_and(|it| it.suite < database.recipe().suite);
     let former = database.periods().into_iter().rev().nth(1).filter(|(version, _)| is_earlier(*version));
     let (version, period) = former.ok_or_else(|| message::no_upgrade_to_revert().invalid("revert"))?;
-    match period.until.is_some_and(|until| now.since_ms(until) < BACKUP_RETENTION_MS) {
+    match period
+        .until
+        .is_some_and(|until| until >= database.restored_at && now.since_ms(until) < BACKUP_RETENTION_MS)
+    {
         true => Ok((version.to_owned(), period)),
         false => Err(message::revert_backups_expired().invalid("revert")),
     }

@@ -56,6 +56,7 @@ mod control_vm;
 mod create_vm;
 mod database;
 mod database_news;
+mod database_restore;
 mod database_settings;
 mod database_upgrade;
 mod delete_vm;

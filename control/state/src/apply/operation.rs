@@ -95,6 +95,12 @@ fn updated(
         OperationUpdate::Report(report) => operation.report = report,
         OperationUpdate::Checkpoint { name, value } => drop(operation.checkpoints.insert(name, value)),
         OperationUpdate::Fill { volume, step } => change.step_fill(&operation, volume, step)?,
+        OperationUpdate::Fetch { files, project, name } => {
+            change.list_fetched(files, project, &name, operation.runner)?;
+            if !operation.fetched.contains(&files) {
+                operation.fetched.push(files);
+            }
+        }
         OperationUpdate::Publish => operation.is_published = true,
         OperationUpdate::Succeed(report) => {
             (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
@@ -159,6 +165,7 @@ impl Change<'_> {
             database_users: Vec::new(),
             drained: None,
             upgraded: None,
+            fetched: Vec::new(),
             is_published: false,
             checkpoints: Default::default(),
             report: String::new(),

@@ -28,12 +28,13 @@ impl Change<'_> {
         }
     }
 
-    /// Ends the drain or the upgrade of an operation that has not succeeded.
+    /// Ends the drain, the upgrade or the database restores of an operation that has not succeeded.
     pub(super) fn end_maintenance(&mut self, operation: &mut Operation) {
         let drained = operation.drained.take();
         if operation.phase == OperationPhase::Succeeded {
             return;
         }
+        self.abandon_restores_of(operation);
         if !operation.is_published {
             // A conversion that cannot be cancelled finishes without its operation.
             let _ = self.cancel_upgrade_of(operation);

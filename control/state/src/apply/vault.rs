@@ -8,15 +8,14 @@
 use std::sync::Arc;
 
 use scp_model::{
-    Actor, Digest, EventKind, ImageId, Kind, Name, NodeId, ProjectId, Rejection, ResourceId, ResourceKey,
-    Subject, Timestamp,
+    Actor, EventKind, ImageId, Kind, Name, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    Timestamp,
     app::settings::AppSettings,
     command::{CreateImage, RetireImage},
-    database::{Database, DatabaseStatus, Encryption, Restore},
+    database::{Database, DatabaseStatus, fetched::FetchedFiles},
     erasure::ProjectErasure,
     holding::Holding,
     image::{ImageContent, Visibility},
-    keys::WrappedSecret,
     outside::{CopyContent, CopyPlace},
     resource::Spec,
     secret::CITY_KEY,
@@ -114,7 +113,11 @@ impl Effect for ReportVault {
                 change.whole(|change| change.restore_lost_volume(*volume, image.as_ref(), self.node))?;
             }
             VaultReport::DatabaseRestored { database, secret } => {
-                change.restore_lost_database(*database, *secret, self.node)?;
+                let files = FetchedFiles { id: fetched_id(*database), secret: *secret, to: None };
+                let key = ResourceKey { kind: Kind::Database, id: *database };
+                let name = change.state.known_resource(key)?.name.clone();
+                change.restore_lost_database(*database, files, |_| {})?;
+                change.state.list_files(Subject::Resource(key), &name, Holding::Backup(files.id), self.node);
             }
             VaultReport::Restored { request, run } => {
                 let vault = change.vault(partner)?;
@@ -211,23 +214,23 @@ impl Change<'_> {
     }
 
     /// It starts as a restore of another database does, and keeps its id, addresses, users and bindings.
-    fn restore_lost_database(&mut self, id: ResourceId, secret: WrappedSecret, node: NodeId) -> Verdict {
-        let key = ResourceKey { kind: Kind::Database, id };
-        self.state.known_resource(key)?;
+    pub(super) fn restore_lost_database(
+        &mut self,
+        id: ResourceId,
+        files: FetchedFiles,
+        adjust: impl FnOnce(&mut Database),
+    ) -> Verdict {
         let (database, status) = super::database::known(self.state, id)?;
         if !status.is_lost() {
             return Err(stale("the database is not lost"));
         }
-        let (of, encryption) = (fetched_id(id), Encryption::Wrapped(secret));
-        let (secret, period) = (Digest([0; 32]), Default::default());
-        let from = Some(Restore { of, secret, to: None, aside: None, encryption, period });
-        let (spec, term) = (Spec::Database(Database { from, ..database.clone() }), status.term);
-        let since = self.now();
+        let mut restored = Database { from: Some(files.source()), ..database.clone() };
+        adjust(&mut restored);
+        let (term, since) = (status.term, self.now());
         self.database(id, |status| {
             *status = DatabaseStatus { term, since, revision: status.revision, ..DatabaseStatus::default() };
         });
-        self.respec(key, spec);
-        self.state.list_files(Subject::Resource(key), Holding::Backup(of), node);
+        self.respec(ResourceKey { kind: Kind::Database, id }, Spec::Database(restored));
         Ok(())
     }
 

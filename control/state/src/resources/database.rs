@@ -39,6 +39,9 @@ pub(super) fn database(state: &State, draft: &Draft<'_>, asked: Database) -> Res
     }
     encryption_fits(state, before, asked.encryption)?;
     if let Some(before) = before {
+        if before.restored_at != asked.restored_at {
+            return Err(message::database_restored_meanwhile().stale());
+        }
         let secret = match asked.encryption {
             Encryption::Wrapped(_) => Digest([0; 32]),
             Encryption::Off | Encryption::FromCreation | Encryption::Converted => before.secret,

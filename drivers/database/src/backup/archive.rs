@@ -1,8 +1,8 @@
 //! Archives a primary's closed logs once a minute, and reports up to when the database can be restored.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
-use scp_model::{Timestamp, database::Backup};
+use scp_model::{ResourceId, Timestamp, database::Backup};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -12,9 +12,28 @@ use super::{
     remote::{Kept, union},
     source::ClosedLogs,
 };
-use crate::engine::{Engine, Log, Site};
+use crate::{
+    engine::{Engine, Log, Site},
+    paths::running,
+};
 
 pub(super) const BACKLOG_POLL: Duration = Duration::from_secs(2);
+/// A file, because requests arrive in the gateway's process.
+const REQUEST: &str = "archive";
+
+/// Has a primary on this node archive its log within [`BACKLOG_POLL`]. Fails if the node has no member.
+pub(crate) fn request_archive(run: &Path, database: ResourceId) -> io::Result<()> {
+    scp_host::file::write_private(running(run, database).join(REQUEST), "")
+}
+
+async fn until_requested(site: &Site) {
+    loop {
+        sleep(BACKLOG_POLL).await;
+        if fs::remove_file(running(&site.run, site.database).join(REQUEST)).is_ok() {
+            return;
+        }
+    }
+}
 
 /// Returns when a member retains so much log for the archive that waiting for the next minute risks a gap.
 pub(super) async fn until_backlog(engine: &dyn Engine) {
@@ -64,6 +83,7 @@ impl Keeping {
             tokio::select! {
                 _ = timeout(pause, self.archive_now.notified()) => {}
                 () = until_backlog(&*self.engine), if !has_failed => {}
+                () = until_requested(&self.site), if !has_failed => {}
             }
         }
     }

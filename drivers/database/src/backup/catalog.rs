@@ -96,7 +96,7 @@ impl Catalog {
         self.names.iter().map(String::as_str).filter(move |name| name.starts_with(prefix))
     }
 
-    fn checkpoints(&self) -> impl DoubleEndedIterator<Item = &str> {
+    pub(super) fn checkpoints(&self) -> impl DoubleEndedIterator<Item = &str> {
         self.of_kind("done-").filter(|name| name.ends_with(CHECKPOINT))
     }
 
@@ -223,15 +223,19 @@ impl Catalog {
             None => proofs.iter().max().map(|(_, number)| *number),
         };
         let limit = complete_at.filter(|_| to.is_some()).unwrap_or(reach);
-        let is_needed = |log: &&str| span(log).is_none_or(|(from, to)| to > number_of(full) && from < limit);
         let has_gap = !beyond.is_empty() || self.ranges().last().is_some_and(|(_, end)| *end > reach);
         let otherwise = match has_gap {
             true => Refusal::Gap { last, resumes: next.map(|(_, done)| *done) },
             false => Refusal::PastEnd { last },
         };
+        Ok(Plan { full, logs: self.logs_between(number_of(full), limit), complete_at, otherwise })
+    }
+
+    /// The logs that lead from one number to another, each once.
+    pub(super) fn logs_between(&self, start: u64, end: u64) -> Vec<&str> {
+        let is_needed = |log: &&str| span(log).is_none_or(|(from, to)| to > start && from < end);
         let mut files = BTreeSet::new();
-        let logs = self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect();
-        Ok(Plan { full, logs, complete_at, otherwise })
+        self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect()
     }
 
     /// The files that restore the last moment after the newest full backup, and that moment.
@@ -270,29 +274,29 @@ fn reach(ranges: &[(u64, u64)], start: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    const DAY: u64 = 24 * 60;
+    pub(crate) const DAY: u64 = 24 * 60;
 
-    fn minute(count: u64) -> Timestamp {
+    pub(crate) fn minute(count: u64) -> Timestamp {
         Timestamp(count * 60_000)
     }
 
     /// It takes a minute.
-    fn full(at: u64, number: u64) -> Vec<String> {
+    pub(crate) fn full(at: u64, number: u64) -> Vec<String> {
         vec![name("full", minute(at), number), name("done", minute(at + 1), minute(at).0)]
     }
 
-    fn log(at: u64, from: u64, to: u64) -> Vec<String> {
+    pub(crate) fn log(at: u64, from: u64, to: u64) -> Vec<String> {
         vec![format!("{}-{from:020}_{to:020}", name("log", minute(at), to))]
     }
 
-    fn checkpoint(at: u64, number: u64) -> Vec<String> {
+    pub(crate) fn checkpoint(at: u64, number: u64) -> Vec<String> {
         vec![name("done", minute(at), number) + CHECKPOINT]
     }
 
-    fn catalog(parts: &[Vec<String>]) -> Catalog {
+    pub(crate) fn catalog(parts: &[Vec<String>]) -> Catalog {
         Catalog { names: parts.concat().into_iter().collect() }
     }
 

@@ -9,6 +9,7 @@ use super::{
     catalog::{Catalog, HOUR_MS, MARKER, name, time_of},
     keep::{Keeping, RETRY_AFTER, now},
     remote::{Kept, union},
+    source::used_bytes,
 };
 use crate::engine::whole;
 
@@ -101,6 +102,7 @@ impl Keeping {
         let mut others = barred.clone();
         let is_survey_due = survey.holders != nodes || now().since_ms(survey.at) >= HOUR_MS;
         if is_survey_due {
+            self.announce_size(&holders).await;
             // Former holders may have what was written while these were away.
             let is_listed = |kept: &Kept| holders.iter().chain(&barred).any(|it| it.place == kept.place);
             others.extend(self.vaults.found(id).await.into_iter().filter(|kept| !is_listed(kept)));
@@ -134,8 +136,17 @@ impl Keeping {
         Ok(())
     }
 
+    /// A holder chooses a file's disk before it knows the file's size.
+    async fn announce_size(&self, holders: &[Kept]) {
+        let bytes = used_bytes(&self.site).unwrap_or(0);
+        for holder in holders {
+            self.vaults.announce_size(holder.place, self.site.database, bytes).await;
+        }
+    }
+
     /// Stores a full backup at the first holder that takes it.
     async fn full(&self, holders: &[Kept]) -> io::Result<()> {
+        self.announce_size(holders).await;
         let mut outcome = Err(io::Error::other("no server is up"));
         for holder in holders {
             outcome = self.full_to(holder.place).await;

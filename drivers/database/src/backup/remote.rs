@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::join_all;
 use scp_model::{Digest, NodeId, ResourceId, endpoint::NodeAddress};
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -18,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{catalog::Catalog, sealed, vault};
+use super::{catalog::Catalog, request_archive, sealed, vault};
 use crate::paced::Paced;
 use crate::reach::{Stream, Way};
 use crate::secrets::BackupKeys;
@@ -27,6 +28,8 @@ use crate::secrets::BackupKeys;
 const HOLDERS: usize = 2;
 /// A server that takes longer to list its files counts as down.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
+/// For requests whose failure only delays something.
+const HINTED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Who may keep backups.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -86,21 +89,59 @@ impl Vaults {
 
     async fn ask(&self, place: NodeAddress, id: ResourceId, words: &[&str]) -> io::Result<Box<dyn Stream>> {
         if place.node == self.way.me {
-            return Ok(Box::new(vault::open(&self.vault, id, words)?));
+            return Ok(Box::new(vault::open(&self.vault, id, words).await?));
         }
         self.way.ask(place, &format!("vault {id} {}", words.join(" "))).await
     }
 
     async fn list(&self, place: NodeAddress, id: ResourceId) -> io::Result<Kept> {
+        Ok(Kept { place, names: self.lines(place, id, "list").await? })
+    }
+
+    async fn lines(&self, place: NodeAddress, id: ResourceId, request: &str) -> io::Result<BTreeSet<String>> {
         let mut text = String::new();
         timeout(LISTED_WITHIN, async {
-            self.ask(place, id, &["list"]).await?.read_to_string(&mut text).await
+            self.ask(place, id, &[request]).await?.read_to_string(&mut text).await
         })
         .await??;
         // The empty line at the end says that this was all.
         let list = text.strip_suffix("\n\n").or_else(|| text.strip_suffix('\n').filter(|it| it.is_empty()));
         let list = list.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        Ok(Kept { place, names: list.lines().map(str::to_owned).collect() })
+        Ok(list.lines().map(str::to_owned).collect())
+    }
+
+    /// The files of each node that answers, with the sizes of their plain text. Uploads in progress are included.
+    pub(super) async fn sizes(&self, id: ResourceId) -> Vec<(NodeAddress, Vec<(String, u64)>)> {
+        let up = self.nodes.borrow().up.clone();
+        join_all(up.into_iter().map(|place| self.sizes_at(place, id))).await
+    }
+
+    async fn sizes_at(&self, place: NodeAddress, id: ResourceId) -> (NodeAddress, Vec<(String, u64)>) {
+        let lines = self.lines(place, id, "sizes").await.unwrap_or_else(|error| {
+            tracing::warn!(node = %place.node, %error, "a server's backups are not seen");
+            BTreeSet::new()
+        });
+        let files = lines.iter().filter_map(|line| {
+            let (name, bytes) = line.split_once(' ')?;
+            Some((name.to_owned(), bytes.parse::<u64>().ok()?))
+        });
+        (place, files.collect())
+    }
+
+    /// Has the primary archive its log now, on whichever node it is. If the request is lost, it does so within a minute.
+    pub(super) async fn request_archive(&self, id: ResourceId) {
+        let _ = request_archive(&self.way.run, id);
+        let (mut others, request) = (self.nodes.borrow().up.clone(), format!("archive {id}"));
+        others.retain(|place| place.node != self.way.me);
+        let _ =
+            timeout(HINTED_WITHIN, join_all(others.into_iter().map(|place| self.way.ask(place, &request))))
+                .await;
+    }
+
+    /// Has a holder choose a disk for files of that size. Release 0.3 refuses the request.
+    pub(super) async fn announce_size(&self, place: NodeAddress, id: ResourceId, bytes: u64) {
+        let bytes = bytes.to_string();
+        let _ = timeout(HINTED_WITHIN, self.ask(place, id, &["expect", bytes.as_str()])).await;
     }
 
     /// The most that one of these holders stores. Those of release 0.2 do not say.

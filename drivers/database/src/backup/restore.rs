@@ -2,7 +2,10 @@
 
 use std::{fs, io, path::Path};
 
-use scp_model::{Timestamp, database::Restore};
+use scp_model::{
+    Timestamp,
+    database::{Restore, fetched::RESTORE_REFUSED as REFUSED},
+};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::net::UnixStream;
 
@@ -19,8 +22,6 @@ use crate::{
     secrets::BackupKeys,
 };
 
-/// `scpctl` stops waiting at a member's message that starts with this.
-const REFUSED: &str = "the restore is refused";
 /// The next log is archived sooner, unless something is wrong.
 const ARCHIVED_WITHIN_MS: u64 = 3 * 60 * 1000;
 
@@ -78,7 +79,7 @@ pub(crate) async fn restore(
     }
 }
 
-fn text(at: Timestamp) -> String {
+pub(super) fn text(at: Timestamp) -> String {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000).ok();
     at.and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
 }

@@ -16,6 +16,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const PIECE_BYTES: usize = 256 << 10;
 const TAG_BYTES: usize = 16;
 pub(super) const NONCE_BYTES: usize = 19;
+const LENGTH_BYTES: u64 = 4;
+const STRIDE: u64 = LENGTH_BYTES + (PIECE_BYTES + TAG_BYTES) as u64;
 const LAST: u32 = 1 << 31;
 pub(super) const DAMAGED: &str = "a part of a backup is damaged";
 
@@ -33,10 +35,14 @@ pub(super) fn piece(length: u32) -> io::Result<(usize, bool)> {
     if bytes > PIECE_BYTES + TAG_BYTES { Err(broken()) } else { Ok((bytes, length & LAST != 0)) }
 }
 
+/// The size of the plain text of an intact file of that size.
+pub(super) fn plain_bytes(sealed_bytes: u64) -> u64 {
+    let pieces_bytes = sealed_bytes.saturating_sub(NONCE_BYTES as u64);
+    pieces_bytes.saturating_sub(pieces_bytes.div_ceil(STRIDE) * (LENGTH_BYTES + TAG_BYTES as u64))
+}
+
 /// Whether a file lacks its last piece. It needs no key and reads four bytes, as all other pieces have one size.
 pub(super) fn is_truncated(path: &Path) -> io::Result<bool> {
-    const LENGTH_BYTES: u64 = 4;
-    const STRIDE: u64 = LENGTH_BYTES + (PIECE_BYTES + TAG_BYTES) as u64;
     let (file, mut length) = (fs::File::open(path)?, [0; 4]);
     let size = file.metadata()?.len();
     let last = NONCE_BYTES as u64 + size.saturating_sub(NONCE_BYTES as u64 + 1) / STRIDE * STRIDE;
@@ -137,6 +143,7 @@ mod tests {
         let secret = Digest([1; 32]);
         let done = seal(&secret, "full-1", &mut &*text, &mut sealed, async { Ok(()) }).await;
         assert_eq!(done.unwrap(), text.len() as u64);
+        assert_eq!(plain_bytes(sealed.len() as u64), text.len() as u64);
         sealed
     }
 

@@ -12,6 +12,12 @@ pub(crate) fn backlog_bytes(site: &Site) -> u64 {
     (site.resources.disk_mib / 16).max(48) << 20
 }
 
+/// How much of a member's disk is in use. Neither a full backup nor its restored data is larger.
+pub(super) fn used_bytes(site: &Site) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(&site.data)?;
+    Ok((disk.f_blocks - disk.f_bavail) * disk.f_frsize)
+}
+
 #[async_trait]
 pub(crate) trait BackupSource: Send + Sync {
     /// Writes a full backup while the engine goes on.

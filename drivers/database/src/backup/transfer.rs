@@ -2,19 +2,25 @@
 //!
 //! Fetched files are stored under another id, so they do not mix with the backups that the restored database makes.
 
-use std::{fs, io};
+use std::{fs, io, net::Ipv4Addr};
 
-use scp_host::{file::ignore_missing, keys::Keyring};
+use scp_host::keys::Keyring;
 use scp_model::{
     Digest, ResourceId, Timestamp,
-    database::{Database, Encryption},
+    database::{Database, Encryption, fetched::FetchedFiles},
+    endpoint::NodeAddress,
     keys::{KeyName, WrappedSecret},
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    task::spawn_blocking,
+};
 
 use super::{
-    Vaults, catalog,
+    BackupFolders, ChainFile, Vaults, catalog,
+    folders::Space,
     remote::{Kept, union},
+    vault,
 };
 use crate::secrets::{BackupKeys, Secrets};
 
@@ -62,7 +68,7 @@ impl NewestBackup {
     }
 }
 
-/// Files from which a lost database is to start again.
+/// Files from which a database is to start.
 pub struct FetchedBackup {
     vaults: Vaults,
     files: ResourceId,
@@ -72,34 +78,128 @@ pub struct FetchedBackup {
 }
 
 impl FetchedBackup {
-    /// Starts without any file under the id `files`.
-    pub(crate) fn start(
+    /// Keeps the files that are stored under that name. Their key is the same on every node and in every attempt.
+    pub(crate) fn open(
         vaults: Vaults,
         keyring: &Keyring,
         name: KeyName,
-        spec: &Database,
-        files: ResourceId,
+        password: Digest,
     ) -> io::Result<Self> {
-        let derive = |name, encryption, secret| Secrets::derive(keyring, name, encryption, secret);
-        let password = derive(name, spec.encryption, spec.secret).map_err(io::Error::other)?.password;
-        let name = KeyName { resource: files, ..name };
         let wrapped = keyring.wrap(name, &password.0).map_err(io::Error::other)?;
         let secret = WrappedSecret::new(&wrapped).expect("a password has 32 bytes");
-        let keys =
-            derive(name, Encryption::Wrapped(secret), Digest::default()).map_err(io::Error::other)?.backups;
-        let fetched = Self { vaults, files, keys, secret };
-        fetched.discard()?;
-        Ok(fetched)
+        let secrets = Secrets::derive(keyring, name, Encryption::Wrapped(secret), Digest::default());
+        Ok(Self { vaults, files: name.resource, keys: secrets.map_err(io::Error::other)?.backups, secret })
+    }
+
+    /// The source of a restore to that moment, or to the end.
+    pub fn files(&self, to: Option<Timestamp>) -> FetchedFiles {
+        FetchedFiles { id: self.files, secret: self.secret, to }
+    }
+
+    fn folders(&self) -> BackupFolders {
+        BackupFolders::new(&self.vaults.vault, self.files)
+    }
+
+    /// The address is never used, and a city without databases has not told the driver its nodes.
+    fn here(&self) -> NodeAddress {
+        NodeAddress { node: self.vaults.way.me, address: Ipv4Addr::LOCALHOST.into() }
+    }
+
+    /// Returns those of the files that are not stored yet. Fails with `StorageFull` if no disk has the space for them.
+    /// Removes interrupted uploads, so none may be in progress.
+    pub async fn prepare(&self, mut files: Vec<ChainFile>) -> io::Result<Vec<ChainFile>> {
+        let folders = self.folders();
+        let prepared = spawn_blocking(move || -> io::Result<Vec<ChainFile>> {
+            let stored = vault::sizes(&folders);
+            let interrupted = stored.keys().filter(|name| name.ends_with(vault::HALF));
+            interrupted.flat_map(|name| folders.find(name)).try_for_each(fs::remove_file)?;
+            files.retain(|file| stored.get(&file.name) != Some(&file.bytes));
+            // The encryption adds less than a thousandth, and each file takes whole blocks.
+            let needed: u64 = files.iter().map(|file| file.bytes + file.bytes / 1000 + 4096).sum();
+            let spare =
+                Space::of(&folders.choose(needed)?.unwrap_or_else(|| folders.on_system()))?.spare_bytes();
+            if spare < needed {
+                let why = format!(
+                    "its backup needs {} MiB on one disk of this server, which can spare {} MiB. Free space or add a disk: \
+                 scpctl storage list",
+                    needed.div_ceil(1 << 20),
+                    spare >> 20
+                );
+                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            }
+            Ok(files)
+        });
+        prepared.await?
     }
 
     /// Encrypts and stores a file. It is stored only if `from` ends without an error.
     pub async fn store(&self, file: &str, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
-        let here = self.vaults.nodes.borrow().up.iter().find(|it| it.node == self.vaults.way.me).copied();
-        let here = here.ok_or_else(|| io::Error::other("this server takes no backups of databases yet"))?;
-        self.vaults.put(here, self.files, self.keys, file, &mut from, async { Ok(()) }).await
+        self.vaults.put(self.here(), self.files, self.keys, file, &mut from, async { Ok(()) }).await
+    }
+
+    /// The same for a file of a chain, which must also have its size.
+    pub async fn store_exact(&self, file: &ChainFile, from: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut from = from.take(file.bytes + 1);
+        self.store(&file.name, &mut from).await?;
+        if from.limit() == 1 {
+            return Ok(());
+        }
+        self.vaults.remove(self.here(), self.files, &file.name).await?;
+        Err(io::Error::other(format!(
+            "the backup file {} does not have the expected {} bytes",
+            file.name, file.bytes
+        )))
     }
 
     pub fn discard(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_dir_all(self.vaults.vault.join(self.files.to_string())))
+        self.folders().remove()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures::TryStreamExt;
+    use scp_model::NodeId;
+    use tokio::sync::watch;
+
+    use super::*;
+    use crate::{
+        backup::{ArchiveListing, BackupNodes},
+        reach::Way,
+    };
+
+    #[tokio::test]
+    async fn a_fetch_resumes_and_its_files_are_read_intact_or_not_at_all() {
+        let (dir, keyring, me) = (tempfile::tempdir().unwrap(), Keyring::for_tests(), NodeId(1));
+        let up = vec![NodeAddress { node: me, address: Ipv4Addr::LOCALHOST.into() }];
+        let vaults = Vaults {
+            way: Way { run: dir.path().into(), identity: dir.path().into(), me, gate_port: 0 },
+            vault: dir.path().join("backups"),
+            nodes: watch::channel(Arc::new(BackupNodes { up, ..BackupNodes::default() })).1,
+            trials: Arc::default(),
+            is_paced: false,
+        };
+        let name = KeyName { project: Default::default(), resource: ResourceId::from_u128(1) };
+        let attempt = || FetchedBackup::open(vaults.clone(), &keyring, name, Digest([1; 32])).unwrap();
+        let text: Vec<u8> = (0..600_000_u32).map(|at| (at % 251) as u8).collect();
+        let [full, log] = ["full-1", "log-2"].map(|name| ChainFile { name: name.into(), bytes: 600_000 });
+        attempt().store_exact(&full, &text[..]).await.unwrap();
+        assert!(attempt().store_exact(&log, &text[1..]).await.is_err());
+        assert_eq!(attempt().prepare(vec![full, log.clone()]).await.unwrap(), [log]);
+        let huge = vec![ChainFile { name: "log-3".into(), bytes: 1 << 60 }];
+        assert_eq!(attempt().prepare(huge).await.unwrap_err().kind(), io::ErrorKind::StorageFull);
+
+        let source = attempt().files(None).source();
+        let secrets = Secrets::derive(&keyring, name, source.encryption, source.secret).unwrap();
+        let listing = ArchiveListing::new(vaults.clone(), name.resource, secrets).await;
+        let read = |offset| listing.read("full-1", offset).map_ok(|chunk| chunk.to_vec()).try_concat();
+        assert!(read(300_000).await.unwrap() == text[300_000..]);
+        let path = attempt().folders().find("full-1").remove(0);
+        let mut damaged = fs::read(&path).unwrap();
+        damaged[500_000] ^= 1;
+        fs::write(path, damaged).unwrap();
+        assert!(read(0).await.is_err());
     }
 }

@@ -23,16 +23,18 @@ use scp_sandbox::{IDS, Sandbox, Sandboxes, USER};
 use tokio::time::timeout;
 
 use super::{
-    Rehearsal, Vaults,
+    BackupFolders, Rehearsal, Vaults,
     catalog::{Catalog, HOUR_MS, name, number_of, time_of},
+    folders::Space,
     keep::{Keeping, now},
-    restore, vault,
+    restore,
+    source::used_bytes,
+    vault,
     verify::Verification,
 };
 use crate::{
     conversion::convert,
     engine::{Site, engine_of},
-    paths::running,
     storage,
 };
 
@@ -126,10 +128,6 @@ pub(super) enum Purpose {
 }
 
 impl Trial {
-    fn image(&self) -> PathBuf {
-        self.vaults.vault.join(IMAGE)
-    }
-
     fn data(&self) -> PathBuf {
         self.site.run.join(NAME)
     }
@@ -137,23 +135,24 @@ impl Trial {
     pub(super) async fn run(self) -> io::Result<()> {
         let _turn = self.vaults.trials.lock().await;
         self.clean().await?;
-        self.check_capacity()?;
+        let used = used_bytes(&self.site)?;
+        let dir = BackupFolders::new(&self.vaults.vault, NAME).choose(used)?;
+        let dir = dir.unwrap_or_else(|| self.vaults.vault.clone());
+        self.check_capacity(&dir, used)?;
         ignore_missing(fs::remove_file(self.site.run.join(LOG)))?;
         let within = WITHIN_MIN + Duration::from_secs(self.site.resources.disk_mib);
         let tried = tokio::select! {
-            tried = timeout(within, self.restore_and_check()) => {
+            tried = timeout(within, self.restore_and_check(&dir)) => {
                 tried.unwrap_or_else(|_| Err(io::Error::other("the test restore takes too long")))
             }
-            () = vault::nearly_full(&self.vaults.vault) => Err(postponed("the disk of the primary's server is nearly full")),
+            () = vault::nearly_full(&dir) => Err(postponed("the disk of the primary's server is nearly full")),
         };
         tried.and(self.clean().await)
     }
 
     /// Placement keeps room for a test restore, but overcommit and growing databases can use it up.
-    fn check_capacity(&self) -> io::Result<()> {
-        let disk = rustix::fs::statvfs(running(&self.site.run, self.site.database).join("data"))?;
-        let used = (disk.f_blocks - disk.f_bavail) * disk.f_frsize;
-        if vault::spare_bytes(&self.vaults.vault)? < used {
+    fn check_capacity(&self, dir: &Path, used: u64) -> io::Result<()> {
+        if Space::of(dir)?.spare_bytes() < used {
             return Err(postponed("the primary's server has too little free disk space for a second copy"));
         }
         let memory = fs::read_to_string("/proc/meminfo")?;
@@ -169,12 +168,12 @@ impl Trial {
         remove_disk(&self.site.sandboxes, self.site.me, &self.site.run, &self.vaults.vault).await
     }
 
-    async fn restore_and_check(&self) -> io::Result<()> {
+    async fn restore_and_check(&self, dir: &Path) -> io::Result<()> {
         let Self { vaults, site, .. } = self;
         make_dir(&vaults.vault)?;
         let (data, owner) = (self.data(), FIRST_ID + USER);
         // The log to apply needs room beside the data.
-        let (image, size_mib) = (self.image(), site.resources.disk_mib * 3 / 2);
+        let (image, size_mib) = (dir.join(IMAGE), site.resources.disk_mib * 3 / 2);
         // Nobody reads it after this process.
         let key = site.secrets.borrow().disk.is_some().then(|| VolumeKey::from_bytes(rand::random()));
         storage::ensure(&storage::Disk { image: &image, size_mib, at: &data, owner, key: key.as_ref() })
@@ -219,6 +218,10 @@ async fn remove_disk(sandboxes: &Sandboxes, me: NodeId, run: &Path, vault: &Path
     sandboxes.remove(NAME).await?;
     sandboxes.remove(&sandbox_name(me)).await?;
     storage::release(&run.join(NAME)).await?;
+    let folders = BackupFolders::new(vault, NAME);
+    if !folders.on_added().is_empty() {
+        folders.remove()?;
+    }
     ignore_missing(fs::remove_file(vault.join(IMAGE)))
 }
 
@@ -230,7 +233,9 @@ pub(crate) async fn remove_remains(
     run: &Path,
 ) -> io::Result<bool> {
     let Ok(_turn) = vaults.trials.try_lock() else { return Ok(false) };
-    if vaults.vault.join(IMAGE).try_exists()? {
+    if vaults.vault.join(IMAGE).try_exists()?
+        || !BackupFolders::new(&vaults.vault, NAME).on_added().is_empty()
+    {
         remove_disk(sandboxes, me, run, &vaults.vault).await?;
     }
     // Release 0.3 wrote it to the disk.

@@ -1,78 +1,88 @@
 //! The vault: a node's store of encrypted database backups. The node can read only the file names.
 //!
-//! The files are `VAULT/DATABASE/NAME`, with the names of the [catalog](super::catalog). The database's primary removes expired
-//! expired. The vault itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
+//! The files are in a database's [folders](super::folders), with the names of the [catalog](super::catalog). The database's primary removes
+//! expired files. The vault itself removes only the backups of a database that has been deleted for [`KEPT_FOR`].
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
     time::{Duration, SystemTime},
 };
 
-use scp_host::file::{make_dir, sync_dir};
+use scp_host::file::{make_dir, parsed_names, sync_dir};
 use scp_model::ResourceId;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter, DuplexStream, duplex},
     task::spawn_blocking,
 };
 
-use super::sealed::{NONCE_BYTES, is_truncated, piece};
+use super::{
+    folders::{BackupFolders, Space},
+    sealed::{NONCE_BYTES, is_truncated, piece, plain_bytes},
+};
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Of a database that is no more.
 const KEPT_FOR: Duration = Duration::from_millis(scp_model::outside::DELETED_BACKUPS_KEPT_MS);
 /// Whoever wrote it is gone.
 const BROKE_OFF_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// The node needs room for more important things.
-const FREE_BYTES_MIN: u64 = 2 << 30;
 /// Free space is checked again after so many bytes of a file.
 const CHECK_EVERY_BYTES: usize = 16 << 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A quiet database has ten thousand files, which are listed several times a minute. Each listing checks the full backups for
 /// truncation, and about so many others, chosen at random.
 const CHECKED_FILES: usize = 128;
-const HALF: &str = ".half";
+pub(super) const HALF: &str = ".half";
 
-/// Does what is asked for in words, on the stream that it gives back: `list`, `size`, `put NAME`, `get NAME`, `remove NAME`.
-pub(crate) fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
-    let dir = vault.join(id.to_string());
+/// Executes a request on the stream that it returns: `list`, `sizes`, `size`, `expect BYTES`, `put NAME`, `get NAME`, `remove NAME`.
+pub(crate) async fn open(vault: &Path, id: ResourceId, words: &[&str]) -> io::Result<DuplexStream> {
+    let (vault, request) = (vault.to_owned(), words.join(" "));
+    // A disk may hang, and the gateway has one thread, which also grants leases.
+    spawn_blocking(move || start(&vault, id, &request)).await?
+}
+
+fn start(vault: &Path, id: ResourceId, request: &str) -> io::Result<DuplexStream> {
+    let folders = BackupFolders::new(vault, id);
     let (near, far) = duplex(BUFFER_BYTES);
-    match *words {
-        ["list"] => {
-            let list = move || names(&dir).iter().map(|name| format!("{name}\n")).collect::<String>() + "\n";
-            tokio::spawn(async move { say(far, spawn_blocking(list).await?).await });
-        }
-        ["size"] => {
-            tokio::spawn(
-                async move { say(far, spawn_blocking(move || bytes_in(&dir).to_string()).await?).await },
-            );
-        }
+    match request.split(' ').collect::<Vec<_>>()[..] {
+        ["list"] => answer(far, move || {
+            let all: BTreeSet<String> = folders.all().iter().flat_map(|dir| names(dir)).collect();
+            all.iter().map(|name| format!("{name}\n")).collect::<String>() + "\n"
+        }),
+        ["sizes"] => answer(far, move || {
+            sizes(&folders).iter().map(|(name, bytes)| format!("{name} {bytes}\n")).collect::<String>() + "\n"
+        }),
+        ["size"] => answer(far, move || {
+            folders.entries().filter_map(|entry| Some(entry.metadata().ok()?.len())).sum::<u64>().to_string()
+        }),
+        ["expect", bytes] => drop(folders.choose(bytes.parse().map_err(io::Error::other)?)?),
         ["put", name] => {
-            let path = file(&dir, name)?;
-            let (space, vault) = (has_room(vault), vault.to_owned());
+            // A damaged file is replaced where it is.
+            let stored = folders.find(checked(name)?).pop();
             // Also on a full disk, which the sweep may relieve.
-            let prepared = spawn_blocking(move || prepare(&vault, id));
-            space?;
+            prepare(vault, id)?;
+            let path = match stored {
+                Some(path) => path,
+                None => folders.choose(0)?.unwrap_or_else(|| folders.on_system()).join(name),
+            };
+            let dir = path.with_file_name("");
+            has_room(&dir)?;
             tokio::spawn(async move {
-                let taken = async {
-                    prepared.await??;
-                    take(&path, far, || has_room(&dir)).await
-                };
-                if let Err(error) = taken.await {
+                if let Err(error) = take(&path, far, || has_room(&dir)).await {
                     tracing::warn!(path = %path.display(), %error, "a backup was not taken");
                 }
             });
         }
         ["get", name] => {
-            let path = file(&dir, name)?;
-            let kept = fs::File::open(path)?;
+            let kept = fs::File::open(folders.find(checked(name)?).pop().ok_or(io::ErrorKind::NotFound)?)?;
             tokio::spawn(async move {
                 let mut far = far;
                 let _ = tokio::io::copy(&mut tokio::fs::File::from_std(kept), &mut far).await;
             });
         }
-        ["remove", name] => fs::remove_file(file(&dir, name)?)?,
+        ["remove", name] => folders.find(checked(name)?).into_iter().try_for_each(fs::remove_file)?,
         _ => return Err(io::Error::other("nobody understands what it wants of a backup")),
     }
     Ok(near)
@@ -84,10 +94,15 @@ fn prepare(vault: &Path, id: ResourceId) -> io::Result<()> {
     keep_alive(vault, [&id]);
     let hour = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 3600;
     if SWEPT_IN_HOUR.swap(hour, Ordering::Relaxed) != hour {
-        forget_old(vault);
+        let vault = vault.to_owned();
+        spawn_blocking(move || forget_old(&vault));
     }
     scp_host::file::make_private_dir(vault)?;
     make_dir(&vault.join(id.to_string()))
+}
+
+fn answer(to: DuplexStream, text: impl FnOnce() -> String + Send + 'static) {
+    tokio::spawn(async move { say(to, spawn_blocking(text).await?).await });
 }
 
 async fn say(mut to: DuplexStream, text: String) -> io::Result<()> {
@@ -96,20 +111,19 @@ async fn say(mut to: DuplexStream, text: String) -> io::Result<()> {
 }
 
 /// A name is one of ours, and leads nowhere else.
-fn file(dir: &Path, name: &str) -> io::Result<PathBuf> {
+fn checked(name: &str) -> io::Result<&str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
     let is_ours = ["full-", "done-", "log-", "good-", "aside-"].iter().any(|kind| name.starts_with(kind))
         && name.bytes().all(is_plain);
-    if is_ours { Ok(dir.join(name)) } else { Err(io::Error::other("this is no name of a backup")) }
+    if is_ours { Ok(name) } else { Err(io::Error::other("this is no name of a backup")) }
 }
 
-fn bytes_in(dir: &Path) -> u64 {
-    fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| Some(entry.metadata().ok()?.len()))
-        .sum()
+/// The size of the plain text of each file, also of uploads in progress.
+pub(super) fn sizes(folders: &BackupFolders) -> BTreeMap<String, u64> {
+    let sized = |entry: fs::DirEntry| {
+        Some((entry.file_name().into_string().ok()?, plain_bytes(entry.metadata().ok()?.len())))
+    };
+    folders.entries().filter_map(sized).collect()
 }
 
 /// A truncated file becomes an upload that broke off. So it counts for nothing, and the primary has it copied again.
@@ -134,15 +148,8 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// How much of the vault's disk backups and test restores may still take.
-pub(super) fn spare_bytes(vault: &Path) -> io::Result<u64> {
-    let there = vault.ancestors().find(|dir| dir.exists()).unwrap_or(vault);
-    let disk = rustix::fs::statvfs(there)?;
-    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(FREE_BYTES_MIN))
-}
-
 fn has_room(vault: &Path) -> io::Result<()> {
-    match spare_bytes(vault)? {
+    match Space::of(vault)?.spare_bytes() {
         0 => Err(io::Error::other("the disk of this server is too full for backups")),
         _ => Ok(()),
     }
@@ -188,7 +195,7 @@ async fn take(path: &Path, from: DuplexStream, has_room: impl Fn() -> io::Result
         }
     };
     if let Err(error) = taken.await {
-        let _ = fs::remove_file(&half);
+        let _ = tokio::fs::remove_file(&half).await;
         return Err(error);
     }
     // The gateway has one thread, which also grants leases.
@@ -217,14 +224,18 @@ pub(crate) fn keep_alive<'a>(vault: &Path, databases: impl IntoIterator<Item = &
 
 /// Removes uploads that broke off, and the backups of deleted databases.
 fn forget_old(vault: &Path) {
-    let files = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    for dir in files(vault).filter(|path| path.is_dir()) {
-        if age(&dir) > KEPT_FOR {
-            let _ = fs::remove_dir_all(&dir);
+    for id in parsed_names::<ResourceId>(vault).unwrap_or_default() {
+        let folders = BackupFolders::new(vault, id);
+        if age(&folders.on_system()) > KEPT_FOR {
+            let _ = folders.remove();
         }
         let is_abandoned =
             |file: &PathBuf| file.to_string_lossy().ends_with(HALF) && age(file) > BROKE_OFF_AFTER;
-        files(&dir).filter(is_abandoned).for_each(|file| drop(fs::remove_file(file)));
+        folders
+            .entries()
+            .map(|entry| entry.path())
+            .filter(is_abandoned)
+            .for_each(|file| drop(fs::remove_file(file)));
     }
 }
 
@@ -271,27 +282,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (vault, id, secret) =
             (dir.path().join("vault"), ResourceId::from_u128(1), scp_model::Digest([3; 32]));
-        let mut stream = open(&vault, id, &["put", "full-1"]).unwrap();
+        let mut stream = open(&vault, id, &["put", "full-1"]).await.unwrap();
         seal(&secret, "full-1", &mut &b"all"[..], &mut stream, async { Ok(()) }).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         assert_eq!(answer, "kept\n");
         // One that breaks off is not there.
-        let mut stream = open(&vault, id, &["put", "full-2"]).unwrap();
+        let mut stream = open(&vault, id, &["put", "full-2"]).await.unwrap();
         stream.write_all(&[0; 30]).await.unwrap();
         drop(stream);
         let mut list = String::new();
-        open(&vault, id, &["list"]).unwrap().read_to_string(&mut list).await.unwrap();
+        open(&vault, id, &["list"]).await.unwrap().read_to_string(&mut list).await.unwrap();
         assert_eq!(list, "full-1\n\n");
         let mut opened = Vec::new();
-        let mut kept = open(&vault, id, &["get", "full-1"]).unwrap();
+        let mut kept = open(&vault, id, &["get", "full-1"]).await.unwrap();
         unseal(&secret, "full-1", &mut kept, &mut opened).await.unwrap();
         assert_eq!(opened, b"all");
-        assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).is_err());
+        assert!(open(&vault, id, &["get", "full-../../etc/passwd"]).await.is_err());
         let stored = vault.join(id.to_string());
         fs::write(stored.join("full-3"), &fs::read(stored.join("full-1")).unwrap()[..30]).unwrap();
         assert_eq!(names(&stored), ["full-1"], "a truncated file is not listed");
-        open(&vault, id, &["remove", "full-1"]).unwrap();
-        assert!(open(&vault, id, &["get", "full-1"]).is_err());
+        open(&vault, id, &["remove", "full-1"]).await.unwrap();
+        assert!(open(&vault, id, &["get", "full-1"]).await.is_err());
     }
 }

@@ -68,7 +68,7 @@ impl Member {
         let News { level, lost } = followers.news(wanted, &look);
         let said_at = followers.said_at();
         self.keep(|note| note.said_at = said_at.unwrap_or(note.said_at))?;
-        if !self.place.running().join("write").exists() {
+        if !order.is_restoring && !self.place.running().join("write").exists() {
             self.open_to_clients(engine).await?;
         }
         if !self.place.running().join("follow").exists() {

@@ -311,6 +311,8 @@ impl Made for Database {
             from,
             version: invalid.take("version", upgrade::version(look.state, engine, stated))?,
             former_versions: Vec::new(),
+            restored_at: Timestamp(0),
+            main_schema: None,
             locale: invalid.take("locale", settings::locale(body.locale.as_deref(), source))?,
             settings: source.map(|it| it.settings.clone()).unwrap_or_default(),
             encryption: match body.encrypted.unwrap_or(look.state.keys.is_enabled()) {

@@ -27,7 +27,7 @@ use scp_model::{
     Actor, Command, Event, NodeId, Proposal, PublicKey, Rejection, RequestId, Timestamp, VmId,
     database::Member, node::NodeProfile, volume::Replica,
 };
-use scp_state::{State, invariants, node_id_of};
+use scp_state::{NewBeginning, State, invariants, node_id_of};
 use sha2::{Digest as _, Sha256};
 
 use self::concise::concise;
@@ -154,6 +154,8 @@ impl World {
             }
             "show" => self.show(),
             "show-app" => apps::show(self, &line),
+            "show-restore" => versions::show_restore(self, &line),
+            "lose-servers" => self.lose_servers(),
             "where" => self.short(residency::holdings(self)),
             "outside" => residency::outside(self),
             "erasures" => approvals::erasures(self),
@@ -167,6 +169,16 @@ impl World {
                 self.answer(result, events)
             }
         }
+    }
+
+    /// Rebuilds the city from its state, on an empty server a.
+    fn lose_servers(&mut self) -> String {
+        let (city, profile) =
+            (self.state.city.clone().expect("a city"), self.profile("a").expect("a node a"));
+        let beginning =
+            NewBeginning { city, node: self.node("a"), public_key: self.key("a"), profile, now: self.now() };
+        self.state = self.state.begin_again(&beginning).expect("the state is consistent");
+        String::new()
     }
 
     /// Applies a command and checks what must hold whatever it was.

@@ -41,7 +41,7 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     OperationUpdate::Fill { volume, step }
 }
 
-/// `operation NAME start`, or with `assign`, `claim`, `fail` or `cancel`; `runner=` is the node a by default.
+/// `operation NAME start`, or with `assign`, `claim`, `fetch fetched=FILES`, `fail` or `cancel`; `runner=` is the node a by default.
 pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let (id, epoch) = (line.verb == "operation").then(|| id_and_epoch(world, line, line.subject(0)))?;
     let CreateImage { id: image, project, name, visibility, .. } = words::create_image(world, line);
@@ -56,6 +56,11 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
             (OperationChange::Fail { epoch, runner, error: OperationError::NoRunner }, Actor::Node(runner))
         }
         "fill" => (OperationChange::Update { epoch, runner, update: fill(world, line) }, Actor::Node(runner)),
+        "fetch" => {
+            let files = super::versions::fetched(world, line).expect("fetched=FILES").id;
+            let update = OperationUpdate::Fetch { files, project, name: work.name().clone() };
+            (OperationChange::Update { epoch, runner, update }, Actor::Node(runner))
+        }
         "cancel" => (OperationChange::Cancel, root),
         other => panic!("{other} is no change of an operation"),
     };

@@ -101,7 +101,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let is_planned = line.setting("planned") == Some("yes");
             Command::ReplacePrimary(ReplacePrimary { database, is_planned, basis })
         }
-        "step-database" => versions::step(database(world, line, 0).0, line),
+        "step-database" => versions::step(database(world, line, 0).0, world, line),
         _ => return recovery(world, line),
     })
 }
@@ -194,7 +194,7 @@ fn told(id: &str) -> Told {
 }
 
 /// A database of PostgreSQL.
-fn database_spec(line: &Line<'_>) -> Database {
+fn database_spec(world: &mut World, line: &Line<'_>) -> Database {
     let members = line.number("members").map_or(3, |count| u8::try_from(count).expect("a few"));
     let resources = Resources {
         disk_mib: line.number("size").unwrap_or(1024),
@@ -209,6 +209,7 @@ fn database_spec(line: &Line<'_>) -> Database {
             _ => Durability::Replicated,
         },
         extensions: list(line, "extensions").into_iter().map(words::name).collect(),
+        from: versions::fetched(world, line).map(|files| files.source()),
         locale: line.setting("locale").map(str::to_owned),
         encryption: super::keys::encryption(line),
         settings: line.setting("work_mem").map(|it| ("work_mem".into(), it.into())).into_iter().collect(),
@@ -278,7 +279,7 @@ fn spec(world: &mut World, line: &Line<'_>) -> Spec {
             forwards: list(line, "forwards").into_iter().map(|text| forward(world, text)).collect(),
             fixed_address: line.setting("fixed").map(|text| text.parse().expect("an address")),
         }),
-        Kind::Database => Spec::Database(database_spec(line)),
+        Kind::Database => Spec::Database(database_spec(world, line)),
         Kind::Treaty => Spec::Treaty(treaty(line)),
         Kind::Alert => Spec::Alert(Alert {
             address: line.setting("address").unwrap_or("mailto:ops@town.example").to_owned(),

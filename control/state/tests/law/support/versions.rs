@@ -3,23 +3,61 @@
 use scp_model::{
     Command, Digest, ImageId, Report, ResourceId,
     command::{DatabaseStep, StepDatabase},
-    database::upgrade::{UpgradeOutcome, UpgradeReport},
+    database::{
+        Database,
+        fetched::FetchedFiles,
+        upgrade::{UpgradeOutcome, UpgradeReport},
+    },
+    keys::{Wrapped, WrappedSecret},
     root::{Recipe, RootOutcome, RootRevision},
 };
 
-use super::{Line, World, apps::content};
+use super::{Line, World, apps::content, resources::database};
 
-/// `step-database NAME to=17`, or with `update`, `revert`, `cancel` or `advance`.
-pub(super) fn step(database: ResourceId, line: &Line<'_>) -> Command {
+/// `step-database NAME to=17`, or with `update`, `revert`, `cancel`, `advance`, `restore fetched=FILES version=15` or `abandon`.
+pub(super) fn step(database: ResourceId, world: &mut World, line: &Line<'_>) -> Command {
     let step = match (line.setting("to"), line.subjects.get(1).copied()) {
         (Some(to), _) => DatabaseStep::Upgrade { to: to.into() },
         (None, Some("update")) => DatabaseStep::Update,
         (None, Some("revert")) => DatabaseStep::Revert,
         (None, Some("cancel")) => DatabaseStep::Cancel,
         (None, Some("advance")) => DatabaseStep::Advance,
+        (None, Some("restore")) => DatabaseStep::Restore {
+            files: fetched(world, line).expect("fetched=FILES"),
+            version: line.setting("version").unwrap_or("15").into(),
+        },
+        (None, Some("abandon")) => DatabaseStep::AbandonRestore,
         (None, other) => panic!("{other:?} is no step of a database"),
     };
     Command::StepDatabase(Box::new(StepDatabase { database, step }))
+}
+
+/// `fetched=FILES`.
+pub(super) fn fetched(world: &mut World, line: &Line<'_>) -> Option<FetchedFiles> {
+    let id = ResourceId::from_u128(world.number("files", line.setting("fetched")?));
+    Some(FetchedFiles { id, secret: WrappedSecret::new(&Wrapped(vec![1; 60]))?, to: None })
+}
+
+/// `show-restore NAME fetched=FILES`.
+pub(super) fn show_restore(world: &mut World, line: &Line<'_>) -> String {
+    let (id, files) = (database(world, line, 0).0, fetched(world, line).expect("fetched=FILES"));
+    let state = &world.state;
+    let shown = state.each::<Database>().find(|(it, _)| it.id == id).map(|(resource, spec)| {
+        let status = &state.storage.databases[&id];
+        let phase = if status.is_lost() {
+            "lost"
+        } else if status.is_restoring {
+            "restoring"
+        } else {
+            "started"
+        };
+        format!("{phase}, version {}, generation {}", spec.recipe().version, resource.generation)
+    });
+    format!(
+        "{}; files needed: {:?}\n",
+        shown.as_deref().unwrap_or("gone"),
+        state.needs_fetched(files.id, world.now())
+    )
 }
 
 /// `upgrade=rehearsed`, `converted` or `failed` in a member's report.

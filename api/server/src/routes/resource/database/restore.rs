@@ -13,8 +13,6 @@ use crate::v1;
 /// The state learns every five minutes how far the archive is, and the archive runs every minute. For a moment within this margin
 /// the new database's primary decides, which also knows the archive's gaps.
 const UNTIL_LAGS_MS: u64 = 7 * 60 * 1000;
-/// Clients choose ids, so a chain of restores could be made a circle.
-const CHAIN_MAX: usize = 32;
 
 /// The database whose backups are meant, and which of them.
 pub(super) fn source<'a>(
@@ -34,7 +32,7 @@ pub(super) fn source<'a>(
         return Err(format!("{text} is {}", source.engine.product()));
     }
     match (backup.full_at, aside) {
-        (Timestamp(0), _) if source.former_versions.is_empty() => {
+        (Timestamp(0), _) if source.former_versions.last().is_none_or(|it| it.until < source.restored_at) => {
             Err(format!("{text} has no backup yet. One is made now by: scpctl db backup {text} --wait"))
         }
         (_, Some(_)) if to.is_some() => {
@@ -51,6 +49,10 @@ pub(super) fn source<'a>(
             "that point in time is before {} was created, at {}. Choose a later one",
             resource.name,
             v1::Time(resource.created_at)
+        )),
+        _ if to.is_some_and(|to| to < source.restored_at) => Err(format!(
+            "that point in time is before {text} was restored, at {}. Earlier moments are in the backup targets: scpctl backup list",
+            v1::Time(source.restored_at)
         )),
         (_, aside) => {
             let mut periods = source.periods().into_iter().map(|(_, period)| period);
@@ -72,16 +74,9 @@ pub(super) fn source<'a>(
 
 /// The databases inside one, with the main one first: clients take the first if none has the resource's own name.
 pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Database) -> Vec<String> {
-    let source = |database: &Database| {
-        let of = database.from.as_ref()?.of;
-        state.each::<Database>().find(|(resource, _)| resource.id == of)
-    };
-    // The main one is named after the database at the start of a chain of restores.
-    let chain = std::iter::successors(Some((resource, database)), |(_, database)| source(database));
-    let original = chain.take(CHAIN_MAX).last().filter(|(_, database)| database.from.is_none());
-    let is_original = |name: &Name| original.is_some_and(|(resource, _)| resource.name == *name);
+    let main = state.main_schema(resource.id);
     let mut names: Vec<&Name> = database.schemas.iter().collect();
-    // If that one is deleted, its first user still has its name.
-    names.sort_by_key(|name| (!is_original(name), !database.users.contains_key(name)));
+    // If the original is deleted, its first user still has its name.
+    names.sort_by_key(|name| (main != Some(*name), !database.users.contains_key(name)));
     names.into_iter().map(ToString::to_string).collect()
 }

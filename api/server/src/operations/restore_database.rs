@@ -1,0 +1,202 @@
+//! Steps that start a database from [fetched files](scp_model::database::fetched). A later attempt may repeat each of them.
+//!
+//! ```text
+//!   register_files ─▶ the node stores them ─▶ restore_in_place or create ─▶ await_start
+//! ```
+
+use std::time::Duration;
+
+use scp_cluster::Consistency;
+use scp_model::{
+    Command, Digest, Kind, Name, ProjectId, ResourceId, ResourceKey, Timestamp,
+    command::{CreateResource, DatabaseStep, StepDatabase},
+    database::{
+        Database, MemberPhase,
+        fetched::{DatabaseDescription, FetchedFiles, RESTORE_REFUSED},
+    },
+    operation::OperationUpdate,
+    resource::{Of, Resource, Spec},
+};
+use tokio::time::{Instant, sleep};
+
+use super::{POLL_INTERVAL, Run};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    call::{Call, derived},
+    invalid::{Invalid, valid},
+    routes::resource::{Look, Made, Served},
+    v1::{self, Problem},
+};
+
+/// A restore fails when no member has worked on it for this long. The build of the engine's root does not count.
+const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
+/// Engines report no progress of a recovery. It gets this long and a second for each MiB of its disk, as a test restore does.
+const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
+
+/// A database to create from a backup. An absent size or network is that of the original.
+pub struct NewDatabase {
+    /// The same in every attempt.
+    pub id: ResourceId,
+    pub name: Name,
+    pub project: ProjectId,
+    /// Of a user with the new database's name. None: it has only the users of the original.
+    pub password: Option<String>,
+    pub members: Option<u8>,
+    pub storage_mib: Option<u64>,
+    pub network: Option<ResourceId>,
+}
+
+/// Records that this node stores files of the chain that started at `chain`, and returns their id. `database` is the one to
+/// start from them.
+pub async fn register_files(
+    run: &Run,
+    project: ProjectId,
+    database: ResourceId,
+    name: Name,
+    chain: Timestamp,
+) -> Result<ResourceId, Problem> {
+    run.call.may(Action::ResourceManage, Scope::Project(project))?;
+    let operation = run.call.made(run.record())?.id;
+    let files = ResourceId(derived(operation.0, &[&database.0.as_bytes()[..], &chain.0.to_be_bytes()[..]]));
+    run.update(OperationUpdate::Fetch { files, project, name }).await?;
+    Ok(files)
+}
+
+fn find(call: &Call, id: ResourceId) -> Result<&Resource, Problem> {
+    call.find_resource(Kind::Database, &id.to_string(), None)
+}
+
+async fn commit_step(run: &mut Run, database: ResourceId, step: DatabaseStep) -> Result<(), Problem> {
+    let project = find(&run.call, database)?.project;
+    run.call.may(Action::ResourceManage, project.map_or(Scope::City, Scope::Project))?;
+    run.commit(Command::StepDatabase(Box::new(StepDatabase { database, step }))).await
+}
+
+/// Starts a lost database from the files. It keeps its settings, and takes the version of the backup.
+pub async fn restore_in_place(
+    run: &mut Run,
+    database: ResourceId,
+    original: &DatabaseDescription,
+    files: FetchedFiles,
+) -> Result<(), Problem> {
+    commit_step(run, database, DatabaseStep::Restore { files, version: original.version.clone() }).await
+}
+
+/// Marks a database that has not started as lost again, so that another backup can be tried.
+pub async fn abandon(run: &mut Run, database: ResourceId) -> Result<(), Problem> {
+    commit_step(run, database, DatabaseStep::AbandonRestore).await
+}
+
+impl NewDatabase {
+    /// Fails as [`Self::create`] would, so that nothing is fetched for a database that a quota or a name rules out.
+    pub fn check(
+        &self,
+        call: &Call,
+        original: &DatabaseDescription,
+        files: FetchedFiles,
+    ) -> Result<(), Problem> {
+        self.command(call, original, files)?.map_or(Ok(()), |command| call.try_out(command))
+    }
+
+    /// Creates the database. The undo of the operation deletes it.
+    pub async fn create(
+        &self,
+        run: &mut Run,
+        original: &DatabaseDescription,
+        files: FetchedFiles,
+    ) -> Result<(), Problem> {
+        let Some(command) = self.command(&run.call, original, files)? else { return Ok(()) };
+        run.commit(command).await
+    }
+
+    /// None: an earlier attempt has created the database.
+    fn command(
+        &self,
+        call: &Call,
+        original: &DatabaseDescription,
+        files: FetchedFiles,
+    ) -> Result<Option<Command>, Problem> {
+        call.may(Action::ResourceManage, Scope::Project(self.project))?;
+        let source = call.state.spec_of::<Database>(self.id).and_then(|it| it.from.as_ref());
+        if source.is_some_and(|it| it.of == files.id) {
+            return Ok(None);
+        }
+        let look = Look { state: &call.state, project: Some(self.project) };
+        let is_usable = |id: &ResourceId| look.find(Kind::Network, &id.to_string()).is_ok();
+        let body = v1::DatabaseCreate {
+            name: self.name.to_string(),
+            engine: original.engine.word().into(),
+            version: Some(original.version.clone()),
+            members: self.members.or(Some(original.members)),
+            vcpus: Some(original.resources.vcpus),
+            memory_mib: Some(original.resources.memory_mib),
+            storage_mib: self.storage_mib.or(Some(original.resources.disk_mib)),
+            network: self.network.or(original.network.filter(is_usable)).map(|id| id.to_string()),
+            password: self.password.clone().unwrap_or_else(|| Digest(rand::random()).to_string()),
+            ..v1::DatabaseCreate::default()
+        };
+        let mut invalid = Invalid::default();
+        let spec = Database::asked(&look, &body, &mut invalid);
+        invalid.finish()?;
+        let empty = valid(spec.as_ref().and_then(Database::of));
+        let mut users = original.users.clone();
+        if self.password.is_some() {
+            users.extend(empty.users.clone());
+        }
+        let spec = Spec::Database(Database {
+            users,
+            durability: original.durability,
+            schemas: original.schemas.clone(),
+            main_schema: original.main_schema.clone(),
+            extensions: original.extensions.clone(),
+            locale: original.locale.clone(),
+            settings: original.settings.clone(),
+            from: Some(files.source()),
+            ..empty.clone()
+        });
+        let create = CreateResource { id: self.id, name: self.name.clone(), project: look.project, spec };
+        Ok(Some(Command::CreateResource(Box::new(create))))
+    }
+}
+
+/// Returns when the primary serves the restored data. Its replicas are copied afterwards.
+pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
+    let (started_at, mut active_at) = (Instant::now(), Instant::now());
+    loop {
+        run.call.renew(Consistency::Stale).await?;
+        let state = &run.call.state;
+        let resource = state.resources.get(&ResourceKey { kind: Kind::Database, id });
+        let known = resource.zip(state.spec_of::<Database>(id)).zip(state.storage.databases.get(&id));
+        let ((resource, spec), status) =
+            known.ok_or_else(|| Problem::not_found("database", &id.to_string()))?;
+        if status.is_lost() || resource.is_trashed() {
+            return Err(not_started(resource, "it was deleted, or its restore was abandoned"));
+        }
+        if !status.is_restoring {
+            return Ok(());
+        }
+        let primary = status.primary.filter(|node| state.nodes.get(node).is_some_and(|it| it.is_up()));
+        let (primary, view) =
+            (primary.and_then(|node| status.members.get(&node)), spec.view(state, resource));
+        let is_building = view.awaited_runtime.is_some() && view.build_failure.is_none();
+        if is_building || primary.is_some_and(|it| it.phase == MemberPhase::Starting) {
+            active_at = Instant::now();
+        }
+        let why = primary.and_then(|it| it.message.clone()).or(view.build_failure).or(view.obstacle);
+        let why = why.as_deref().unwrap_or("the server of its primary is down");
+        if why.starts_with(RESTORE_REFUSED) || active_at.elapsed() > IDLE_MAX {
+            return Err(not_started(resource, why));
+        }
+        if started_at.elapsed() > WITHIN_MIN + Duration::from_secs(spec.resources.disk_mib) {
+            return Err(not_started(resource, "the recovery of its engine does not end"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn not_started(database: &Resource, why: &str) -> Problem {
+    Problem::new(Code::Failed, format!("database {} did not start from its backup", database.name))
+        .reason(why)
+        .remedy("Remove the cause and repeat the restore, or choose another backup: scpctl backup list")
+}

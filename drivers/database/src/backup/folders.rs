@@ -1,0 +1,176 @@
+//! The directories in which a node stores the backups of one database.
+//!
+//! ```text
+//! VAULT/NAME                             on the system disk
+//! DISKS/DISK/mount/copies/backups-NAME   on an added disk
+//! VAULT/NAME.DISK                        empty: that directory exists, even while its disk is missing
+//! ```
+//! Backups prefer the system disk, which does not fail together with the members' disks. Once they would leave less than a quarter
+//! of it free, each new file goes to the disk with the most space. All functions block.
+
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use scp_host::file::{ignore_missing, make_private_dir, names, parsed_names, sync_dir, write_private};
+use scp_model::DiskId;
+
+use crate::added_disk;
+
+/// The node needs room for more important things.
+const FREE_BYTES_MIN: u64 = 2 << 30;
+
+#[derive(Clone, Copy)]
+pub(super) struct Space {
+    free_bytes: u64,
+    size_bytes: u64,
+}
+
+impl Space {
+    /// Of the disk that a path is on, or would be created on.
+    pub(super) fn of(path: &Path) -> io::Result<Self> {
+        let disk = rustix::fs::statvfs(path.ancestors().find(|dir| dir.exists()).unwrap_or(path))?;
+        Ok(Self { free_bytes: disk.f_bavail * disk.f_frsize, size_bytes: disk.f_blocks * disk.f_frsize })
+    }
+
+    /// How much backups and test restores may still take.
+    pub(super) fn spare_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(FREE_BYTES_MIN)
+    }
+}
+
+#[derive(Clone)]
+pub struct BackupFolders {
+    vault: PathBuf,
+    name: String,
+}
+
+impl BackupFolders {
+    pub fn new(vault: &Path, name: impl std::fmt::Display) -> Self {
+        Self { vault: vault.to_owned(), name: name.to_string() }
+    }
+
+    pub(super) fn on_system(&self) -> PathBuf {
+        self.vault.join(&self.name)
+    }
+
+    fn disks(&self) -> PathBuf {
+        self.vault.with_file_name("disks")
+    }
+
+    fn disk_ids(&self) -> Vec<DiskId> {
+        parsed_names(&self.disks()).unwrap_or_default()
+    }
+
+    fn copies(&self, disk: DiskId) -> PathBuf {
+        added_disk::copies(&self.disks().join(disk.to_string()))
+    }
+
+    fn name_on_added(&self) -> String {
+        format!("backups-{}", self.name)
+    }
+
+    fn marker(&self, disk: DiskId) -> PathBuf {
+        self.vault.join(format!("{}.{disk}", self.name))
+    }
+
+    /// Reads only the system disk, so a hung disk delays only the databases that have files there.
+    pub(super) fn on_added(&self) -> Vec<PathBuf> {
+        let used = self.disk_ids().into_iter().filter(|disk| self.marker(*disk).exists());
+        used.map(|disk| self.copies(disk).join(self.name_on_added())).collect()
+    }
+
+    pub(super) fn all(&self) -> Vec<PathBuf> {
+        [self.on_system()].into_iter().chain(self.on_added()).collect()
+    }
+
+    /// The files in all directories that can be read.
+    pub(super) fn entries(&self) -> impl Iterator<Item = fs::DirEntry> + use<> {
+        self.all().into_iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten())
+    }
+
+    /// The paths of a file. It has several if it was stored again while a disk was missing.
+    pub(super) fn find(&self, file: &str) -> Vec<PathBuf> {
+        self.all().into_iter().map(|dir| dir.join(file)).filter(|path| path.exists()).collect()
+    }
+
+    /// Creates and returns the directory on an added disk for new files of that size. None: they go to the system disk.
+    pub(super) fn choose(&self, bytes: u64) -> io::Result<Option<PathBuf>> {
+        self.choose_by(bytes, Space::of)
+    }
+
+    fn choose_by(
+        &self,
+        bytes: u64,
+        space: impl Fn(&Path) -> io::Result<Space>,
+    ) -> io::Result<Option<PathBuf>> {
+        let system = space(&self.vault)?;
+        if system.spare_bytes().saturating_sub(bytes) > system.size_bytes / 4 && self.on_added().is_empty() {
+            return Ok(None);
+        }
+        let present = self.disk_ids().into_iter().filter(|disk| self.copies(*disk).is_dir());
+        let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
+        let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
+        let dir = self.copies(disk).join(self.name_on_added());
+        // Without its parents, which exist only while the disk is mounted.
+        match fs::DirBuilder::new().mode(0o700).create(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.and_then(|()| sync_dir(&self.copies(disk)))?,
+        }
+        if !self.marker(disk).exists() {
+            make_private_dir(&self.vault)?;
+            write_private(self.marker(disk), "")?;
+            sync_dir(&self.vault)?;
+        }
+        Ok(Some(dir))
+    }
+
+    /// Whether no file is left. False while a disk with one of the directories is missing.
+    pub fn is_empty(&self) -> io::Result<bool> {
+        for dir in self.on_added() {
+            if !dir.try_exists()? || !names(&dir)?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(names(&self.on_system())?.is_empty())
+    }
+
+    /// Removes all files: now, or when a missing disk returns.
+    pub fn remove(&self) -> io::Result<()> {
+        added_disk::remove_named(&self.disks(), &self.name_on_added())?;
+        self.disk_ids()
+            .into_iter()
+            .try_for_each(|disk| ignore_missing(fs::remove_file(self.marker(disk))))?;
+        ignore_missing(fs::remove_dir_all(self.on_system()).and_then(|()| sync_dir(&self.vault)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_that_would_crowd_the_system_disk_go_to_an_added_disk_and_are_erased_there() {
+        let (data, disk) = (tempfile::tempdir().unwrap(), DiskId::from_u128(1));
+        let folders = BackupFolders::new(&data.path().join("backups"), "shop");
+        fs::create_dir_all(folders.copies(disk)).unwrap();
+        let space = |path: &Path| -> io::Result<Space> {
+            let gib: u64 = if path.ends_with("copies") { 900 } else { 20 };
+            Ok(Space { free_bytes: gib << 30, size_bytes: gib << 30 })
+        };
+        let choose = |gib: u64| folders.choose_by(gib << 30, space).unwrap();
+        assert_eq!(choose(1), None);
+        let dir = choose(15).unwrap();
+        assert_eq!(choose(0), Some(dir.clone()), "files of unknown size follow");
+        fs::write(dir.join("full-1"), "").unwrap();
+        assert_eq!(folders.find("full-1"), [dir.join("full-1")]);
+
+        fs::rename(folders.copies(disk), data.path().join("unplugged")).unwrap();
+        assert!(choose(15).is_none() && !folders.is_empty().unwrap());
+        fs::rename(data.path().join("unplugged"), folders.copies(disk)).unwrap();
+        folders.remove().unwrap();
+        assert!(folders.is_empty().unwrap() && !dir.exists());
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads a database's archive from any node, for a backup target: its [chains](super::chain), and their files as plain text.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use bytes::Bytes;
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use scp_model::{
+    Name, ResourceId, Timestamp,
+    backoff::Backoff,
+    database::{Database, fetched::DatabaseDescription},
+    endpoint::NodeAddress,
+};
+use tokio::{
+    io::{AsyncReadExt, duplex},
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    Vaults,
+    catalog::{self, Catalog, time_of},
+    chain::{self, Chain, ChainRange},
+    restore::text,
+    vault::HALF,
+};
+use crate::secrets::{BackupKeys, Secrets};
+
+/// Covers a failover, and the checkpoint with which a full backup starts.
+const ARCHIVE_STALLED_AFTER: Duration = Duration::from_secs(300);
+const READ_STALLED_AFTER: Duration = Duration::from_secs(60);
+const POLL: Backoff = Backoff::from_millis(500, 4_000);
+const CHUNK_BYTES: usize = 256 << 10;
+/// Decryption overlaps with the consumer's work.
+const CHUNKS_AHEAD: usize = 2;
+
+#[derive(Clone, Default)]
+struct Stored {
+    bytes: u64,
+    /// Those whose copy has that size. A shorter copy is truncated.
+    holders: Vec<NodeAddress>,
+}
+
+/// The backup files of a database on the servers that are up.
+pub struct ArchiveListing {
+    vaults: Vaults,
+    database: ResourceId,
+    secrets: Secrets,
+    files: BTreeMap<String, Stored>,
+    catalog: Catalog,
+}
+
+impl ArchiveListing {
+    pub(crate) async fn new(vaults: Vaults, database: ResourceId, secrets: Secrets) -> Self {
+        let mut listing =
+            Self { vaults, database, secrets, files: BTreeMap::new(), catalog: Catalog::default() };
+        listing.refresh().await;
+        listing
+    }
+
+    async fn refresh(&mut self) {
+        self.files.clear();
+        for (place, files) in self.vaults.sizes(self.database).await {
+            for (name, bytes) in files {
+                let stored = self.files.entry(name).or_default();
+                if bytes > stored.bytes {
+                    *stored = Stored { bytes, holders: vec![place] };
+                } else if bytes == stored.bytes {
+                    stored.holders.push(place);
+                }
+            }
+        }
+        self.catalog.names = self.files.keys().filter(|name| !name.ends_with(HALF)).cloned().collect();
+    }
+
+    /// The last moment that can be restored. None: there is no full backup since the creation, upgrade or restore.
+    pub fn until(&self, spec: &Database) -> Option<Timestamp> {
+        chain::end(&self.catalog, spec)
+    }
+
+    /// Has the primary archive its log now, and returns when a chain ends at `at` or later. Waits for a first full backup or a
+    /// backlog for as long as it makes progress.
+    pub async fn await_moment(&mut self, spec: &Database, at: Timestamp) -> io::Result<()> {
+        let (mut furthest, mut progressed_at, mut polls) = ((0_u64, Timestamp(0)), Instant::now(), 0_u32);
+        while self.until(spec) < Some(at) {
+            // High-water marks, so that a full backup which keeps failing is no progress.
+            let mut reached = (furthest.0.max(self.uploaded_bytes()), furthest.1);
+            if self.last_checkpoint_at() < at {
+                reached.1 = reached.1.max(self.catalog.last_log_at());
+                self.vaults.request_archive(self.database).await;
+            }
+            if reached != furthest {
+                (furthest, progressed_at) = (reached, Instant::now());
+            } else if progressed_at.elapsed() > ARCHIVE_STALLED_AFTER {
+                return Err(self.behind(spec));
+            }
+            sleep(POLL.pause(polls / 4)).await;
+            polls += 1;
+            self.refresh().await;
+        }
+        Ok(())
+    }
+
+    fn last_checkpoint_at(&self) -> Timestamp {
+        self.catalog.checkpoints().next_back().map(time_of).unwrap_or_default()
+    }
+
+    /// Of the newest full backup that is being written.
+    fn uploaded_bytes(&self) -> u64 {
+        let newest = self.files.iter().rfind(|(name, _)| name.starts_with("full-"));
+        newest.filter(|(name, _)| name.ends_with(HALF)).map_or(0, |(_, stored)| stored.bytes)
+    }
+
+    fn behind(&self, spec: &Database) -> io::Error {
+        let what = match self.until(spec) {
+            Some(until) => format!("its archive on the servers that are up ends at {}", text(until)),
+            None => "no server that is up has a full backup of it".to_owned(),
+        };
+        io::Error::other(format!("{what}. See why: scpctl db show {}", self.database))
+    }
+
+    /// The chains to send, the oldest first; none if the target has everything. `sent` is the target's newest chain. Without one,
+    /// the result starts with the newest full backup that can restore `at`.
+    ///
+    /// `spec` must be read after the listing, because it tells which version wrote each file.
+    pub fn chains(&self, spec: &Database, sent: Option<ChainRange>, at: Timestamp) -> io::Result<Vec<Chain>> {
+        let size = |name: &str| self.stored(name).map_or(0, |it| it.bytes);
+        chain::to_send(&self.catalog, spec, sent, at, size).ok_or_else(|| self.behind(spec))
+    }
+
+    /// The description to store with a chain. The state has `main_schema`.
+    pub fn describe(&self, spec: &Database, main_schema: Option<Name>, chain: &Chain) -> DatabaseDescription {
+        DatabaseDescription::new(spec, main_schema, chain.version.clone(), self.secrets.password)
+    }
+
+    fn stored(&self, file: &str) -> Option<&Stored> {
+        self.files.get(file).filter(|_| !catalog::is_empty(file))
+    }
+
+    /// The authenticated plain text of a file from `offset` on. If one copy fails, the stream continues from another. The bytes
+    /// before `offset` are read too, and discarded. Must be called within a runtime.
+    pub fn read(&self, file: &str, offset: u64) -> BoxStream<'static, io::Result<Bytes>> {
+        // A checkpoint expires within a minute.
+        if catalog::is_empty(file) {
+            return stream::empty().boxed();
+        }
+        let (to, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let (vaults, keys) = (self.vaults.clone(), self.secrets.backups);
+        let download = Download { vaults, database: self.database, keys, file: file.to_owned(), to };
+        tokio::spawn(download.run(self.stored(file).cloned().unwrap_or_default(), offset));
+        stream::poll_fn(move |context| chunks.poll_recv(context)).boxed()
+    }
+}
+
+struct Download {
+    vaults: Vaults,
+    database: ResourceId,
+    keys: BackupKeys,
+    file: String,
+    to: mpsc::Sender<io::Result<Bytes>>,
+}
+
+impl Download {
+    async fn run(self, stored: Stored, mut offset: u64) {
+        let mut why = "no server that is up has it".to_owned();
+        for place in stored.holders {
+            why = match self.copy(place, &mut offset).await {
+                Ok(bytes) if bytes == stored.bytes => return,
+                Ok(bytes) => format!("it has {bytes} bytes instead of {}", stored.bytes),
+                Err(_) if self.to.is_closed() => return,
+                Err(error) => error.to_string(),
+            };
+        }
+        let error = io::Error::other(format!(
+            "its backup file {} cannot be read: {why}. To make a new full backup: scpctl db backup {} --wait",
+            self.file, self.database
+        ));
+        let _ = self.to.send(Err(error)).await;
+    }
+
+    /// Sends one holder's copy from `offset` on, and advances `offset`. Returns the size of the copy.
+    async fn copy(&self, place: NodeAddress, offset: &mut u64) -> io::Result<u64> {
+        let (mut writer, mut reader) = duplex(CHUNK_BYTES);
+        let opened = async move {
+            let opened = self.vaults.get(place, self.database, self.keys, &self.file, &mut writer).await;
+            drop(writer);
+            opened
+        };
+        let forwarded = async {
+            let mut end = 0_u64;
+            loop {
+                let mut chunk: Vec<u8> = Vec::with_capacity(CHUNK_BYTES);
+                let length = timeout(READ_STALLED_AFTER, reader.read_buf(&mut chunk)).await??;
+                if length == 0 {
+                    return io::Result::Ok(end);
+                }
+                let skipped = (*offset).saturating_sub(end);
+                end += length as u64;
+                if end > *offset {
+                    let rest = Bytes::from(chunk).slice(skipped as usize..);
+                    self.to.send(Ok(rest)).await.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
+                    *offset = end;
+                }
+            }
+        };
+        tokio::try_join!(opened, forwarded).map(|((), bytes)| bytes)
+    }
+}

@@ -27,7 +27,7 @@ use scp_api::{
     probe::{Outcome, Target},
     requests::{NodeRequest, Request},
     server::FromCity,
-    vault::VaultReply,
+    vault::{VaultReply, VaultRequest, repository::RepositoryReply},
 };
 use scp_model::{
     Actor, Answer, Command, ImageId, JoinTokenId, NodeId, Proposal, PublicKey, RequestId, ResourceId,
@@ -338,6 +338,9 @@ impl Nodes for TestCluster {
                 it.reply(&rows)
             }
             NodeRequest::GetReadings(it) => it.reply(&crate::history::readings(node)),
+            NodeRequest::UseHostedVault(it) if matches!(it.request, VaultRequest::Repository(_)) => {
+                it.reply(&Ok(VaultReply::Repository(RepositoryReply::Page { files: Vec::new(), next: None })))
+            }
             NodeRequest::UseHostedVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
             NodeRequest::AskPartnerVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
             NodeRequest::RunProbes(it) => {

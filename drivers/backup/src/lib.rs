@@ -11,5 +11,8 @@
 //! - A backup is interrupted: it is never listed, and the next run starts over.
 
 pub mod keys;
+pub mod partner;
 pub mod repository;
+pub mod rest;
+pub mod s3;
 pub mod vault;

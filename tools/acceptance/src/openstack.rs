@@ -167,10 +167,15 @@ fn cloud_image() -> Result<PathBuf> {
 }
 
 pub fn install_tofu() -> Result<PathBuf> {
-    let dir = cached("opentofu", TOFU, |dir| {
+    install_from_conda("opentofu", &TOFU)
+}
+
+/// Installs packages of conda-forge once, and returns their prefix.
+pub fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let dir = cached(name, packages, |dir| {
         let mut create = Command::new("micromamba");
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
-        run(create.arg(dir.join("prefix")).args(TOFU))
+        run(create.arg(dir.join("prefix")).args(packages))
     })?;
     Ok(dir.join("prefix"))
 }

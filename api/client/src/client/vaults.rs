@@ -1,9 +1,13 @@
 //! Client methods for backups in partner cities.
 
 use bytes::Bytes;
+use futures::Stream;
 use reqwest::Method;
 
-use super::{Client, Result, send::Call};
+use super::{
+    Client, Result,
+    send::{Call, pairs},
+};
 use crate::v1::{HostedVault, HostedVaultSet, Vault, VaultContents, VaultList, VaultMoment, VaultSet};
 
 impl Client {
@@ -42,5 +46,14 @@ impl Client {
     /// The encrypted backup of that city's state.
     pub async fn hosted_vault_state(&self, city: &str, moment: VaultMoment) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "hosted-vaults", city, "state"]).query(&moment)).await
+    }
+
+    /// [`Self::hosted_vault_state`] as its length and a stream.
+    pub async fn export_hosted_vault(
+        &self,
+        city: &str,
+        moment: VaultMoment,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        self.download(&["v1", "hosted-vaults", city, "state"], pairs(&moment)).await
     }
 }

@@ -1,5 +1,7 @@
 //! Routes for backups in partner cities: this city's vaults there, and theirs here.
 
+mod export;
+
 use axum::extract::Path;
 use bytes::Bytes;
 use futures::stream;
@@ -14,6 +16,7 @@ use scp_model::{
     vault::{ChangeVault, VaultChange, VaultSettings},
 };
 
+use self::export::Export;
 use crate::{
     Code,
     authorize::{Action, Scope},
@@ -27,6 +30,8 @@ const DAY_S: u64 = 24 * 3600;
 const KEEP_S: u64 = 30 * DAY_S;
 /// As long as the audit log is kept.
 const KEEP_S_MAX: u64 = 400 * DAY_S;
+/// A city may have both a vault and a backup target here. The target is exported, unless it is this far behind.
+const TARGET_BEHIND_MS_MAX: u64 = 2 * DAY_S * 1000;
 
 fn own(call: &Call, text: &str) -> Result<Name, Problem> {
     let name = Name::new(text).ok().filter(|name| call.state.residency.vaults.contains_key(name));
@@ -164,7 +169,9 @@ pub(crate) async fn restore_from_vault(
 fn listing(reply: VaultReply) -> Result<Listing, Problem> {
     match reply {
         VaultReply::Listing(listing) => Ok(listing),
-        VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
+        VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) | VaultReply::Repository(_) => {
+            Err(unexpected())
+        }
     }
 }
 
@@ -246,6 +253,8 @@ pub(crate) async fn list_hosted_backups(
 }
 
 /// The backup of a partner city's state, which only its recovery code opens. It needs no treaty.
+///
+/// For a backup target, it is the line `scp-backup-repositories 1`, then a tar of the repositories `recovery` and `city`.
 #[utoipa::path(get, path = "/v1/hosted-vaults/{city}/state", tag = "resources",
     params(("city", description = "the partner's name"), v1::VaultMoment),
     responses(
@@ -257,12 +266,19 @@ pub(crate) async fn export_hosted_state(
     Params(moment): Params<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
-    let stored = listing(ask_host(&call, &city, VaultRequest::List { to: moment.to.map(|it| it.0) }).await?)?;
+    let to = moment.to.map(|it| it.0);
+    let stored = listing(ask_host(&call, &city, VaultRequest::List { to }).await?)?;
+    let state = stored.newest.iter().find(|it| it.record.object == STATE);
+    if let Some(export) = Export::find(&call, &city, to).await?
+        && state.is_none_or(|it| it.stored_at.since_ms(export.stored_at) <= TARGET_BEHIND_MS_MAX)
+    {
+        return Ok(call.bytes(export.length(), export.into_stream()));
+    }
     let remedy = format!(
         "See what is stored, and choose an earlier one with --to: scpctl backup vault show {city} --hosted"
     );
     let missing = || Problem::new(Code::NotFound, format!("there is no such backup of the state of {city}"));
-    let record = stored.newest.iter().find(|it| it.record.object == STATE).ok_or_else(missing)?.record;
+    let record = state.ok_or_else(missing)?.record;
     let mut pieces: Vec<Bytes> = Vec::new();
     for number in 0..record.pieces {
         let reply = ask_host(&call, &city, VaultRequest::Get(record.piece(number))).await;

@@ -1,13 +1,24 @@
 //! `scpctl backup vault`: backups in a partner city.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    io::Write,
+    path::{Path, PathBuf},
+};
 
+use futures::TryStreamExt;
 use scp_client::v1::{
     HostedVault, HostedVaultSet, Time, Vault, VaultContents, VaultList, VaultMoment, VaultRun, VaultSet,
 };
+use scp_model::vault::protocol::repository::EXPORT_HEADER;
+use tokio::time::timeout;
 
 use crate::{
     app::App,
+    commands::{
+        resource::copies::{silence_max, stalled},
+        workflow::write_file,
+    },
     error::{CliError, Result},
     moment::moment,
     output::{bytes, fields, table},
@@ -153,14 +164,32 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Result<()> {
     let to = moment.to.map(|to| format!(" --to {to}")).unwrap_or_default();
-    let state = app.slow_client().await?.hosted_vault_state(city, moment).await?;
-    super::write(file, &state).map_err(|error| CliError::file(file, &error))?;
+    let (client, silence) = (app.client().await?, silence_max(app));
+    let response = timeout(silence, client.export_hosted_vault(city, moment)).await;
+    let (length, chunks) = response.map_err(|_| stalled(silence))??;
+    let (mut chunks, mut header) = (std::pin::pin!(chunks), Vec::<u8>::new());
+    write_file(file, async |part| {
+        let failed = |error: std::io::Error| CliError::file(file, &error);
+        let mut part = File::create(part).map_err(failed)?;
+        while let Some(chunk) = timeout(silence, chunks.try_next()).await.map_err(|_| stalled(silence))?? {
+            let missing = EXPORT_HEADER.len() - header.len();
+            header.extend(chunk.iter().take(missing));
+            part.write_all(&chunk).map_err(failed)?;
+        }
+        Ok(())
+    })
+    .await?;
+    let next = match header == EXPORT_HEADER.as_bytes() {
+        true => format!(
+            "Then, under a new treaty, give it access here: scpctl backup vault host {city} --quota SIZE"
+        ),
+        false => format!("Then, under a new treaty: scpctl backup vault restore CITY{to} --wait"),
+    };
     app.out.talk(format!(
         "The state of {city} is written: {}, {}. Only its recovery code opens it.\n\
-         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE\n\
-         Then, under a new treaty: scpctl backup vault restore CITY{to} --wait",
+         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE\n{next}",
         file.display(),
-        bytes(state.len() as u64)
+        bytes(length)
     ));
     Ok(())
 }

@@ -1,10 +1,13 @@
-//! What a city can request of its vault in a partner city. No request deletes or replaces anything.
+//! What a city can request of its vault in a partner city. No request destroys a backup before its retention ends.
 //!
 //! These types are the format between two cities, which may run different releases: new variants go last.
+
+pub mod repository;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::repository::{RepositoryReply, RepositoryRequest};
 use crate::{ResourceId, Timestamp};
 
 /// The object under which the city's state is stored.
@@ -53,6 +56,18 @@ pub enum VaultRequest {
     Get(Piece),
     /// Makes a backup visible, after all of its pieces.
     Commit(Record),
+    /// Release 0.3 does not know this request.
+    Repository(RepositoryRequest),
+}
+
+impl VaultRequest {
+    pub fn adds_data(&self) -> bool {
+        match self {
+            Self::Put(..) | Self::Commit(_) => true,
+            Self::List { .. } | Self::Has(_) | Self::Get(_) => false,
+            Self::Repository(request) => request.adds_to().is_some(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +77,7 @@ pub enum VaultReply {
     /// It is synced to disk.
     Stored,
     Piece(Bytes),
+    Repository(RepositoryReply),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

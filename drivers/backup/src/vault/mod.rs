@@ -4,7 +4,7 @@ pub mod crypto;
 pub mod session;
 pub mod store;
 
-/// Why a request to a partner has no result.
+/// Why a request to a partner or a bucket has no result.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum VaultError {
     /// Further requests would fail in the same way, and as slowly.

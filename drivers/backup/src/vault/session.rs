@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::{VaultError, blocking, crypto, failed};
 
 /// So many chunks are in flight. All of them must cross the link within its timeout, which needs about 1 Mbit/s.
-const IN_FLIGHT: usize = 4;
+pub(crate) const IN_FLIGHT: usize = 4;
 
 /// The record of a volume or a database is a list of these, as JSON. **This is a stored format.**
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,14 +52,19 @@ impl Session {
     async fn get(&self, piece: Piece) -> Result<Bytes, VaultError> {
         match self.partner.ask(VaultRequest::Get(piece), &[]).await? {
             VaultReply::Piece(bytes) => Ok(bytes),
-            VaultReply::Listing(_) | VaultReply::Has(_) | VaultReply::Stored => Err(unexpected()),
+            VaultReply::Listing(_) | VaultReply::Has(_) | VaultReply::Stored | VaultReply::Repository(_) => {
+                Err(unexpected())
+            }
         }
     }
 
     async fn store(&self, request: VaultRequest) -> Result<(), VaultError> {
         match self.partner.ask(request, &self.subjects).await? {
             VaultReply::Stored => Ok(()),
-            VaultReply::Listing(_) | VaultReply::Has(_) | VaultReply::Piece(_) => Err(unexpected()),
+            VaultReply::Listing(_)
+            | VaultReply::Has(_)
+            | VaultReply::Piece(_)
+            | VaultReply::Repository(_) => Err(unexpected()),
         }
     }
 
@@ -158,7 +163,7 @@ impl Session {
 }
 
 /// A request makes progress, and its timeout is fair, while the caller waits for a disk.
-fn spawn<T: Send + 'static>(
+pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> tokio_util::task::AbortOnDropHandle<T> {
     tokio_util::task::AbortOnDropHandle::new(tokio::spawn(work))

@@ -3,6 +3,7 @@
 //! ```text
 //! vaults/CITY/UNTIL/OBJECT/pieces/NAME               ciphertext, then its SHA-256
 //! vaults/CITY/UNTIL/OBJECT/backups/STORED-AT-PIECES  empty: this backup is complete
+//! vaults/CITY/target/                                restic repositories, see partner/store.rs
 //! ```
 //! Times are milliseconds. The end of the retention is part of every path, so nothing can shorten it.
 
@@ -23,10 +24,12 @@ use scp_model::vault::protocol::{
 use scp_model::{Name, ResourceId, Timestamp};
 use sha2::{Digest as _, Sha256};
 
+use crate::partner::store::HostedTarget;
+
 const CHECKSUM_BYTES: usize = 32;
 const NAME_BYTES_MAX: usize = 64;
 /// Files and directories count in whole blocks, so that many small ones cannot fill the disk within the quota.
-const BLOCK_BYTES: u64 = 4096;
+pub(crate) const BLOCK_BYTES: u64 = 4096;
 /// The server needs room for its own city.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 /// The clocks of two cities differ by less.
@@ -41,14 +44,18 @@ pub struct Limits {
 }
 
 pub struct Store {
-    root: PathBuf,
-    free_bytes_min: u64,
+    pub(crate) root: PathBuf,
+    pub(crate) free_bytes_min: u64,
     /// The size of each vault, counted at its first use. Held while a file is written.
     used: Mutex<BTreeMap<Name, u64>>,
 }
 
-fn refused(why: impl Into<String>) -> io::Error {
+pub(crate) fn refused(why: impl Into<String>) -> io::Error {
     io::Error::other(why.into())
+}
+
+fn full() -> io::Error {
+    refused("the disk of the server with the vault is full")
 }
 
 impl Store {
@@ -56,13 +63,16 @@ impl Store {
         Self { root, free_bytes_min: FREE_BYTES_MIN, used: Mutex::default() }
     }
 
-    fn used(&self) -> MutexGuard<'_, BTreeMap<Name, u64>> {
+    pub(crate) fn used(&self) -> MutexGuard<'_, BTreeMap<Name, u64>> {
         self.used.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn execute(&self, city: &Name, limits: Limits, request: &VaultRequest) -> io::Result<VaultReply> {
         Ok(match request {
             VaultRequest::List { to } => VaultReply::Listing(self.list(city, limits, *to)?),
+            VaultRequest::Repository(request) => {
+                VaultReply::Repository(HostedTarget::new(self, city, limits).execute(request)?)
+            }
             VaultRequest::Has(piece) => VaultReply::Has(read(&self.path(city, piece)?)?.is_some()),
             VaultRequest::Get(piece) => {
                 let missing = || refused(format!("the piece {} is damaged or missing", piece.name));
@@ -124,23 +134,51 @@ impl Store {
         let charged_dirs = new_dirs.iter().filter(|it| **it != self.root).count() as u64;
         let added = blocks((bytes.len() + CHECKSUM_BYTES) as u64) + charged_dirs * BLOCK_BYTES;
         let used = self.count(&mut all, city)?.saturating_sub(replaced) + added;
-        if used > limits.quota_bytes {
-            return Err(refused(format!(
-                "the quota of {} MiB is used up. Its administrator raises it: scpctl backup vault host {city} --quota SIZE",
-                limits.quota_bytes >> 20
-            )));
-        }
-        let full = || refused("the disk of the server with the vault is full");
-        let disk = rustix::fs::statvfs(dir.ancestors().nth(new_dirs.len()).unwrap_or(dir))?;
-        if (disk.f_bavail * disk.f_frsize).saturating_sub(added) < self.free_bytes_min {
-            return Err(full());
-        }
+        self.admit(city, limits, used, added, dir.ancestors().nth(new_dirs.len()).unwrap_or(dir))?;
         let written = write(path, &new_dirs, bytes);
         match written {
             Ok(()) => all.insert(city.clone(), used),
             Err(_) => all.remove(city),
         };
         written.map_err(|error| if error.kind() == ErrorKind::StorageFull { full() } else { error })
+    }
+
+    /// Checks the quota, and the free space at `dir`. `used` includes the `added` bytes.
+    pub(crate) fn admit(
+        &self,
+        city: &Name,
+        limits: Limits,
+        used: u64,
+        added: u64,
+        dir: &Path,
+    ) -> io::Result<()> {
+        if used > limits.quota_bytes {
+            return Err(refused(format!(
+                "the quota of {} MiB is used up. Its administrator raises it: scpctl backup vault host {city} --quota SIZE",
+                limits.quota_bytes >> 20
+            )));
+        }
+        let disk = rustix::fs::statvfs(dir)?;
+        if (disk.f_bavail * disk.f_frsize).saturating_sub(added) < self.free_bytes_min {
+            return Err(full());
+        }
+        Ok(())
+    }
+
+    /// Runs work that changes a vault and updates its size, exclusively. After a disk error, the size is counted again.
+    pub(crate) fn change<T>(
+        &self,
+        city: &Name,
+        work: impl FnOnce(&mut u64) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut all = self.used();
+        let mut used = self.count(&mut all, city)?;
+        let result = work(&mut used);
+        match &result {
+            Err(error) if error.raw_os_error().is_some() => all.remove(city),
+            Ok(_) | Err(_) => all.insert(city.clone(), used),
+        };
+        result
     }
 
     fn count(&self, all: &mut BTreeMap<Name, u64>, city: &Name) -> io::Result<u64> {
@@ -242,11 +280,11 @@ fn names(dir: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-fn blocks(bytes: u64) -> u64 {
+pub(crate) fn blocks(bytes: u64) -> u64 {
     bytes.max(1).next_multiple_of(BLOCK_BYTES)
 }
 
-fn size_of_tree(path: &Path) -> io::Result<u64> {
+pub(crate) fn size_of_tree(path: &Path) -> io::Result<u64> {
     match fs::symlink_metadata(path) {
         Ok(it) if it.is_dir() => {
             names(path)?.iter().try_fold(BLOCK_BYTES, |sum, name| Ok(sum + size_of_tree(&path.join(name))?))

@@ -5,7 +5,8 @@
 //!   runs ─▶ backup, restore ─▶ session ── POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
 //!                               └ crypto     over the link      treaty?
 //! ```
-//! Session, store and the encryption of pieces are in [`scp_backup::vault`].
+//! Session, store and the encryption of pieces are in [`scp_backup::vault`]. A backup target uses the same route and
+//! quota: see [`scp_backup::partner`].
 //!
 //! # Guarantees
 //! - The partner gets ciphertext, and the ids, sizes and times of objects.
@@ -20,13 +21,22 @@ mod backup;
 pub mod crypto;
 mod restore;
 pub mod runs;
+mod target;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::Context;
 use axum::{Extension, Router, body::to_bytes, extract::State, http::HeaderMap, routing::post};
 use bytes::Bytes;
 use scp_api::server::FromCity;
+use scp_backup::partner::retention;
 pub use scp_backup::vault::VaultError;
 use scp_backup::vault::{
     failed,
@@ -47,17 +57,28 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// For a whole request with its reply. The link has a shorter limit for the start of the reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The expiry of backup targets examines every hidden file, so it runs less often.
+const TARGET_EXPIRY_INTERVAL_MS: u64 = 10 * 60 * 1000;
+/// The home city recognises these temporary failures by their text.
+const NO_QUORUM: &str = "it has no quorum";
+const HOST_UNREACHABLE: &str = "the server with the vault does not answer";
 
 /// A node's part in all vaults.
 pub struct Vaults {
     proposer: Proposer,
     cities: Arc<Cities>,
     store: Arc<Store>,
+    targets_expired_at_ms: AtomicU64,
 }
 
 impl Vaults {
     pub fn new(proposer: Proposer, cities: Arc<Cities>, data_dir: &Path) -> Arc<Self> {
-        Arc::new(Self { proposer, cities, store: Arc::new(Store::new(data_dir.join("vaults"))) })
+        Arc::new(Self {
+            proposer,
+            cities,
+            store: Arc::new(Store::new(data_dir.join("vaults"))),
+            targets_expired_at_ms: AtomicU64::new(0),
+        })
     }
 
     /// The route for links with other cities.
@@ -74,7 +95,7 @@ impl Vaults {
     async fn serve(&self, treaty: ResourceId, body: &[u8]) -> Result<VaultReply, String> {
         let request =
             scp_codec::decode(VERSION, body, MESSAGE_BYTES_MAX).map_err(|error| error.to_string())?;
-        self.proposer.raft.linearizable().await.map_err(|error| format!("it has no quorum: {error}"))?;
+        self.proposer.raft.linearizable().await.map_err(|error| format!("{NO_QUORUM}: {error}"))?;
         let state = self.proposer.published.state();
         let known = state.resources.get(&ResourceKey { kind: Kind::Treaty, id: treaty });
         let city = known.ok_or("it has left the treaty")?.name.clone();
@@ -87,7 +108,7 @@ impl Vaults {
         }
         let reply =
             wire::call(&*self.proposer.transport, hosted.node, UseHostedVault { city, request }, SLOW).await;
-        reply.map_err(|error| format!("the server with the vault does not answer: {error}"))?
+        reply.map_err(|error| format!("{HOST_UNREACHABLE}: {error}"))?
     }
 
     /// Executes a request on this node's disk.
@@ -96,8 +117,7 @@ impl Vaults {
         let hosted = state.residency.hosted_vaults.get(&city).filter(|it| it.node == me);
         let hosted = hosted.ok_or("the vault is not on this server")?;
         let country = state.nodes.get(&me).map(|node| node.profile.country);
-        let adds = matches!(request, VaultRequest::Put(..) | VaultRequest::Commit(_));
-        if adds && country != state.city.as_ref().map(|it| it.country) {
+        if request.adds_data() && country != state.city.as_ref().map(|it| it.country) {
             return Err("the server with the vault is no longer in the country that the treaty names".into());
         }
         let now = self.proposer.clock.now();
@@ -139,13 +159,25 @@ impl Vaults {
     }
 }
 
-/// Removes the generations on this node whose retention has ended. It goes by the files, so it needs no treaty.
+/// Removes the backups on this node whose retention has ended. It goes by the files, so it needs no treaty.
 pub struct VaultExpiry(pub Arc<Vaults>);
 
-impl Service for VaultExpiry {
-    const NAME: &str = "vault-expiry";
+impl VaultExpiry {
+    async fn expire_targets(&self) -> anyhow::Result<()> {
+        let Vaults { proposer, store, targets_expired_at_ms, .. } = &*self.0;
+        let elapsed_ms = proposer.clock.now().0.abs_diff(targets_expired_at_ms.load(Ordering::Relaxed));
+        if elapsed_ms < TARGET_EXPIRY_INTERVAL_MS || proposer.raft.linearizable().await.is_err() {
+            return Ok(());
+        }
+        let (store, state, now) = (store.clone(), proposer.published.state(), proposer.clock.now());
+        let keep_s_max = move |city: &Name| state.residency.hosted_vaults.get(city).map(|it| it.keep_s_max);
+        let removed = tokio::task::spawn_blocking(move || retention::remove_expired(&store, now, keep_s_max));
+        removed.await?.context("expired files of a partner city's backup target cannot be removed")?;
+        targets_expired_at_ms.store(now.0, Ordering::Relaxed);
+        Ok(())
+    }
 
-    async fn reconcile(&mut self) -> anyhow::Result<()> {
+    async fn expire_generations(&self) -> anyhow::Result<()> {
         let (store, now) = (self.0.store.clone(), self.0.proposer.clock.now());
         // A server that is alone with a wrong clock must remove nothing.
         let listed = store.clone();
@@ -156,6 +188,15 @@ impl Service for VaultExpiry {
         let now = self.0.proposer.clock.now();
         let removed = tokio::task::spawn_blocking(move || store.remove_expired(now)).await?;
         removed.context("expired backups of a partner city cannot be removed")
+    }
+}
+
+impl Service for VaultExpiry {
+    const NAME: &str = "vault-expiry";
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        let generations = self.expire_generations().await;
+        self.expire_targets().await.and(generations)
     }
 
     async fn wait(&mut self) {

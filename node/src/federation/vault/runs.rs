@@ -116,7 +116,9 @@ impl Link {
     pub(super) async fn list(&self, to: Option<Timestamp>) -> Result<Listing, VaultError> {
         match self.vaults.ask(&self.partner, &VaultRequest::List { to }).await? {
             VaultReply::Listing(listing) => Ok(listing),
-            VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) => Err(unexpected()),
+            VaultReply::Has(_) | VaultReply::Stored | VaultReply::Piece(_) | VaultReply::Repository(_) => {
+                Err(unexpected())
+            }
         }
     }
 }

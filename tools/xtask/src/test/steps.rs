@@ -67,6 +67,7 @@ pub const NIGHTLY: &[TestStep] = &[
         packages::install(&[Step::Debian]).and_then(|()| with_apps(&["tomcat", "wagtail", "legacy-php"]))
     }),
     ("slow-drivers", suites::slow_drivers),
+    ("object-lock", suites::object_lock),
     ("tempest", || openstack::tempest().map(|()| ONE_PASSED)),
     ("openstack-tools", || openstack::tools().map(|()| ONE_PASSED)),
     ("openstack-list", || openstack::list().map(|()| ONE_PASSED)),

@@ -63,6 +63,14 @@ pub fn slow_drivers() -> Result<Counts> {
     run_counted(&mut cargo(&words.concat()))
 }
 
+/// Backups in S3 with object lock, against MinIO.
+pub fn object_lock() -> Result<Counts> {
+    packages::install(&[Step::Servers])?;
+    let prefix = openstack::install_from_conda("minio", &["minio-server=2025.01.20.14.49.07"])?;
+    let mut command = cargo(&["test", "--locked", "--workspace", "--lib", "--", "--ignored", "s3::tests"]);
+    run_counted(command.env("SCP_MINIO", prefix.join("bin/minio")))
+}
+
 pub fn doc_tests() -> Result<Counts> {
     run_counted(&mut cargo(&["test", "--quiet", "--locked", "--workspace", "--doc"]))
 }

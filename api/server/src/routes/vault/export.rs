@@ -1,0 +1,138 @@
+//! Streams a partner city's repositories `recovery` and `city`, with their hidden files, from the node that hosts them.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use scp_cluster::{
+    ByteStream, ClusterError,
+    requests::{SLOW, UseHostedVault},
+    vault::{
+        CHUNK_BYTES, VaultReply, VaultRequest,
+        repository::{
+            EXPORT_HEADER, FileEntry, FileKind, RepositoryFile, RepositoryName, RepositoryReply,
+            RepositoryRequest, View,
+        },
+    },
+};
+use scp_model::{Level, Name, NodeId, Timestamp};
+
+use super::{hosted, unexpected};
+use crate::{Server, call::Call, v1::Problem};
+
+const TAR_BLOCK_BYTES: u64 = 512;
+static TAR_END: [u8; 1024] = [0; 1024];
+/// Snapshots are listed before the files that they need, in case a backup is running. The config marks a repository's end.
+const KINDS: [FileKind; 5] =
+    [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config];
+
+pub(super) struct Export {
+    source: Source,
+    files: Vec<(RepositoryFile, u64)>,
+    /// The arrival of the newest snapshot.
+    pub(super) stored_at: Timestamp,
+}
+
+impl Export {
+    /// None: one of the repositories had no snapshot by then.
+    pub(super) async fn find(
+        call: &Call,
+        city: &str,
+        to: Option<Timestamp>,
+    ) -> Result<Option<Self>, Problem> {
+        if call.state.level < Level::FOURTH {
+            return Ok(None);
+        }
+        let (city, node) = hosted(call, city)?;
+        let source = Source { server: call.server.clone(), node, city, view: View::History { to } };
+        let (mut files, mut stored_at) = (Vec::new(), Timestamp(0));
+        for repository in [RepositoryName::Recovery, RepositoryName::City] {
+            for kind in KINDS {
+                let entries = source.list(repository, kind).await?;
+                if kind == FileKind::Snapshot {
+                    let Some(newest) = entries.iter().map(|it| it.stored_at).max() else { return Ok(None) };
+                    stored_at = stored_at.max(newest);
+                }
+                files.extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size)));
+            }
+        }
+        Ok(Some(Self { source, files, stored_at }))
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        let entries =
+            self.files.iter().map(|(_, size)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));
+        (EXPORT_HEADER.len() + TAR_END.len()) as u64 + entries.sum::<u64>()
+    }
+
+    pub(super) fn into_stream(self) -> ByteStream {
+        let Self { source, files, .. } = self;
+        let entries = stream::iter(files).flat_map(move |(file, size)| source.clone().tar_entry(file, size));
+        constant(EXPORT_HEADER.as_bytes()).chain(entries).chain(constant(&TAR_END)).boxed()
+    }
+}
+
+#[derive(Clone)]
+struct Source {
+    server: Server,
+    node: NodeId,
+    city: Name,
+    view: View,
+}
+
+impl Source {
+    async fn send(&self, request: RepositoryRequest) -> Result<RepositoryReply, Problem> {
+        let request = UseHostedVault { city: self.city.clone(), request: VaultRequest::Repository(request) };
+        let reply = self.server.shared.cluster.call(self.node, request, SLOW).await?;
+        let VaultReply::Repository(reply) = reply.map_err(ClusterError::refused)? else {
+            return Err(unexpected());
+        };
+        Ok(reply)
+    }
+
+    async fn list(&self, repository: RepositoryName, kind: FileKind) -> Result<Vec<FileEntry>, Problem> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let request = RepositoryRequest::List { repository, kind, view: self.view, after };
+            let RepositoryReply::Page { files, next } = self.send(request).await? else {
+                return Err(unexpected());
+            };
+            all.extend(files);
+            if next.is_none() {
+                return Ok(all);
+            }
+            after = next;
+        }
+    }
+
+    async fn read(self, file: RepositoryFile, listed_size: u64, offset: u64) -> io::Result<Bytes> {
+        let request = RepositoryRequest::Read { file, view: self.view, offset, length: CHUNK_BYTES as u64 };
+        match self.send(request).await {
+            Ok(RepositoryReply::Part { size, bytes }) if size == listed_size => Ok(bytes),
+            Ok(_) => Err(io::Error::other(format!("{file} has expired during the export"))),
+            Err(problem) => Err(io::Error::other(problem.detail)),
+        }
+    }
+
+    fn tar_entry(self, file: RepositoryFile, size: u64) -> ByteStream {
+        let offsets = stream::iter((0..size).step_by(CHUNK_BYTES));
+        let parts = offsets.then(move |offset| self.clone().read(file, size, offset));
+        let parts = parts.inspect_err(|error| tracing::warn!(%error, "the export of a hosted vault failed"));
+        let padding = &TAR_END[..(size.next_multiple_of(TAR_BLOCK_BYTES) - size) as usize];
+        stream::iter([tar_header(file, size)]).chain(parts).chain(constant(padding)).boxed()
+    }
+}
+
+fn tar_header(file: RepositoryFile, size: u64) -> io::Result<Bytes> {
+    let mut header = tar::Header::new_ustar();
+    header.set_path(file.to_string())?;
+    header.set_entry_type(tar::EntryType::Regular);
+    header.set_mode(0o600);
+    header.set_size(size);
+    header.set_cksum();
+    Ok(Bytes::copy_from_slice(header.as_bytes()))
+}
+
+fn constant(bytes: &'static [u8]) -> ByteStream {
+    stream::iter([Ok(Bytes::from_static(bytes))]).boxed()
+}

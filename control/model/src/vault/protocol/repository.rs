@@ -1,0 +1,198 @@
+//! The files of a backup target's restic repositories, and the requests for those that a partner city stores.
+//!
+//! Every request is idempotent, because the link may deliver it twice. New variants go last.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{Digest, ProjectId, Timestamp};
+
+/// The first line of an export. A tar of the repositories `recovery` and `city` follows, each with its config last.
+pub const EXPORT_HEADER: &str = "scp-backup-repositories 1\n";
+
+/// Its text is the repository's path in the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepositoryName {
+    Recovery,
+    City,
+    Project(ProjectId),
+}
+
+impl RepositoryName {
+    /// Splits a path in a target into its repository and the rest.
+    pub fn split(path: &str) -> Option<(Self, &str)> {
+        match path.split_once('/')? {
+            ("recovery", rest) => Some((Self::Recovery, rest)),
+            ("city", rest) => Some((Self::City, rest)),
+            ("projects", rest) => {
+                let (id, rest) = rest.split_once('/')?;
+                Some((Self::Project(id.parse().ok()?), rest))
+            }
+            _ => None,
+        }
+    }
+
+    pub fn config(self) -> RepositoryFile {
+        self.file(FileKind::Config, Digest::default())
+    }
+
+    pub fn file(self, kind: FileKind, name: Digest) -> RepositoryFile {
+        RepositoryFile { repository: self, kind, name }
+    }
+}
+
+impl fmt::Display for RepositoryName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Recovery => f.write_str("recovery"),
+            Self::City => f.write_str("city"),
+            Self::Project(id) => write!(f, "projects/{id}"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileKind {
+    Config,
+    Key,
+    Lock,
+    Snapshot,
+    Index,
+    Pack,
+}
+
+impl FileKind {
+    /// The kinds that have a directory.
+    pub const DIRECTORIES: [Self; 5] = [Self::Key, Self::Lock, Self::Snapshot, Self::Index, Self::Pack];
+
+    pub fn path(self) -> &'static str {
+        match self {
+            Self::Config => "config",
+            Self::Key => "keys",
+            Self::Lock => "locks",
+            Self::Snapshot => "snapshots",
+            Self::Index => "index",
+            Self::Pack => "data",
+        }
+    }
+
+    pub fn of_directory(name: &str) -> Option<Self> {
+        Self::DIRECTORIES.into_iter().find(|kind| kind.path() == name)
+    }
+}
+
+/// Its text is the file's path in the target, in restic's default layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryFile {
+    pub repository: RepositoryName,
+    pub kind: FileKind,
+    /// The SHA-256 of the contents; zero for the config.
+    pub name: Digest,
+}
+
+impl RepositoryFile {
+    /// Accepts only the exact text of a file.
+    pub fn parse(path: &str) -> Option<Self> {
+        let (repository, rest) = RepositoryName::split(path)?;
+        let file = match rest.split_once('/') {
+            None => repository.config(),
+            Some((kind, name)) => {
+                repository.file(FileKind::of_directory(kind)?, name.rsplit('/').next()?.parse().ok()?)
+            }
+        };
+        (file.to_string() == path).then_some(file)
+    }
+
+    pub fn path_in_repository(&self) -> String {
+        let (kind, name) = (self.kind.path(), self.name);
+        match self.kind {
+            FileKind::Config => kind.into(),
+            FileKind::Pack => format!("{kind}/{:02x}/{name}", name.0[0]),
+            FileKind::Key | FileKind::Lock | FileKind::Snapshot | FileKind::Index => format!("{kind}/{name}"),
+        }
+    }
+}
+
+impl fmt::Display for RepositoryFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.repository, self.path_in_repository())
+    }
+}
+
+/// Selects the files that a reader sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum View {
+    Current,
+    /// Includes deleted files, and excludes restic's locks and the files that arrived after `to`.
+    History {
+        to: Option<Timestamp>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileEntry {
+    pub name: Digest,
+    pub size: u64,
+    /// By the storage's clock.
+    pub stored_at: Timestamp,
+}
+
+/// At most [`CHUNK_BYTES`](super::CHUNK_BYTES) of a file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilePart {
+    pub file: RepositoryFile,
+    pub offset: u64,
+    pub bytes: Bytes,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepositoryRequest {
+    /// Sets how long a deleted file stays. A shorter period applies only to files that arrive later.
+    SetLockPeriod { seconds: u64 },
+    /// A page of files, sorted by name.
+    List { repository: RepositoryName, kind: FileKind, view: View, after: Option<Digest> },
+    /// Returns at most [`CHUNK_BYTES`](super::CHUNK_BYTES).
+    Read { file: RepositoryFile, view: View, offset: u64, length: u64 },
+    /// Stages any part of a file but the last, in any order.
+    Stage(FilePart),
+    /// Adds the last part, then verifies, syncs and publishes the file. An intact file of that name stays as it is.
+    Commit(FilePart),
+    /// Removes a lock, or hides any other file.
+    Delete(RepositoryFile),
+    /// Makes all hidden files current again.
+    Revive(RepositoryName),
+}
+
+impl RepositoryRequest {
+    /// The repository that receives data. restic's locks contain none, and a restore writes them too.
+    pub fn adds_to(&self) -> Option<RepositoryName> {
+        match self {
+            Self::Stage(part) | Self::Commit(part) => {
+                (part.file.kind != FileKind::Lock).then_some(part.file.repository)
+            }
+            Self::SetLockPeriod { .. }
+            | Self::List { .. }
+            | Self::Read { .. }
+            | Self::Delete(_)
+            | Self::Revive(_) => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepositoryReply {
+    Done,
+    /// `next` is the `after` of the next page, if there is one.
+    Page {
+        files: Vec<FileEntry>,
+        next: Option<Digest>,
+    },
+    /// `size` is that of the complete file.
+    Part {
+        size: u64,
+        bytes: Bytes,
+    },
+    Missing,
+}

@@ -1,0 +1,57 @@
+//! Unpacks the file of `scpctl backup vault export`, which comes from another city and is not trusted.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read},
+    path::Path,
+};
+
+use scp_host::file::{make_private_dir, names};
+pub use scp_model::vault::protocol::repository::EXPORT_HEADER;
+
+use crate::rest::{FileKind, RepositoryFile, RepositoryName};
+
+const REPOSITORIES: [RepositoryName; 2] = [RepositoryName::Recovery, RepositoryName::City];
+
+/// Unpacks an export into a new or empty folder, which is then a folder target. It writes only regular files with restic's names, and
+/// no more bytes than it reads. restic authenticates their contents. After an error, the caller removes the folder.
+pub fn unpack(mut export: impl Read, folder: &Path) -> io::Result<()> {
+    let mut header = Vec::new();
+    export.by_ref().take(EXPORT_HEADER.len() as u64).read_to_end(&mut header)?;
+    if header != EXPORT_HEADER.as_bytes() {
+        return Err(invalid("has an unknown format"));
+    }
+    if !names(folder)?.is_empty() {
+        return Err(io::Error::new(
+            ErrorKind::DirectoryNotEmpty,
+            format!("{} is not empty", folder.display()),
+        ));
+    }
+    make_private_dir(folder)?;
+    let mut archive = tar::Archive::new(export);
+    for entry in archive.entries()?.raw(true) {
+        let mut entry = entry.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
+        let file = RepositoryFile::parse(&String::from_utf8_lossy(&entry.path_bytes()));
+        let file =
+            file.filter(|it| REPOSITORIES.contains(&it.repository) && entry.header().entry_type().is_file());
+        let path = folder.join(file.ok_or_else(|| invalid("contains an unexpected file"))?.to_string());
+        fs::create_dir_all(path.parent().unwrap_or(folder))?;
+        if io::copy(&mut entry, &mut File::create_new(&path)?)? != entry.size() {
+            return Err(invalid("is truncated"));
+        }
+    }
+    for repository in REPOSITORIES {
+        if !folder.join(repository.config().to_string()).try_exists()? {
+            return Err(invalid("is truncated"));
+        }
+        for kind in FileKind::DIRECTORIES {
+            fs::create_dir_all(folder.join(repository.to_string()).join(kind.path()))?;
+        }
+    }
+    Ok(())
+}
+
+fn invalid(fault: &str) -> io::Error {
+    let remedy = "The partner's administrator writes a new one: scpctl backup vault export CITY FILE";
+    io::Error::new(ErrorKind::InvalidData, format!("the export {fault}. {remedy}"))
+}

@@ -1,0 +1,327 @@
+//! A partner city's repositories on this server. **The layout is a stored format.**
+//!
+//! ```text
+//! vaults/CITY/target/retention.json           the lock periods
+//! vaults/CITY/target/REPOSITORY/              restic's layout; a file's mtime is its arrival
+//! vaults/CITY/target/REPOSITORY/hidden/PATH   empty: that file was deleted at this mtime
+//! vaults/CITY/target/REPOSITORY/staged/PATH   an incomplete upload
+//! vaults/CITY/target/REPOSITORY/used          empty: the mtime is the last use
+//! ```
+//! PATH is a file's path in the repository, with hyphens for slashes. Hidden files stay in place, so stock restic reads them.
+//! Every change holds the store's mutex, so no part can be written into a file after its verification.
+
+use std::{
+    fs::{self, DirBuilder, File, Metadata},
+    io,
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use scp_host::file::{found, ignore_missing, names, replace, sync_dir};
+use scp_model::{
+    Digest, Name, Timestamp,
+    vault::protocol::{
+        CHUNK_BYTES,
+        repository::{FilePart, RepositoryReply, RepositoryRequest},
+    },
+};
+use sha2::{Digest as _, Sha256};
+
+use super::retention::Retention;
+use crate::{
+    rest::{FileEntry, FileKind, RepositoryFile, RepositoryName, View},
+    vault::store::{BLOCK_BYTES, Limits, Store, blocks, refused, size_of_tree},
+};
+
+pub(super) const TARGET: &str = "target";
+pub(super) const RETENTION: &str = "retention.json";
+pub(super) const HIDDEN: &str = "hidden";
+pub(super) const STAGED: &str = "staged";
+pub(super) const USED: &str = "used";
+/// Twice restic's largest pack size.
+const FILE_BYTES_MAX: u64 = 256 << 20;
+/// Each entry can cost a disk seek, and the page must be complete within the link's timeout.
+pub(super) const PAGE_FILES: usize = 1000;
+/// So many of a repository's locks are accepted beyond the quota.
+const EXEMPT_LOCKS_MAX: usize = 32;
+
+/// One city's repositories, for the duration of a request.
+pub(crate) struct HostedTarget<'a> {
+    store: &'a Store,
+    city: &'a Name,
+    limits: Limits,
+    root: PathBuf,
+}
+
+impl<'a> HostedTarget<'a> {
+    pub(crate) fn new(store: &'a Store, city: &'a Name, limits: Limits) -> Self {
+        Self { store, city, limits, root: store.root.join(city.as_str()).join(TARGET) }
+    }
+
+    pub(crate) fn execute(&self, request: &RepositoryRequest) -> io::Result<RepositoryReply> {
+        match request {
+            RepositoryRequest::List { repository, kind, view, after } => {
+                self.list(*repository, *kind, *view, *after)
+            }
+            RepositoryRequest::Read { file, view, offset, length } => {
+                self.read(*file, *view, *offset, *length)
+            }
+            RepositoryRequest::SetLockPeriod { seconds } => {
+                self.change(|used| self.set_lock_period(*seconds, used))
+            }
+            RepositoryRequest::Stage(part) => self.change(|used| self.stage(part, used).map(drop)),
+            RepositoryRequest::Commit(part) => self.change(|used| self.commit(part, used)),
+            RepositoryRequest::Delete(file) => self.change(|used| self.delete(*file, used)),
+            RepositoryRequest::Revive(repository) => self.change(|used| self.revive(*repository, used)),
+        }
+    }
+
+    fn change(&self, work: impl FnOnce(&mut u64) -> io::Result<()>) -> io::Result<RepositoryReply> {
+        self.store.change(self.city, work).map(|()| RepositoryReply::Done)
+    }
+
+    fn dir(&self, repository: RepositoryName) -> PathBuf {
+        self.root.join(repository.to_string())
+    }
+
+    fn path(&self, file: RepositoryFile) -> PathBuf {
+        self.root.join(file.to_string())
+    }
+
+    fn path_in(&self, area: &str, file: RepositoryFile) -> PathBuf {
+        self.dir(file.repository).join(area).join(file.path_in_repository().replace('/', "-"))
+    }
+
+    /// None: the file is not in the view.
+    fn entry(&self, file: RepositoryFile, view: View) -> io::Result<Option<FileEntry>> {
+        let Some(metadata) = found(fs::metadata(self.path(file)))? else { return Ok(None) };
+        let stored_at = modified(&metadata)?;
+        let is_visible = match view {
+            View::Current => !self.path_in(HIDDEN, file).try_exists()?,
+            View::History { to } => file.kind != FileKind::Lock && to.is_none_or(|to| stored_at <= to),
+        };
+        Ok(is_visible.then_some(FileEntry { name: file.name, size: metadata.len(), stored_at }))
+    }
+
+    fn list(
+        &self,
+        repository: RepositoryName,
+        kind: FileKind,
+        view: View,
+        after: Option<Digest>,
+    ) -> io::Result<RepositoryReply> {
+        let (dir, mut page) = (self.dir(repository).join(kind.path()), Vec::<Digest>::new());
+        let dirs: Vec<PathBuf> = match kind {
+            FileKind::Config => {
+                let files = Vec::from_iter(self.entry(repository.config(), view)?);
+                return Ok(RepositoryReply::Page { files, next: None });
+            }
+            FileKind::Pack => (after.unwrap_or_default().0[0]..=u8::MAX)
+                .map(|byte| dir.join(format!("{byte:02x}")))
+                .collect(),
+            FileKind::Key | FileKind::Lock | FileKind::Snapshot | FileKind::Index => vec![dir],
+        };
+        for dir in dirs {
+            let listed = names(&dir)?.into_iter().filter_map(|name| name.parse::<Digest>().ok());
+            page.extend(listed.filter(|name| Some(*name) > after));
+            if page.len() >= PAGE_FILES {
+                break;
+            }
+        }
+        page.sort_unstable();
+        page.truncate(PAGE_FILES);
+        let files = page.iter().filter_map(|name| self.entry(repository.file(kind, *name), view).transpose());
+        Ok(RepositoryReply::Page {
+            files: files.collect::<io::Result<_>>()?,
+            next: page.get(PAGE_FILES - 1).copied(),
+        })
+    }
+
+    fn read(
+        &self,
+        file: RepositoryFile,
+        view: View,
+        offset: u64,
+        length: u64,
+    ) -> io::Result<RepositoryReply> {
+        let opened = found(File::open(self.path(file)))?;
+        let Some((opened, FileEntry { size, .. })) = opened.zip(self.entry(file, view)?) else {
+            return Ok(RepositoryReply::Missing);
+        };
+        // restic reads the config whenever it opens a repository. A disk that has become read-only must still serve restores.
+        if file.kind == FileKind::Config
+            && let Err(error) = self.change(|used| self.record_use(file.repository, used))
+        {
+            tracing::warn!(%error, city = %self.city, "the use of a hosted repository cannot be recorded");
+        }
+        let mut bytes = vec![0u8; length.min(size.saturating_sub(offset)).min(CHUNK_BYTES as u64) as usize];
+        opened.read_exact_at(&mut bytes, offset)?;
+        Ok(RepositoryReply::Part { size, bytes: bytes.into() })
+    }
+
+    fn record_use(&self, repository: RepositoryName, used: &mut u64) -> io::Result<()> {
+        set_modified(&self.open(&self.dir(repository).join(USED), used)?, self.limits.now)
+    }
+
+    fn set_lock_period(&self, seconds: u64, used: &mut u64) -> io::Result<()> {
+        if seconds > self.limits.keep_s_max {
+            return Err(refused(format!(
+                "it keeps backups for at most {} s, not {seconds} s. Choose a shorter retention, or its administrator runs: \
+                 scpctl backup vault host {} --quota SIZE --max-keep DURATION",
+                self.limits.keep_s_max, self.city
+            )));
+        }
+        let before = Retention::load(&self.root)?;
+        let retention = before.clone().unwrap_or_default().with_lock_period(seconds, self.limits);
+        if before.as_ref() != Some(&retention) {
+            let path = self.root.join(RETENTION);
+            self.make_dirs(&self.root, used)?;
+            let replaced = size_of_tree(&path)?;
+            replace(&path, &serde_json::to_vec(&retention)?)?;
+            *used = used.saturating_sub(replaced) + size_of_tree(&path)?;
+        }
+        Ok(())
+    }
+
+    fn stage(&self, part: &FilePart, used: &mut u64) -> io::Result<File> {
+        let (file, end) = (part.file, part.offset.saturating_add(part.bytes.len() as u64));
+        if part.bytes.len() > CHUNK_BYTES || end > FILE_BYTES_MAX {
+            return Err(refused(format!(
+                "a part has at most {CHUNK_BYTES} bytes, and a file {FILE_BYTES_MAX}"
+            )));
+        }
+        if !self.root.join(RETENTION).try_exists()? {
+            return Err(refused("the vault has no lock period yet"));
+        }
+        // The key of a new repository would make the hidden one unreadable.
+        if self.path_in(HIDDEN, file.repository.config()).try_exists()? {
+            return Err(refused(format!(
+                "the repository {} was deleted, and accepts no files until it is recovered or has expired",
+                file.repository
+            )));
+        }
+        let path = self.path_in(STAGED, file);
+        let before = size_of_tree(&path)?;
+        if !self.is_exempt(file, end)? {
+            let added = blocks(end).saturating_sub(before);
+            self.store.admit(self.city, self.limits, *used + added, added, &self.root)?;
+        }
+        let staged = self.open(&path, used)?;
+        self.record_use(file.repository, used)?;
+        staged.write_all_at(&part.bytes, part.offset)?;
+        *used += size_of_tree(&path)?.saturating_sub(before.max(BLOCK_BYTES));
+        set_modified(&staged, self.limits.now)?;
+        Ok(staged)
+    }
+
+    /// restic needs a lock to restore from a full vault, or to forget backups in it.
+    fn is_exempt(&self, file: RepositoryFile, end: u64) -> io::Result<bool> {
+        if file.kind != FileKind::Lock || end > BLOCK_BYTES {
+            return Ok(false);
+        }
+        let (dir, locks) = (self.dir(file.repository), FileKind::Lock.path());
+        let staged = names(&dir.join(STAGED))?.iter().filter(|name| name.starts_with(locks)).count();
+        Ok(self.path(file.repository.config()).try_exists()?
+            && staged + names(&dir.join(locks))?.len() < EXEMPT_LOCKS_MAX)
+    }
+
+    fn commit(&self, part: &FilePart, used: &mut u64) -> io::Result<()> {
+        let (file, path) = (part.file, self.path(part.file));
+        let (dir, staged_path) = (path.parent().unwrap_or(&self.root), self.path_in(STAGED, file));
+        let is_config = file.kind == FileKind::Config;
+        let expected = if is_config { Digest(Sha256::digest(&part.bytes).into()) } else { file.name };
+        match found(digest_of(&path))? {
+            Some(stored) if stored == expected => {
+                remove(&staged_path, used)?;
+                self.record_use(file.repository, used)?;
+            }
+            Some(_) if is_config => return Err(refused(format!("{file} exists, and cannot be replaced"))),
+            Some(_) | None => {
+                let staged = self.stage(part, used)?;
+                if digest_of(&staged_path)? != expected {
+                    remove(&staged_path, used)?;
+                    return Err(refused(format!("the contents of {file} do not match its name")));
+                }
+                staged.sync_all()?;
+                self.make_dirs(dir, used)?;
+                *used = used.saturating_sub(size_of_tree(&path)?);
+                fs::rename(&staged_path, &path)?;
+            }
+        }
+        // A file from before a crash may be visible without being durable.
+        sync_dir(dir)?;
+        let marker = self.path_in(HIDDEN, file);
+        if marker.try_exists()? {
+            remove(&marker, used)?;
+            sync_dir(&self.dir(file.repository).join(HIDDEN))?;
+        }
+        Ok(())
+    }
+
+    fn delete(&self, file: RepositoryFile, used: &mut u64) -> io::Result<()> {
+        // restic deletes a file whose upload has failed.
+        remove(&self.path_in(STAGED, file), used)?;
+        if self.entry(file, View::Current)?.is_none() {
+            return Ok(());
+        }
+        if file.kind == FileKind::Lock {
+            remove(&self.path(file), used)?;
+            return sync_dir(&self.dir(file.repository).join(file.kind.path()));
+        }
+        self.record_use(file.repository, used)?;
+        set_modified(&self.open(&self.path_in(HIDDEN, file), used)?, self.limits.now)?;
+        sync_dir(&self.dir(file.repository).join(HIDDEN))
+    }
+
+    fn revive(&self, repository: RepositoryName, used: &mut u64) -> io::Result<()> {
+        let dir = self.dir(repository).join(HIDDEN);
+        if !dir.try_exists()? {
+            return Ok(());
+        }
+        // In alphabetical order, packs return before the indexes that name them, and those before the snapshots.
+        let mut markers = names(&dir)?;
+        markers.sort_unstable();
+        markers.iter().try_for_each(|name| remove(&dir.join(name), used))?;
+        sync_dir(&dir)
+    }
+
+    /// Opens a file for writing, and creates it if necessary.
+    fn open(&self, path: &Path, used: &mut u64) -> io::Result<File> {
+        if !path.try_exists()? {
+            self.make_dirs(path.parent().unwrap_or(&self.root), used)?;
+            *used += BLOCK_BYTES;
+        }
+        File::options().write(true).create(true).truncate(false).mode(0o600).open(path)
+    }
+
+    fn make_dirs(&self, dir: &Path, used: &mut u64) -> io::Result<()> {
+        let missing: Vec<&Path> = dir.ancestors().take_while(|it| !it.exists()).collect();
+        for dir in missing.into_iter().rev() {
+            DirBuilder::new().mode(0o700).create(dir)?;
+            sync_dir(dir.parent().unwrap_or(dir))?;
+            *used += if dir == self.store.root { 0 } else { BLOCK_BYTES };
+        }
+        Ok(())
+    }
+}
+
+/// Removes a file if it exists.
+pub(super) fn remove(path: &Path, used: &mut u64) -> io::Result<()> {
+    *used = used.saturating_sub(size_of_tree(path)?);
+    ignore_missing(fs::remove_file(path))
+}
+
+fn digest_of(path: &Path) -> io::Result<Digest> {
+    let mut hasher = Sha256::new();
+    io::copy(&mut File::open(path)?, &mut hasher)?;
+    Ok(Digest(hasher.finalize().into()))
+}
+
+pub(super) fn modified(metadata: &Metadata) -> io::Result<Timestamp> {
+    Ok(Timestamp(metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64))
+}
+
+fn set_modified(file: &File, at: Timestamp) -> io::Result<()> {
+    file.set_modified(UNIX_EPOCH + Duration::from_millis(at.0))
+}

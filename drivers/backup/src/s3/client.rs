@@ -1,0 +1,228 @@
+//! Signed requests to a bucket, with retries and error messages. A signed URL is a secret, and appears in no error.
+
+use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
+
+use data_encoding::BASE64;
+use md5::{Digest as _, Md5};
+use reqwest::{Certificate, RequestBuilder, Response, StatusCode, Url, header, redirect::Policy};
+use rusty_s3::{Credentials, Method, UrlStyle, signing::sign};
+use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use serde::{Deserialize, de::DeserializeOwned};
+use time::OffsetDateTime;
+
+use crate::{
+    rest::{RepositoryFile, Result},
+    vault::{VaultError, failed},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// S3 servers reject requests under load, and expect a retry.
+const RETRY_PAUSES_MS: [u64; 3] = [200, 1000, 4000];
+/// The clock skew that S3 tolerates.
+const SIGNATURE_VALID_S: u64 = 900;
+/// A page of 1,000 objects with the longest keys is smaller.
+const BODY_BYTES_MAX: usize = 4 << 20;
+const MESSAGE_CHARACTERS_MAX: usize = 300;
+
+/// A target's bucket and prefix.
+#[derive(Clone)]
+pub struct Bucket {
+    http: reqwest::Client,
+    credentials: Arc<Credentials>,
+    pub(super) address: Arc<rusty_s3::Bucket>,
+    /// Empty, or with a final slash.
+    pub(super) prefix: String,
+}
+
+pub(super) struct Request {
+    /// The permission that the request needs, for messages.
+    action: &'static str,
+    method: Method,
+    file: Option<RepositoryFile>,
+    /// The signature needs parameters and headers sorted.
+    query: BTreeMap<&'static str, String>,
+    headers: BTreeMap<&'static str, String>,
+    body: String,
+}
+
+impl Request {
+    pub(super) fn new(method: Method, action: &'static str) -> Self {
+        Self {
+            action,
+            method,
+            file: None,
+            query: BTreeMap::new(),
+            headers: BTreeMap::new(),
+            body: String::new(),
+        }
+    }
+
+    /// An empty id selects the current version.
+    pub(super) fn object(self, file: RepositoryFile, version_id: &str) -> Self {
+        let request = Self { file: Some(file), ..self };
+        if version_id.is_empty() { request } else { request.query("versionId", version_id) }
+    }
+
+    pub(super) fn query(mut self, name: &'static str, value: &str) -> Self {
+        self.query.insert(name, value.into());
+        self
+    }
+
+    pub(super) fn header(mut self, name: &'static str, value: &str) -> Self {
+        self.headers.insert(name, value.into());
+        self
+    }
+
+    pub(super) fn body(self, body: String) -> Self {
+        let checksum = BASE64.encode(&Md5::digest(body.as_bytes()));
+        Self { body, ..self }.header("content-md5", &checksum)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ErrorResponse {
+    code: String,
+    message: String,
+}
+
+impl Bucket {
+    /// Sends no request. Only these credentials are used, never those of the environment.
+    pub fn new(location: &TargetLocation, credentials: &TargetCredentials) -> Result<Self> {
+        let (
+            TargetLocation::S3 { endpoint, region, bucket, prefix, authority },
+            TargetCredentials::S3 { access_key, secret_key },
+        ) = (location, credentials)
+        else {
+            return Err(failed("an S3 target needs a bucket, an access key and a secret key"));
+        };
+        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        let is_plain = bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        if !is_plain
+            || format!("{bucket}/{prefix}").split_terminator('/').any(|it| matches!(it, "" | "." | ".."))
+        {
+            return Err(failed(format!("{bucket}/{prefix} is not a valid bucket and prefix")));
+        }
+        let address = Url::parse(endpoint)
+            .ok()
+            .and_then(|url| rusty_s3::Bucket::new(url, UrlStyle::Path, bucket.clone(), region.clone()).ok());
+        let address = address.ok_or_else(|| failed(format!("{endpoint} is not an HTTP or HTTPS address")))?;
+        // Fails only if the provider is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let mut http = reqwest::Client::builder().no_proxy().redirect(Policy::none());
+        if let Some(pem) = authority {
+            http =
+                http.tls_certs_only(Certificate::from_pem_bundle(pem.as_bytes()).map_err(transport_error)?);
+        }
+        Ok(Self {
+            http: http
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(SILENCE_MAX)
+                .build()
+                .map_err(transport_error)?,
+            credentials: Arc::new(Credentials::new(access_key, secret_key)),
+            address: Arc::new(address),
+            prefix,
+        })
+    }
+
+    pub(super) fn url(&self, file: RepositoryFile) -> Result<Url> {
+        self.address.object_url(&format!("{}{file}", self.prefix)).map_err(failed)
+    }
+
+    pub(super) async fn send(&self, request: Request) -> Result<Response> {
+        Ok(self.send_unless(request, &[]).await?.expect("no error code is expected"))
+    }
+
+    /// None: the server returned one of the expected error codes.
+    pub(super) async fn send_unless(&self, request: Request, expected: &[&str]) -> Result<Option<Response>> {
+        for pause_ms in RETRY_PAUSES_MS {
+            match self.attempt(&request, expected).await {
+                Err(VaultError::Unreachable(_)) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+                result => return result,
+            }
+        }
+        self.attempt(&request, expected).await
+    }
+
+    async fn attempt(&self, request: &Request, expected: &[&str]) -> Result<Option<Response>> {
+        let response = self.signed(request)?.send().await.map_err(transport_error)?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(Some(response));
+        }
+        let ErrorResponse { code, message } = xml::<ErrorResponse>(response).await.unwrap_or_default();
+        if expected.contains(&code.as_str()) {
+            return Ok(None);
+        }
+        let cause = format!("{status} {code} {message}");
+        let cause: String = cause.chars().filter(|c| !c.is_control()).take(MESSAGE_CHARACTERS_MAX).collect();
+        let text = format!(
+            "s3:{} failed in the bucket {} ({})",
+            request.action,
+            self.address.name(),
+            cause.trim_end()
+        );
+        if status == StatusCode::TOO_MANY_REQUESTS
+            || status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED
+        {
+            return Err(VaultError::Unreachable(text));
+        }
+        Err(failed(format!("{text}. {}", remedy(&code))))
+    }
+
+    fn signed(&self, request: &Request) -> Result<RequestBuilder> {
+        let url = request.file.map_or_else(|| Ok(self.address.base_url().clone()), |file| self.url(file))?;
+        let query = request.query.iter().map(|(name, value)| (*name, value.as_str()));
+        let headers = request.headers.iter().map(|(name, value)| (*name, value.as_str()));
+        let (key, secret, region) =
+            (self.credentials.key(), self.credentials.secret(), self.address.region());
+        let (now, method) = (OffsetDateTime::now_utc(), request.method);
+        let url =
+            sign(&now, method, url, key, secret, None, region, SIGNATURE_VALID_S, query, headers.clone());
+        let mut signed = self.http.request(method.to_str().parse::<reqwest::Method>().map_err(failed)?, url);
+        if method == Method::Put {
+            signed = signed.header(header::CONTENT_LENGTH, request.body.len()).body(request.body.clone());
+        }
+        Ok(headers.fold(signed, |signed, (name, value)| signed.header(name, value)))
+    }
+}
+
+fn remedy(code: &str) -> &'static str {
+    match code {
+        "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "Check the access key and the secret key",
+        "AccessDenied" => "Grant that permission to the access key, and check this server's clock",
+        "RequestTimeTooSkewed" => "Check this server's clock",
+        "PermanentRedirect" | "AuthorizationQueryParametersError" | "IllegalLocationConstraintException" => {
+            "Use the bucket's region and that region's endpoint"
+        }
+        "BucketAlreadyExists" | "InvalidBucketName" => "Choose another name for the bucket",
+        _ => "Check the endpoint and the bucket's settings",
+    }
+}
+
+pub(super) fn transport_error(error: reqwest::Error) -> VaultError {
+    let error = error.without_url();
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    let text = format!("the connection to the S3 server failed: {error}");
+    VaultError::Unreachable(causes.fold(text, |text, cause| format!("{text}: {cause}")))
+}
+
+pub(super) async fn small_body(mut response: Response) -> Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(transport_error)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > BODY_BYTES_MAX {
+            return Err(failed("the S3 server's response is too long. Check the endpoint"));
+        }
+    }
+    Ok(body)
+}
+
+pub(super) async fn xml<T: DeserializeOwned>(response: Response) -> Result<T> {
+    let body = small_body(response).await?;
+    quick_xml::de::from_reader(body.as_slice()).map_err(|error| {
+        failed(format!("the S3 server's response cannot be read ({error}). Check the endpoint"))
+    })
+}

@@ -14,7 +14,8 @@ use scp_host::{
     program::{self, Limit},
 };
 use scp_model::{CityId, backup::BackupSchedule, keys::KeyName, resource::Resource};
-use tokio::process::Command;
+
+use crate::restic::{self, Priority};
 
 /// Up to this number of keys, restic's own search is cheaper than finding a hint.
 const KEYS_WITHOUT_HINT_MAX: usize = 4;
@@ -74,11 +75,9 @@ pub async fn hint(repository: &Path, password: &str) -> io::Result<Hint> {
         fs::create_dir(view.path().join("keys"))?;
         tokio::fs::copy(&key, view.path().join("keys").join(name)).await?;
         tokio::fs::copy(repository.join("config"), view.path().join("config")).await?;
-        let mut restic = Command::from(scp_host::priority::background("restic"));
-        restic.args(["--no-cache", "--no-lock", "cat", "config", "--repo"]).arg(view.path());
-        let tried =
-            program::output(restic.env("RESTIC_PASSWORD", password).kill_on_drop(true), Limit::PROGRESS)
-                .await?;
+        let mut command = restic::command(Priority::Background, &[], password);
+        command.args(["--no-cache", "--no-lock", "cat", "config", "--repo"]).arg(view.path());
+        let tried = program::wait(restic::spawn(command)?, Limit::PROGRESS).await?;
         if tried.status.success() {
             return Ok(Hint::Key(name.to_string_lossy().into_owned()));
         }

@@ -1,4 +1,5 @@
-//! Writes and reads backups: in a folder with restic ([`repository`], [`keys`]), and in a partner city ([`vault`]).
+//! Writes and reads backups: on a target ([`engine`]), in the folder of a schedule ([`repository`], [`keys`]), and in a partner
+//! city ([`vault`]).
 //!
 //! The node's services choose what is saved, check the residency rules and record the result. This crate never reads the state.
 //!
@@ -10,9 +11,11 @@
 //! - A folder hangs: restic is killed after five minutes without progress.
 //! - A backup is interrupted: it is never listed, and the next run starts over.
 
+pub mod engine;
 pub mod keys;
 pub mod partner;
 pub mod repository;
 pub mod rest;
+pub mod restic;
 pub mod s3;
 pub mod vault;

@@ -8,7 +8,6 @@
 //! restic also reuses the data of earlier backups, which may have been damaged since, so the backup is read back before that.
 
 mod dump;
-mod progress;
 
 use std::{
     fs, io,
@@ -23,9 +22,8 @@ use scp_model::{
     backup::{BackupSet, Every, SavedVolume},
     vm_snapshot::SnapshotConsistency,
 };
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     process::{Child, Command},
@@ -34,8 +32,9 @@ use tokio::{
 };
 
 use self::dump::Dump;
-pub use self::progress::Progress;
 use super::keys::{self, Hint};
+pub use crate::restic::Progress;
+use crate::restic::{self, Priority, Stalled, Summary};
 
 /// Within the folder that an administrator named.
 const NAME: &str = "scp-backups";
@@ -59,6 +58,12 @@ pub enum FolderError {
     Busy,
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<Stalled> for FolderError {
+    fn from(stalled: Stalled) -> Self {
+        failed(stalled)
+    }
 }
 
 type ByteStream = BoxStream<'static, io::Result<bytes::Bytes>>;
@@ -120,15 +125,6 @@ pub struct Written {
     pub added_bytes: u64,
 }
 
-/// How restic competes for the server's processors and disks.
-#[derive(Clone, Copy)]
-enum Priority {
-    /// Somebody waits for the result.
-    Normal,
-    /// Lower than that of tenants, but never idle: a busy server must still finish its backups.
-    Background,
-}
-
 /// A repository that this server sees.
 #[derive(Clone)]
 pub struct Repository {
@@ -139,24 +135,13 @@ pub struct Repository {
 }
 
 #[derive(Deserialize)]
-struct Summary {
-    snapshot_id: String,
-    data_added: u64,
-}
-
-#[derive(Deserialize)]
 struct Snapshot {
     id: String,
-    #[serde(deserialize_with = "timestamp")]
+    #[serde(deserialize_with = "restic::timestamp")]
     time: Timestamp,
     paths: Vec<String>,
     #[serde(default)]
     tags: Vec<String>,
-}
-
-fn timestamp<'de, D: Deserializer<'de>>(text: D) -> std::result::Result<Timestamp, D::Error> {
-    let ms = time::serde::rfc3339::deserialize(text)?.unix_timestamp_nanos() / 1_000_000;
-    u64::try_from(ms).map(Timestamp).map_err(serde::de::Error::custom)
 }
 
 impl Repository {
@@ -173,7 +158,8 @@ impl Repository {
 
     async fn add_key(&self, key: &str) -> Result<()> {
         let mut add = self.command(Priority::Normal, &["key", "add", "--new-password-file", "/dev/stdin"]);
-        let mut child = add.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
+        add.stdin(Stdio::piped());
+        let mut child = restic::spawn(add).map_err(unstartable)?;
         let mut input = child.stdin.take().expect("its input is a pipe");
         input.write_all(format!("{key}\n").as_bytes()).await.map_err(failed)?;
         drop(input);
@@ -181,22 +167,18 @@ impl Repository {
     }
 
     fn command(&self, priority: Priority, arguments: &[&str]) -> Command {
-        let mut command = Command::from(match priority {
-            Priority::Normal => scp_host::priority::tenant("restic"),
-            Priority::Background => scp_host::priority::background("restic"),
-        });
+        let mut command = restic::command(priority, &[], &self.key);
         command.args(["--no-cache", "--repo"]).arg(&self.place);
         if let Hint::Key(key) = &self.hint {
             command.args(["--key-hint", key]);
         }
-        command.args(arguments).env("RESTIC_PASSWORD", &self.key).kill_on_drop(true);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.args(arguments);
         command
     }
 
     /// Runs a command that reads or writes metadata only.
     async fn run(&self, arguments: &[&str]) -> Result<String> {
-        self.finish(self.command(Priority::Normal, arguments).spawn().map_err(unstartable)?).await
+        self.finish(restic::spawn(self.command(Priority::Normal, arguments)).map_err(unstartable)?).await
     }
 
     /// Returns restic's output. A restic that makes no progress is killed.
@@ -227,14 +209,12 @@ impl Repository {
             .command(Priority::Background, &[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
         if set.is_some() {
             // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
-            let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
-            let time =
-                time.map_err(failed)?.format(&Rfc3339).map_err(failed)?.replace('T', " ").replace('Z', "");
-            save.args(["--time", &time]).env("TZ", "UTC");
+            restic::set_time(&mut save, *at).map_err(failed)?;
         }
-        let mut child = save.stdin(Stdio::piped()).spawn().map_err(unstartable)?;
+        save.stdin(Stdio::piped());
+        let mut child = restic::spawn(save).map_err(unstartable)?;
         let fed = self.progress.watch(child.id(), feed(&mut child, contents, *size_bytes)).await;
-        let contents = match fed.and_then(|fed| fed) {
+        let contents = match fed.map_err(failed).and_then(|fed| fed) {
             Ok(contents) => contents,
             Err(error) => {
                 // Before its input ends. A process that waits for a hung disk may never be gone.
@@ -244,8 +224,7 @@ impl Repository {
             }
         };
         let said = self.finish(child).await?;
-        let summary = said.lines().rev().find_map(|line| serde_json::from_str::<Summary>(line).ok());
-        let summary = summary.ok_or_else(|| failed("restic did not say what it has saved"))?;
+        let summary = Summary::find(&said).ok_or_else(|| failed("restic did not say what it has saved"))?;
         self.verify(&summary.snapshot_id, &file, contents).await?;
         self.mark_complete(&summary.snapshot_id).await?;
         Ok(Written { contents, added_bytes: summary.data_added })
@@ -338,7 +317,7 @@ impl Repository {
 
     /// Gives free what no backup needs.
     pub async fn prune(&self) -> Result<()> {
-        let child = self.command(Priority::Background, &["prune"]).spawn().map_err(unstartable)?;
+        let child = restic::spawn(self.command(Priority::Background, &["prune"])).map_err(unstartable)?;
         self.finish(child).await.map(drop)
     }
 

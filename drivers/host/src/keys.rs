@@ -132,6 +132,12 @@ impl Keyring {
         Ok(Digest(*self.derive(name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
+    /// The password of a project's restic repository on every backup target; without a project, of the city's. It has 64 hex digits.
+    pub fn repository_password(&self, project: Option<ProjectId>) -> Result<String, Locked> {
+        let key = self.derive(scp_model::secret::key_of(project), "backup repository", &[])?;
+        Ok(Digest(*key.first_chunk().expect("SHA-512 has 64 bytes")).to_string())
+    }
+
     /// The CHAP password of an iSCSI export: 16 characters, the most that Windows takes, with 80 bits. `salt` is the export's
     /// time of creation.
     pub fn chap_password(&self, name: KeyName, salt: u64) -> Result<String, Locked> {
@@ -215,6 +221,10 @@ mod tests {
         assert_eq!(start(keyring.database_key(NAME).unwrap().bytes()), 0x8055_1bb6_d493_9d02);
         assert_eq!(secret(DatabaseSecret::Password), 0x240a_f5a1_1e19_7fb0);
         assert_eq!(secret(DatabaseSecret::Backups), 0xb538_a944_756a_ca77);
+        assert_eq!(
+            keyring.repository_password(None).unwrap(),
+            "e33f7955984d93178c2bca9bd4b807d95b57e6abdbcfe045305ece1ea55132a8"
+        );
     }
 
     /// The stored value is from Python's `cryptography`.

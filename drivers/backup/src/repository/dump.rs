@@ -51,9 +51,8 @@ impl Dump {
 
     async fn start(&self) -> io::Result<Attempt> {
         let index = self.repository.progress.watch(None, self.index()).await.map_err(io::Error::other)?;
-        let mut dump =
-            self.repository.command(self.priority, &["dump", "--no-lock", &self.snapshot, &self.path]);
-        let child = dump.spawn().map_err(|error| io::Error::other(unstartable(error)))?;
+        let dump = self.repository.command(self.priority, &["dump", "--no-lock", &self.snapshot, &self.path]);
+        let child = crate::restic::spawn(dump).map_err(|error| io::Error::other(unstartable(error)))?;
         Ok(Attempt { child, index, position: 0 })
     }
 

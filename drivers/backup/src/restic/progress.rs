@@ -1,4 +1,4 @@
-//! Gives up on a folder that makes no progress, such as a hung NAS. Work that is merely slow has no time limit.
+//! Gives up on a target that makes no progress, such as a hung NAS. Work that is merely slow has no time limit.
 
 use std::{
     pin::pin,
@@ -11,13 +11,17 @@ use std::{
 
 use scp_host::program::Work;
 
-use super::{Result, failed};
-
 /// A NAS restarts within this time.
 const STALL_MAX: Duration = Duration::from_secs(300);
+/// Most work ends before the first check, and is never examined.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// An idle restic reads and writes a few bytes, and uses a little processor time.
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 const PROGRESS_TICKS_MIN: u64 = 300;
+
+#[derive(Debug, thiserror::Error)]
+#[error("no progress for {} minutes; check that the backup folder's disk or NAS answers", STALL_MAX.as_secs() / 60)]
+pub struct Stalled;
 
 /// Watches the uses of a folder. After one has stalled, all later ones fail immediately, so a run releases its volumes.
 #[derive(Clone, Default)]
@@ -27,24 +31,22 @@ pub struct Progress {
 
 impl Progress {
     /// Waits for `work` as long as the process `pid` makes progress. Without a process, `work` has [`STALL_MAX`].
-    pub async fn watch<T>(&self, pid: Option<u32>, work: impl Future<Output = T>) -> Result<T> {
-        let (mut work, mut before) = (pin!(work), pid.and_then(Work::of));
+    pub async fn watch<T>(&self, pid: Option<u32>, work: impl Future<Output = T>) -> Result<T, Stalled> {
+        let (mut work, mut before, mut idle) = (pin!(work), Work::default(), Duration::ZERO);
         while !self.has_stalled.load(Ordering::Relaxed) {
-            if let Ok(result) = tokio::time::timeout(STALL_MAX, &mut work).await {
+            if let Ok(result) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
                 return Ok(result);
             }
-            let now = pid.and_then(Work::of);
-            let has_progressed = before.zip(now).is_some_and(|(before, now)| {
-                now.bytes >= before.bytes + PROGRESS_BYTES_MIN
-                    || now.ticks >= before.ticks + PROGRESS_TICKS_MIN
-            });
-            self.has_stalled.fetch_or(!has_progressed, Ordering::Relaxed);
-            before = now;
+            let now = pid.and_then(Work::of).unwrap_or_default();
+            idle += CHECK_INTERVAL;
+            if now.bytes >= before.bytes + PROGRESS_BYTES_MIN
+                || now.ticks >= before.ticks + PROGRESS_TICKS_MIN
+            {
+                (before, idle) = (now, Duration::ZERO);
+            }
+            self.has_stalled.fetch_or(idle >= STALL_MAX, Ordering::Relaxed);
         }
-        Err(failed(format!(
-            "no progress for {} minutes; check that the backup folder's disk or NAS answers",
-            STALL_MAX.as_secs() / 60
-        )))
+        Err(Stalled)
     }
 }
 

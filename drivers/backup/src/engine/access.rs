@@ -1,0 +1,154 @@
+//! How restic reaches a target, and where it stores its own files.
+
+use std::{
+    any::Any,
+    fs::{self, File, Permissions},
+    io::{self, Write},
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use rustix::fs::{MemfdFlags, memfd_create};
+use scp_host::file::{ignore_missing, make_private_dir};
+use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use tokio::{process::Command, sync::Mutex};
+
+use super::{Error, Result, sftp::Sftp};
+use crate::{rest::RepositoryName, s3::Bucket};
+
+/// The directories of restic on this server. They hold only encrypted data and digests.
+#[derive(Debug, Clone)]
+pub struct Workspace {
+    pub(super) cache: PathBuf,
+    pub(super) temporary: PathBuf,
+}
+
+impl Workspace {
+    /// Creates the directories, and removes the temporary files of an earlier process. Call it once, and clone the result.
+    pub fn open(cache: &Path, temporary: &Path) -> io::Result<Self> {
+        let temporary = temporary.join("restic-runs");
+        ignore_missing(fs::remove_dir_all(&temporary))?;
+        make_private_dir(&temporary)?;
+        make_private_dir(cache)?;
+        Ok(Self { cache: cache.canonicalize()?, temporary: temporary.canonicalize()? })
+    }
+}
+
+/// A location with its credentials. Creating it does not contact the target.
+#[derive(Clone)]
+pub struct Access {
+    pub(super) backend: Arc<Backend>,
+    pub(super) workspace: Workspace,
+    /// Two concurrent `restic init` leave a repository with a key that does not match its configuration.
+    pub(super) initializing: Arc<Mutex<()>>,
+}
+
+pub(super) enum Backend {
+    Folder(String),
+    Sftp(Sftp),
+    S3 { url: String, variables: [(&'static str, String); 3], authority: Option<MemoryFile>, bucket: Bucket },
+    Rest { url: String, _guard: Box<dyn Any + Send + Sync> },
+}
+
+impl Access {
+    pub fn new(
+        location: &TargetLocation,
+        credentials: &TargetCredentials,
+        workspace: &Workspace,
+    ) -> Result<Self> {
+        let backend = match location {
+            TargetLocation::Folder { path } if path.starts_with('/') => Backend::Folder(path.clone()),
+            TargetLocation::Folder { path } => {
+                return Err(Error::Invalid(format!("{path:?} is not an absolute path")));
+            }
+            TargetLocation::Sftp { user, host, port, path, host_keys } => {
+                Backend::Sftp(Sftp::new(user, host, *port, path, host_keys, credentials)?)
+            }
+            TargetLocation::S3 { endpoint, region, bucket, prefix, authority } => {
+                let path = percent_encode(format!("{bucket}/{prefix}").trim_end_matches('/'));
+                Backend::S3 {
+                    url: format!("{}/{path}", endpoint.trim_end_matches('/')),
+                    variables: s3_variables(region, credentials)?,
+                    authority: authority.as_deref().map(MemoryFile::new).transpose()?,
+                    bucket: Bucket::new(location, credentials)?,
+                }
+            }
+            TargetLocation::Partner { city } => {
+                return Err(Error::Invalid(format!("the partner {city} is reached only through a relay")));
+            }
+        };
+        Ok(Self::with(backend, workspace))
+    }
+
+    /// A REST server at `http://USER:PASSWORD@HOST:PORT`. `guard` is dropped after the last restic that uses the server.
+    pub fn rest(url: &str, guard: impl Any + Send + Sync, workspace: &Workspace) -> Self {
+        Self::with(
+            Backend::Rest { url: url.trim_end_matches('/').to_owned(), _guard: Box::new(guard) },
+            workspace,
+        )
+    }
+
+    fn with(backend: Backend, workspace: &Workspace) -> Self {
+        Self { backend: Arc::new(backend), workspace: workspace.clone(), initializing: Arc::default() }
+    }
+
+    /// Points restic at a repository of the target.
+    pub(super) fn configure(&self, restic: &mut Command, repository: RepositoryName) {
+        let base = match &*self.backend {
+            Backend::Folder(path) => format!("local:{path}"),
+            Backend::Sftp(sftp) => sftp.configure(restic),
+            Backend::S3 { url, variables, authority, .. } => {
+                // Like `Bucket`, restic connects directly.
+                restic.envs(variables.clone()).env("NO_PROXY", "*");
+                restic.args(authority.iter().map(|file| format!("--cacert={}", file.path())));
+                format!("s3:{url}")
+            }
+            Backend::Rest { url, .. } => format!("rest:{url}"),
+        };
+        restic.env("RESTIC_REPOSITORY", format!("{base}/{repository}"));
+    }
+}
+
+fn s3_variables(region: &str, credentials: &TargetCredentials) -> Result<[(&'static str, String); 3]> {
+    match credentials {
+        // With an empty key, restic would search the server's files and a cloud's metadata service for another.
+        TargetCredentials::S3 { access_key, secret_key }
+            if !access_key.is_empty() && !secret_key.is_empty() =>
+        {
+            Ok([
+                ("AWS_ACCESS_KEY_ID", access_key.clone()),
+                ("AWS_SECRET_ACCESS_KEY", secret_key.clone()),
+                ("AWS_DEFAULT_REGION", region.to_owned()),
+            ])
+        }
+        _ => Err(Error::Invalid("an S3 target needs an access key and a secret key".into())),
+    }
+}
+
+fn percent_encode(path: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/-._".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    path.bytes().map(encode).collect()
+}
+
+/// A file in memory that root's programs can read and execute while this value lives.
+pub(super) struct MemoryFile(File);
+
+impl MemoryFile {
+    /// Adds a final line break.
+    pub(super) fn new(text: &str) -> io::Result<Self> {
+        let mut file = File::from(memfd_create("scp-backup", MemfdFlags::CLOEXEC)?);
+        writeln!(file, "{text}")?;
+        // ssh refuses a key that others may read. The kernel may forbid a change of the execute bits.
+        file.set_permissions(Permissions::from_mode(file.metadata()?.permissions().mode() & 0o500))?;
+        Ok(Self(file))
+    }
+
+    /// Not an inherited descriptor, because ssh closes those.
+    pub(super) fn path(&self) -> String {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+    }
+}

@@ -1,0 +1,199 @@
+//! The errors of a target, and how they are recognized in the messages of restic and ssh.
+
+use std::io;
+
+use crate::vault::VaultError;
+
+const DETAIL_CHARS_MAX: usize = 400;
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The messages do not name the target or the server; the caller adds both.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("{0} is not installed on the server. Install it: apt-get install {0}")]
+    NotInstalled(&'static str),
+    #[error("the target does not answer ({0}). Check that it is running, and that the server can reach it")]
+    Unreachable(String),
+    #[error("the target refused the login ({0}). Check the account, and its password or key")]
+    LoginRefused(String),
+    #[error(
+        "the target's SSH host key is not the pinned one: the host was reinstalled, or another host answers at its address. \
+         Before you accept a new key, print its fingerprint on the host: ssh-keygen -l -f /etc/ssh/ssh_host_ed25519_key.pub"
+    )]
+    HostKeyChanged,
+    #[error(
+        "the target's TLS certificate is not trusted ({0}). Check its name, its expiry and the target's CA"
+    )]
+    Untrusted(String),
+    #[error(
+        "the target denied access ({0}). Check the account's permissions and the path. An SFTP account that is confined to a \
+         directory sees that directory as /"
+    )]
+    Denied(String),
+    #[error("the target is full ({0}). Add space or quota there, or shorten the retention")]
+    Full(String),
+    #[error("{0} is listed in /etc/fstab, but is not mounted. Mount it: mount --all")]
+    NotMounted(String),
+    #[error(
+        "the backups are not at the target's location. Check the path, and that its disk or share is mounted: findmnt"
+    )]
+    Missing,
+    #[error(
+        "the location holds other backups than when the target was added. Check which disk or share is mounted: findmnt"
+    )]
+    Replaced,
+    #[error(
+        "the repository was deleted in the bucket, and exists only as earlier versions. Find out who used the bucket's key"
+    )]
+    Hidden,
+    #[error("the location holds the backups of another city. Choose an empty folder or prefix")]
+    OtherCity,
+    #[error("the password does not open the repository. Check that the backups belong to this city")]
+    WrongPassword,
+    #[error(
+        "the repository is in use ({0}). Try again later; the lock of a lost server expires after 30 minutes"
+    )]
+    Busy(String),
+    #[error("the repository is damaged ({0}). Check the target's disks")]
+    Damaged(String),
+    #[error("{path} cannot be read from the backup ({why}). For other backups, see: scpctl backup list")]
+    Unreadable { path: String, why: String },
+    /// The data to be saved is at fault, not the target.
+    #[error("no backup was saved, because {path} cannot be read: {why}")]
+    Source { path: String, why: String },
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Self::Failed(format!("the server cannot run its backup tools: {error}"))
+    }
+}
+
+impl From<VaultError> for Error {
+    fn from(error: VaultError) -> Self {
+        match error {
+            VaultError::Unreachable(why) => Self::Unreachable(why),
+            VaultError::Failed(why) => Self::Failed(why),
+        }
+    }
+}
+
+/// Phrases in lower case, and the error for a line that contains any of them.
+type Cause = (&'static [&'static str], fn(String) -> Error);
+
+/// A cause precedes its consequences: a refused login also ends the SFTP session.
+const CAUSES: &[Cause] = &[
+    (&["failed to execute restic"], |_| Error::NotInstalled("restic")),
+    (&["failed to execute ssh"], |_| Error::NotInstalled("openssh-client")),
+    (&["exec: \"fusermount"], |_| Error::NotInstalled("fuse3")),
+    (&["host key verification failed"], |_| Error::HostKeyChanged),
+    (&["wrong password"], |_| Error::WrongPassword),
+    (&["is already locked"], Error::Busy),
+    (&["restic-temp-pack"], |line| {
+        Error::Failed(format!("the server cannot write a temporary file ({line}). Check its disk: df -h"))
+    }),
+    (&["no space left", "quota exceeded", "insufficient storage", "minimum free drive"], Error::Full),
+    (
+        &[
+            "load key \"",
+            "permission denied (",
+            "subsystem request failed",
+            "access key id",
+            "signature we calculated",
+            "401 unauthorized",
+        ],
+        Error::LoginRefused,
+    ),
+    (&["x509:"], Error::Untrusted),
+    (&["permission denied", "access denied", "read-only file system", "403 forbidden"], Error::Denied),
+    (
+        &[
+            "ssh: ",
+            "dial tcp",
+            "timed out",
+            "not responding",
+            "unable to negotiate",
+            "connection closed",
+            "connection reset",
+        ],
+        Error::Unreachable,
+    ),
+    (
+        &[
+            "sftp session",
+            "ssh command exited",
+            "connection lost",
+            "host is down",
+            "file handle",
+            "bad gateway",
+            "service unavailable",
+        ],
+        Error::Unreachable,
+    ),
+    (&["ssh_fx_failure"], |line| {
+        Error::Failed(format!(
+            "the SFTP server failed ({line}). Check its free space and the account's quota"
+        ))
+    }),
+    (
+        &[
+            "repository contains errors",
+            "index is not complete",
+            "packs from index missing",
+            "loadindex returned",
+            "invalid data returned",
+            "verification failed",
+        ],
+        Error::Damaged,
+    ),
+];
+
+impl Error {
+    /// The error of a failed program, from its standard error.
+    pub(super) fn from_messages(messages: &str) -> Self {
+        Self::recognize(messages).unwrap_or_else(|| {
+            // restic follows its error with advice or a stack trace.
+            let fatal = messages.lines().rfind(|line| line.contains("Fatal: "));
+            let line = fatal.or_else(|| messages.lines().find(|line| !line.trim().is_empty()));
+            Self::Failed(detail(line.unwrap_or(
+                "the program ended without a message. Check whether the server ran out of memory: dmesg",
+            )))
+        })
+    }
+
+    pub(super) fn recognize(messages: &str) -> Option<Self> {
+        let find = |phrases: &[&str]| {
+            let line = messages.lines().find(|line| {
+                let line = line.to_lowercase();
+                phrases.iter().any(|phrase| line.contains(phrase))
+            });
+            line.map(detail)
+        };
+        let is_absent = |line: &str| line.contains("does not exist") || line.contains("no such file");
+        if messages.lines().any(|line| line.contains("unable to open config file") && is_absent(line)) {
+            return Some(Self::Missing);
+        }
+        CAUSES.iter().find_map(|&(phrases, error)| find(phrases).map(error))
+    }
+
+    /// For the failure to run a tool of this Debian package.
+    pub(super) fn of_tool(package: &'static str, error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::NotFound => Self::NotInstalled(package),
+            io::ErrorKind::TimedOut => Self::Unreachable(error.to_string()),
+            _ => error.into(),
+        }
+    }
+}
+
+/// The first line of a program's message, fit for a terminal. With `--json`, restic 0.18 prints its errors as JSON too.
+pub(super) fn detail(message: &str) -> String {
+    let json: serde_json::Value = serde_json::from_str(message).unwrap_or_default();
+    let line = json["message"].as_str().unwrap_or(message).trim().lines().next().unwrap_or_default();
+    line.trim_start_matches("Fatal: ").chars().filter(|it| !it.is_control()).take(DETAIL_CHARS_MAX).collect()
+}

@@ -1,0 +1,151 @@
+//! Forgets snapshots, and prunes, checks, repairs and erases a repository. All but the check need restic's exclusive lock.
+
+use std::collections::BTreeSet;
+
+use scp_host::file::ignore_missing;
+use scp_model::Digest;
+
+use super::{
+    Error, Repository, Result,
+    access::Backend,
+    error::detail,
+    folder,
+    repository::{Effort, Intent, skipped_file},
+};
+use crate::rest::FileKind;
+
+/// Checks on so many consecutive days read all data.
+pub const CHECK_PARTS: u64 = 30;
+/// Each id is an argument of restic.
+const IDS_MAX: usize = 1000;
+
+/// The findings of a check.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// restic's first message.
+    pub detail: String,
+    /// Packs that were read completely and do not match their hash. Lost and truncated packs are not listed.
+    pub corrupt_packs: BTreeSet<Digest>,
+}
+
+impl Repository {
+    /// Snapshots that do not exist are no error. Their data stays until a prune.
+    pub async fn forget(&self, snapshots: &[Digest]) -> Result<()> {
+        for batch in snapshots.chunks(IDS_MAX) {
+            let ids: Vec<String> = batch.iter().map(Digest::to_string).collect();
+            let arguments: Vec<&str> =
+                std::iter::once("forget").chain(ids.iter().map(String::as_str)).collect();
+            let exit = self.run(Effort::Metadata, &arguments).await?;
+            if let Some(why) = skipped_file(&exit) {
+                let left = self.run(Effort::Metadata, &["list", "snapshots", "--no-lock"]).await?.output;
+                if ids.iter().any(|id| left.contains(id.as_str())) {
+                    return Err(Error::from_messages(&why));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees the data that no snapshot needs. Fails while any snapshot refers to lost data.
+    pub async fn prune(&self) -> Result<()> {
+        match self.run(Effort::Bulk, &["prune", "--quiet", "--cleanup-cache"]).await {
+            // Deleting whole packs needs almost no space.
+            Err(Error::Full(_)) => {
+                self.run(Effort::Bulk, &["prune", "--quiet", "--max-repack-size=0"]).await.map(drop)
+            }
+            pruned => pruned.map(drop),
+        }
+    }
+
+    /// Checks the structure, and reads the part `day` modulo [`CHECK_PARTS`] of the data. It takes no lock, so that backups
+    /// continue; a concurrent forget or prune can appear as damage.
+    pub async fn check(&self, day: u64) -> Result<Option<Damage>> {
+        let subset = format!("--read-data-subset={}/{CHECK_PARTS}", day % CHECK_PARTS + 1);
+        // The check's own cache is removed with the working directory.
+        let exit =
+            self.attempt(Effort::Bulk, &["check", "--quiet", "--no-lock", "--cache-dir=.", &subset]).await?;
+        let corrupt_packs = exit.messages.lines().filter_map(corrupt_pack).collect();
+        let damage = Damage { detail: detail(&exit.messages), corrupt_packs };
+        match exit.success() {
+            Ok(_) => Ok(None),
+            Err(Error::Damaged(_)) => Ok(Some(damage)),
+            Err(_) if !damage.corrupt_packs.is_empty() => Ok(Some(damage)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Removes lost and corrupt data from the index, so that the next backup stores it again. That also heals the older snapshots
+    /// with the same data. No snapshot is changed or forgotten.
+    pub async fn repair(&self, damage: &Damage) -> Result<()> {
+        for pack in &damage.corrupt_packs {
+            match self.run(Effort::Bulk, &["repair", "packs", &pack.to_string()]).await {
+                Err(Error::Failed(why)) if why.contains("unknown command") => self.quarantine(*pack).await?,
+                repaired => repaired.map(drop)?,
+            }
+        }
+        self.run(Effort::Bulk, &["rebuild-index", "--quiet", "--no-cache"]).await.map(drop)
+    }
+
+    /// Builds the index from the headers of all packs. A repository needs this after its deleted files were revived.
+    pub async fn rebuild_index(&self) -> Result<()> {
+        self.run(Effort::Metadata, &["rebuild-index", "--quiet", "--read-all-packs"]).await.map(drop)
+    }
+
+    /// restic 0.14 cannot salvage a pack. The file is renamed, because most of its blobs are usually intact.
+    async fn quarantine(&self, pack: Digest) -> Result<()> {
+        let from = self.name.file(FileKind::Pack, pack).to_string();
+        let to = format!("{}/damaged-{pack}", self.name);
+        match &*self.target.access.backend {
+            Backend::Folder(path) => folder::run_in(path, &["mv", &from, &to]).await.map(drop),
+            Backend::Sftp(sftp) => sftp.run(&format!("rename {from} {to}")).await.map(drop),
+            Backend::S3 { .. } | Backend::Rest { .. } => Err(Error::Damaged(format!(
+                "this version of restic cannot repair {from}; delete that file on the target"
+            ))),
+        }
+    }
+
+    /// Removes all snapshots and their data, and this server's cache. An empty repository remains.
+    pub async fn erase(&self) -> Result<()> {
+        self.target.confirm(Intent::Read).await?;
+        let snapshots = self.snapshots().await?.all()?;
+        let ids: Vec<Digest> = snapshots.iter().map(|snapshot| snapshot.id).collect();
+        self.forget(&ids).await?;
+        match self.run(Effort::Bulk, &["prune", "--quiet", "--max-unused=0"]).await {
+            Ok(exit) => match skipped_file(&exit) {
+                Some(why) => return Err(Error::from_messages(&why)),
+                None => self.remove_quarantined().await?,
+            },
+            // The listing below fails if the whole target is missing.
+            Err(Error::Missing) => {}
+            Err(error) => return Err(error),
+        }
+        if !self.snapshots().await?.all()?.is_empty() {
+            return Err(Error::Busy("a backup was saved during the erasure".into()));
+        }
+        Ok(ignore_missing(tokio::fs::remove_dir_all(self.cache()).await)?)
+    }
+
+    async fn remove_quarantined(&self) -> Result<()> {
+        match &*self.target.access.backend {
+            Backend::Folder(path) => {
+                let name = self.name.to_string();
+                let find = ["find", name.as_str(), "-maxdepth", "1", "-name", "damaged-*", "-delete"];
+                folder::run_in(path, &find).await.map(drop)
+            }
+            Backend::Sftp(sftp) => {
+                let names = sftp.run(&format!("ls -1 {}", self.name)).await?;
+                if names.contains("damaged-") {
+                    sftp.run(&format!("rm {}/damaged-*", self.name)).await?;
+                }
+                Ok(())
+            }
+            Backend::S3 { .. } | Backend::Rest { .. } => Ok(()),
+        }
+    }
+}
+
+/// Parses the message of restic 0.14 or 0.18 about a wrong hash. A failed download is no proof of corruption.
+fn corrupt_pack(line: &str) -> Option<Digest> {
+    let newer = line.strip_prefix("pack ").filter(|rest| rest.contains("unexpected pack id"));
+    line.strip_prefix("Pack ID does not match, want ").or(newer)?.get(..64)?.parse().ok()
+}

@@ -1,0 +1,145 @@
+//! `manifest.json`, which lists the contents of a snapshot, and the paths of segments. Both are stored formats.
+
+use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
+
+use scp_model::ResourceId;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub const SEGMENT_BYTES: u64 = 4 << 20;
+/// A directory holds the segments of one GiB.
+pub(super) const SEGMENTS_PER_GIB: u64 = (1 << 30) / SEGMENT_BYTES;
+/// An index has eight digits in a file name.
+const SEGMENTS_MAX: u64 = 100_000_000;
+pub(super) const MANIFEST: &str = "manifest.json";
+pub(super) const VERSION: u32 = 1;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub version: u32,
+    /// The caller's description of the backup.
+    pub about: serde_json::Value,
+    /// The size of each file by its path, without the manifest and the segments.
+    pub files: BTreeMap<String, u64>,
+    pub volumes: BTreeMap<ResourceId, Arc<VolumeMap>>,
+}
+
+/// Where a volume has data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeMap {
+    pub size_bytes: u64,
+    /// In ascending order. All other segments are zeros. A segment whose digest is unchanged is not read again.
+    pub segments: Vec<Part>,
+    /// The caller's digests of larger parts, by which it finds the changed segments for the next backup.
+    pub regions: Vec<Part>,
+}
+
+/// A segment or a region. It is written as `INDEX-DIGEST`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Part {
+    pub index: u64,
+    pub digest: u64,
+}
+
+impl Manifest {
+    pub(super) fn parse(json: &[u8]) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Header {
+            version: u32,
+        }
+        let Header { version } = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        if version != VERSION {
+            return Err(format!("it has format version {version}, which needs a newer release"));
+        }
+        let manifest: Self = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+        let is_valid = manifest.files.keys().all(|path| is_valid_path(path))
+            && manifest.volumes.values().all(|map| map.is_valid());
+        if is_valid { Ok(manifest) } else { Err("it lists an invalid path or segment".into()) }
+    }
+
+    /// The number of files and segments.
+    pub(super) fn entries(&self) -> usize {
+        self.files.len() + self.volumes.values().map(|map| map.segments.len()).sum::<usize>()
+    }
+
+    /// Whether this is the path of a listed file or segment.
+    pub(super) fn lists(&self, path: &str) -> bool {
+        let listed_segment = || {
+            let volume: ResourceId = path.split('/').nth(1)?.parse().ok()?;
+            let index = Part::parse(path.rsplit('/').next()?)?.index;
+            Some(segment_path(volume, self.volumes.get(&volume)?.segment(index)?))
+        };
+        self.files.contains_key(path) || listed_segment().is_some_and(|listed| listed == path)
+    }
+
+    /// The size of all files and segments.
+    pub fn data_bytes(&self) -> u64 {
+        self.files.values().copied().chain(self.volumes.values().map(|map| map.data_bytes())).sum()
+    }
+}
+
+impl VolumeMap {
+    pub(super) fn is_valid(&self) -> bool {
+        let count = self.size_bytes.div_ceil(SEGMENT_BYTES);
+        count <= SEGMENTS_MAX
+            && self.segments.is_sorted_by(|one, next| one.index < next.index)
+            && self.segments.last().is_none_or(|last| last.index < count)
+    }
+
+    pub fn segments_in(&self, indexes: Range<u64>) -> &[Part] {
+        let rest = &self.segments[self.segments.partition_point(|it| it.index < indexes.start)..];
+        &rest[..rest.partition_point(|it| it.index < indexes.end)]
+    }
+
+    pub(super) fn segment(&self, index: u64) -> Option<Part> {
+        self.segments.binary_search_by_key(&index, |it| it.index).ok().map(|at| self.segments[at])
+    }
+
+    /// The last segment of a volume may be short.
+    pub(super) fn segment_bytes(&self, index: u64) -> u64 {
+        self.size_bytes.saturating_sub(index * SEGMENT_BYTES).min(SEGMENT_BYTES)
+    }
+
+    /// The size without the holes.
+    pub fn data_bytes(&self) -> u64 {
+        self.segments.iter().map(|it| self.segment_bytes(it.index)).sum()
+    }
+}
+
+impl Part {
+    pub(super) fn parse(name: &str) -> Option<Self> {
+        let (index, digest) = name.split_once('-')?;
+        Some(Self { index: index.parse().ok()?, digest: u64::from_str_radix(digest, 16).ok()? })
+    }
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08}-{:016x}", self.index, self.digest)
+    }
+}
+
+impl Serialize for Part {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Part {
+    fn deserialize<D: Deserializer<'de>>(text: D) -> Result<Self, D::Error> {
+        Self::parse(&String::deserialize(text)?)
+            .ok_or_else(|| serde::de::Error::custom("expected INDEX-DIGEST"))
+    }
+}
+
+pub(super) fn gib_name(gib: u64) -> String {
+    format!("{gib:05}")
+}
+
+pub(super) fn segment_path(volume: ResourceId, segment: Part) -> String {
+    format!("volumes/{volume}/{}/{segment}", gib_name(segment.index / SEGMENTS_PER_GIB))
+}
+
+/// Whether a path is relative, and stays inside the snapshot.
+pub(super) fn is_valid_path(path: &str) -> bool {
+    path.split('/').all(|name| !matches!(name, "" | "." | "..") && name.len() <= 255 && !name.contains('\0'))
+}

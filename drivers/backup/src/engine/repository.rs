@@ -1,0 +1,198 @@
+//! One restic repository of a target: runs commands on it, creates it, and lists its snapshots.
+
+use std::path::PathBuf;
+
+use scp_model::{Digest, Timestamp};
+use serde::{Deserialize, Deserializer, de::DeserializeOwned};
+use tokio::process::Command;
+
+use super::{
+    Error, Result, Target,
+    access::Backend,
+    error::detail,
+    folder,
+    process::{Exit, Process, QUICK_TIMEOUT},
+};
+use crate::{
+    rest::RepositoryName,
+    restic::{self, Priority},
+};
+
+/// The first [`save`](Self::save) creates the repository.
+#[derive(Clone)]
+pub struct Repository {
+    pub(super) target: Target,
+    pub(super) name: RepositoryName,
+    pub(super) password: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Snapshot {
+    #[serde(deserialize_with = "hex")]
+    pub id: Digest,
+    #[serde(deserialize_with = "restic::timestamp")]
+    pub time: Timestamp,
+    #[serde(default)]
+    pub tags: Vec<String>,
+}
+
+impl Snapshot {
+    /// The value of the tag `KEY:VALUE`.
+    pub fn tag(&self, key: &str) -> Option<&str> {
+        self.tags.iter().find_map(|tag| tag.strip_prefix(key)?.strip_prefix(':'))
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// Oldest first.
+    pub snapshots: Vec<Snapshot>,
+    /// Why some snapshots could not be loaded. If it is set, a snapshot that is not listed may still exist.
+    pub unreadable: Option<String>,
+}
+
+impl Listing {
+    /// Fails unless all snapshots were loaded.
+    pub fn all(self) -> Result<Vec<Snapshot>> {
+        match self.unreadable {
+            Some(why) => Err(Error::from_messages(&why)),
+            None => Ok(self.snapshots),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Config {
+    #[serde(deserialize_with = "hex")]
+    id: Digest,
+}
+
+/// Selects the priority and the time limit of a command.
+#[derive(Clone, Copy)]
+pub(super) enum Effort {
+    /// Ends within [`QUICK_TIMEOUT`].
+    Quick,
+    Metadata,
+    Bulk,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Intent {
+    Read,
+    /// Writes and removes a lock file.
+    Write,
+}
+
+impl Repository {
+    /// restic has a subdirectory in it for each target.
+    pub(super) fn cache(&self) -> PathBuf {
+        self.target.access.workspace.cache.join(self.name.to_string())
+    }
+
+    pub(super) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
+        let mut command = restic::command(priority, wrapper, &self.password);
+        self.target.access.configure(&mut command, self.name);
+        command.args(arguments).env("RESTIC_CACHE_DIR", self.cache());
+        command
+    }
+
+    /// Runs restic once. The caller checks the exit code.
+    pub(super) async fn attempt(&self, effort: Effort, arguments: &[&str]) -> Result<Exit> {
+        let priority = match effort {
+            Effort::Quick | Effort::Metadata => Priority::Normal,
+            Effort::Bulk => Priority::Background,
+        };
+        let mut process = Process::start(self.command(priority, &[], arguments), &self.target.access)?;
+        match effort {
+            Effort::Quick => {
+                let exit = scp_host::patience::timeout(QUICK_TIMEOUT, process.finish()).await;
+                exit.map_err(|_| process.give_up())?
+            }
+            Effort::Metadata | Effort::Bulk => process.finish().await,
+        }
+    }
+
+    /// Runs restic. If a lock blocks it, removes the stale locks and runs it again.
+    pub(super) async fn run(&self, effort: Effort, arguments: &[&str]) -> Result<Exit> {
+        // Boxed, so that the futures of all callers stay small.
+        let result = Box::pin(self.attempt(effort, arguments)).await?.success();
+        if !matches!(result, Err(Error::Busy(_))) {
+            return result;
+        }
+        self.remove_stale_locks().await?;
+        Box::pin(self.attempt(effort, arguments)).await?.success()
+    }
+
+    pub(super) async fn remove_stale_locks(&self) -> Result<()> {
+        Box::pin(self.attempt(Effort::Metadata, &["unlock"])).await?.success().map(drop)
+    }
+
+    /// Removes all locks, for a caller that knows their servers to be destroyed. A prune that still runs can then lose data.
+    pub async fn break_locks(&self) -> Result<()> {
+        self.run(Effort::Metadata, &["unlock", "--remove-all"]).await.map(drop)
+    }
+
+    /// The random id that restic gave the repository.
+    pub(super) async fn id(&self, intent: Intent) -> Result<Digest> {
+        let arguments: &[&str] = match intent {
+            Intent::Read => &["cat", "config", "--no-cache", "--no-lock"],
+            Intent::Write => &["cat", "config", "--no-cache"],
+        };
+        Ok(parse::<Config>(&self.run(Effort::Quick, arguments).await?.output)?.id)
+    }
+
+    /// Fails if a repository that restic does not find may exist nevertheless.
+    pub(super) async fn explain_absence(&self) -> Result<()> {
+        match &*self.target.access.backend {
+            Backend::Folder(path) => Box::pin(folder::ensure_mounted(path)).await,
+            Backend::S3 { bucket, .. } => {
+                let is_hidden = Box::pin(bucket.needs_revival(self.name)).await?;
+                if is_hidden { Err(Error::Hidden) } else { Ok(()) }
+            }
+            Backend::Sftp(_) | Backend::Rest { .. } => Ok(()),
+        }
+    }
+
+    pub(super) async fn create_if_missing(&self) -> Result<()> {
+        let _only = self.target.access.initializing.lock().await;
+        match self.id(Intent::Read).await {
+            Err(Error::Missing) => {
+                self.explain_absence().await?;
+                // Every supported restic reads version 2.
+                self.run(Effort::Metadata, &["init", "--repository-version=2"]).await.map(drop)
+            }
+            found => found.map(drop),
+        }
+    }
+
+    /// All snapshots, complete or not. Empty if the target is present and does not have this repository.
+    pub async fn snapshots(&self) -> Result<Listing> {
+        let exit = match self.run(Effort::Metadata, &["snapshots", "--json", "--no-lock"]).await {
+            Err(Error::Missing) => {
+                self.explain_absence().await?;
+                return self.target.confirm(Intent::Read).await.map(|()| Listing::default());
+            }
+            exit => exit?,
+        };
+        let mut snapshots = parse::<Option<Vec<Snapshot>>>(&exit.output)?.unwrap_or_default();
+        snapshots.sort_by_key(|snapshot| (snapshot.time, snapshot.id));
+        Ok(Listing { snapshots, unreadable: skipped_file(&exit) })
+    }
+}
+
+/// restic only warns of files that it cannot load or remove, and exits with 0.
+pub(super) fn skipped_file(exit: &Exit) -> Option<String> {
+    let is_warning = |line: &&str| {
+        ["Ignoring ", "could not load", "unable to remove"].iter().any(|it| line.starts_with(it))
+    };
+    exit.messages.lines().find(is_warning).map(detail)
+}
+
+fn parse<T: DeserializeOwned>(output: &str) -> Result<T> {
+    serde_json::from_str(output)
+        .map_err(|error| Error::Failed(format!("unexpected output of restic: {error}")))
+}
+
+fn hex<'de, D: Deserializer<'de>>(text: D) -> std::result::Result<Digest, D::Error> {
+    String::deserialize(text)?.parse().map_err(serde::de::Error::custom)
+}

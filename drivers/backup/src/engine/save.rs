@@ -1,0 +1,186 @@
+//! Saves a [`Tree`] as a snapshot. The usual backup starts restic once; obstacles are handled when restic reports them.
+
+use std::{
+    fs::File,
+    io::{self, BufReader, BufWriter},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use scp_host::file;
+use scp_model::{Digest, ResourceId, Timestamp};
+use tokio::task::spawn_blocking;
+
+use super::{
+    Error, Repository, Result, Tree, VolumeMap,
+    process::{Exit, Process},
+    repository::Intent,
+    view::{ENTER, View},
+};
+use crate::restic::{self, Priority, Summary};
+
+/// restic saved a snapshot, but reported errors. It also does so when it has stored data again that the parent had lost.
+const EXIT_WITH_WARNINGS: i32 = 3;
+
+#[derive(Debug, Clone, Default)]
+pub struct SaveOptions {
+    /// Without commas.
+    pub tags: Vec<String>,
+    pub time: Timestamp,
+    /// An earlier snapshot of the same item. None forces a read of everything; the data is still deduplicated.
+    pub parent: Option<Digest>,
+    /// The progress: the bytes that restic reads are added to it.
+    pub read_bytes: Arc<AtomicU64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Saved {
+    pub snapshot: Digest,
+    pub read_bytes: u64,
+    /// Before compression.
+    pub added_bytes: u64,
+}
+
+impl Repository {
+    /// Creates the repository if the target lacks it; two servers must not do that concurrently. A lost parent is ignored.
+    pub async fn save(&self, tree: Tree, options: &SaveOptions) -> Result<Saved> {
+        if let Some(tag) =
+            options.tags.iter().find(|tag| tag.is_empty() || tag.contains(',') || tag.trim() != tag.as_str())
+        {
+            return Err(Error::Invalid(format!("{tag:?} cannot be the tag of a snapshot")));
+        }
+        let tree =
+            Arc::new(spawn_blocking(move || tree.with_manifest_file()).await.map_err(io::Error::from)??);
+        let before = options.read_bytes.load(Ordering::Relaxed);
+        let mut exit = self.back_up(&tree, options, options.parent).await?;
+        let (mut doubtful, mut added_bytes) = (None, 0);
+        if exit.code == Some(EXIT_WITH_WARNINGS) {
+            // A second pass reads whatever that snapshot lacks, and must end without warnings.
+            let (snapshot, added) = self.summary(&exit).await?;
+            (doubtful, added_bytes) = (Some(snapshot), added);
+            exit = self.back_up(&tree, options, doubtful).await?;
+        }
+        let (snapshot, added) = self.summary(&exit.success()?).await?;
+        if let Err(error) = self.forget(doubtful.as_slice()).await {
+            tracing::warn!(%error, repository = %self.name, "a superseded snapshot was not forgotten");
+        }
+        for (volume, map) in &tree.manifest().volumes {
+            let (path, map) = (self.map_path(*volume), map.clone());
+            // Without the cache, the next backup reads the manifest.
+            let _ = spawn_blocking(move || write_map(&path, &map)).await;
+        }
+        let read_bytes = options.read_bytes.load(Ordering::Relaxed).saturating_sub(before);
+        Ok(Saved { snapshot, read_bytes, added_bytes: added_bytes + added })
+    }
+
+    /// Runs restic until it has saved a snapshot. Each obstacle is removed at most once.
+    async fn back_up(
+        &self,
+        tree: &Arc<Tree>,
+        options: &SaveOptions,
+        mut parent: Option<Digest>,
+    ) -> Result<Exit> {
+        let (mut has_created, mut has_unlocked) = (false, false);
+        loop {
+            let exit = self.back_up_once(tree, options, parent).await?;
+            if matches!(exit.code, Some(0 | EXIT_WITH_WARNINGS)) {
+                return Ok(exit);
+            }
+            let lacks_parent = exit.messages.contains("no matching ID found")
+                || exit.messages.contains("failed to load snapshot");
+            match Error::from_messages(&exit.messages) {
+                Error::Missing if !has_created => {
+                    self.target.confirm(Intent::Read).await?;
+                    self.create_if_missing().await?;
+                    (has_created, parent) = (true, None);
+                }
+                Error::Busy(_) if !has_unlocked => {
+                    self.remove_stale_locks().await?;
+                    has_unlocked = true;
+                }
+                _ if lacks_parent && parent.is_some() => parent = None,
+                error => return Err(error),
+            }
+        }
+    }
+
+    async fn back_up_once(
+        &self,
+        tree: &Arc<Tree>,
+        options: &SaveOptions,
+        parent: Option<Digest>,
+    ) -> Result<Exit> {
+        let (mut view, mount) = View::mount(tree.clone()).map_err(|error| {
+            Error::Failed(format!(
+                "the server cannot mount a FUSE file system ({error}). Load the module: modprobe fuse"
+            ))
+        })?;
+        let arguments = ["backup", ".", "--json", "--quiet", "--host=scp", "--ignore-inode"];
+        let mut command = self.command(Priority::Background, ENTER, &arguments);
+        command.arg(parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={parent}")));
+        command.args(options.tags.iter().map(|tag| format!("--tag={tag}"))).stdin(mount);
+        restic::set_time(&mut command, options.time)?;
+        // Declared after the view, so restic is killed before its reads fail, also when this future is dropped.
+        let mut process = Process::start(command, &self.target.access)?;
+        tokio::select! {
+            biased;
+            error = view.serve(&options.read_bytes) => Err(error),
+            exit = process.finish() => exit,
+        }
+    }
+
+    /// The id of the new snapshot, and the bytes that it added.
+    async fn summary(&self, exit: &Exit) -> Result<(Digest, u64)> {
+        let unknown = || Error::Failed("restic did not identify the snapshot that it saved".into());
+        let Summary { snapshot_id, data_added } = Summary::find(&exit.output).ok_or_else(unknown)?;
+        if let Some(id) = snapshot_id.parse::<Digest>().ok().or_else(|| self.cached_snapshot(&snapshot_id)) {
+            return Ok((id, data_added));
+        }
+        let listed = self.snapshots().await?.snapshots;
+        Ok((only_match(listed.into_iter().map(|it| it.id), &snapshot_id).ok_or_else(unknown)?, data_added))
+    }
+
+    /// Completes a short id from the file names in restic's cache, which saves a start.
+    fn cached_snapshot(&self, prefix: &str) -> Option<Digest> {
+        let (cache, shard) = (self.cache(), prefix.get(..2)?);
+        let shards =
+            file::names(&cache).ok()?.into_iter().map(|it| cache.join(it).join("snapshots").join(shard));
+        only_match(shards.flat_map(|it| file::parsed_names::<Digest>(&it).unwrap_or_default()), prefix)
+    }
+
+    /// The map of some earlier backup of a volume: the last that this server saved, which needs no restic, or else that of
+    /// `parent`. Where a region's digest is unchanged, so are its segments.
+    pub async fn previous_map(&self, volume: ResourceId, parent: Digest) -> Option<Arc<VolumeMap>> {
+        let path = self.map_path(volume);
+        if let Ok(Ok(map)) = spawn_blocking(move || read_map(&path)).await {
+            return Some(Arc::new(map));
+        }
+        self.open(parent).await.ok()?.manifest().volumes.get(&volume).cloned()
+    }
+
+    fn map_path(&self, volume: ResourceId) -> PathBuf {
+        self.cache().join(format!("volume-{volume}.json.zst"))
+    }
+}
+
+fn only_match(ids: impl Iterator<Item = Digest>, prefix: &str) -> Option<Digest> {
+    let mut matches = ids.filter(|id| id.to_string().starts_with(prefix));
+    let first = matches.next()?;
+    matches.next().is_none().then_some(first)
+}
+
+/// The checksum rejects a torn or damaged file.
+fn write_map(path: &Path, map: &VolumeMap) -> io::Result<()> {
+    let mut encoder = zstd::Encoder::new(file::create_private(path)?, 1)?;
+    encoder.include_checksum(true)?;
+    let mut writer = BufWriter::new(encoder);
+    serde_json::to_writer(&mut writer, map)?;
+    writer.into_inner()?.finish().map(drop)
+}
+
+fn read_map(path: &Path) -> io::Result<VolumeMap> {
+    Ok(serde_json::from_reader(BufReader::new(zstd::Decoder::new(File::open(path)?)?))?)
+}

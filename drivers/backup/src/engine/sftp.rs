@@ -1,0 +1,149 @@
+//! SFTP through OpenSSH. The configuration, the pinned host keys and the secret are files in memory; ssh reads no other
+//! configuration, and needs no shell on the host.
+
+use std::time::Duration;
+
+use data_encoding::{BASE64, BASE64_NOPAD};
+use scp_host::program::{self, Limit};
+use scp_model::backup_target::TargetCredentials;
+use sha2::{Digest, Sha256};
+use tokio::process::Command;
+
+use super::{Error, Result, access::MemoryFile, process::run_tool};
+
+const PACKAGE: &str = "openssh-client";
+/// Longer than the time-out that `ssh-keyscan` is given.
+const SCAN_LIMIT: Limit = Limit::Deadline(Duration::from_secs(60));
+/// The host is called `target` everywhere. Keep-alives end a dead connection after four minutes, before restic counts as stalled.
+const OPTIONS: &str = "\
+HostKeyAlias target
+StrictHostKeyChecking yes
+GlobalKnownHostsFile none
+UpdateHostKeys no
+CheckHostIP no
+IdentitiesOnly yes
+IdentityAgent none
+NumberOfPasswordPrompts 1
+ConnectTimeout 30
+ServerAliveInterval 15
+ServerAliveCountMax 16
+LogLevel ERROR";
+
+pub(super) struct Sftp {
+    path: String,
+    config: MemoryFile,
+    askpass: MemoryFile,
+    /// The other two files contain their paths.
+    _referenced: [MemoryFile; 2],
+}
+
+impl Sftp {
+    pub(super) fn new(
+        user: &str,
+        host: &str,
+        port: u16,
+        path: &str,
+        host_keys: &[String],
+        credentials: &TargetCredentials,
+    ) -> Result<Self> {
+        let path = if path.starts_with('/') { path.to_owned() } else { format!("./{path}") };
+        check_host(host)?;
+        check("user", user, |it| it.is_alphanumeric() || "._-+@\\ ".contains(it))?;
+        check("path", &path, |it| !it.is_control() && !"\"\\".contains(it))?;
+        if host_keys.is_empty() || host_keys.iter().any(|key| fingerprint(key).is_none()) {
+            return Err(Error::Invalid("an SFTP target needs pinned host keys, each as TYPE BASE64".into()));
+        }
+        let known: Vec<String> = host_keys.iter().map(|key| format!("target {key}")).collect();
+        let known = MemoryFile::new(&known.join("\n"))?;
+        let (methods, identity, answer, secret) = match credentials {
+            TargetCredentials::Password(password) => {
+                let file = MemoryFile::new(password)?;
+                ("password,keyboard-interactive", "none".to_owned(), file.path(), file)
+            }
+            TargetCredentials::SshKey(key) => {
+                let file = MemoryFile::new(&key.trim().replace('\r', ""))?;
+                ("publickey", file.path(), "/dev/null".to_owned(), file)
+            }
+            TargetCredentials::None | TargetCredentials::S3 { .. } => {
+                return Err(Error::Invalid("an SFTP target needs a password or a private key".into()));
+            }
+        };
+        let config = MemoryFile::new(&format!(
+            "HostName {host}\nPort {port}\nUser \"{}\"\nUserKnownHostsFile {}\n\
+             PreferredAuthentications {methods}\nIdentityFile {identity}\n{OPTIONS}",
+            user.replace('\\', "\\\\"),
+            known.path()
+        ))?;
+        let askpass = MemoryFile::new(&format!("#!/bin/sh\nexec cat {answer}"))?;
+        Ok(Self { path, config, askpass, _referenced: [known, secret] })
+    }
+
+    /// Returns the target's location in restic's syntax.
+    pub(super) fn configure(&self, restic: &mut Command) -> String {
+        // ssh writes directly to restic's standard error, because restic may exit before it has relayed a message.
+        restic.arg(format!(
+            "--option=sftp.command=sh -c 'exec setpriv --pdeathsig KILL ssh -F {} -s target sftp 2>/proc/$PPID/fd/2'",
+            self.config.path()
+        ));
+        self.set_askpass(restic);
+        format!("sftp:target:{}", self.path)
+    }
+
+    fn set_askpass(&self, command: &mut Command) {
+        command.env("SSH_ASKPASS", self.askpass.path()).env("SSH_ASKPASS_REQUIRE", "force");
+    }
+
+    /// Runs a command of sftp(1) in the target's directory.
+    pub(super) async fn run(&self, line: &str) -> Result<String> {
+        let batch = MemoryFile::new(&format!("@cd \"{}\"\n{line}", self.path))?;
+        let mut sftp = Command::new("sftp");
+        // `-b` alone would disable passwords.
+        sftp.args(["-o", "BatchMode=no", "-F", &self.config.path(), "-b", &batch.path(), "target"]);
+        self.set_askpass(&mut sftp);
+        run_tool(PACKAGE, &mut sftp).await
+    }
+
+    /// None if the host does not report it.
+    pub(super) async fn free_bytes(&self) -> Option<u64> {
+        let table = self.run("df").await.ok()?;
+        let mut kib = table.lines().next_back()?.split_whitespace().map(|it| it.parse::<u64>().ok());
+        let (size, available) = (kib.next()??, kib.nth(1)??);
+        (size > 0).then_some(available.saturating_mul(1024))
+    }
+}
+
+fn check(what: &str, text: &str, is_allowed: fn(char) -> bool) -> Result<()> {
+    match !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed) {
+        true => Ok(()),
+        false => Err(Error::Invalid(format!("{text:?} cannot be the {what} of an SFTP target"))),
+    }
+}
+
+fn check_host(host: &str) -> Result<()> {
+    check("host", host, |it| it.is_ascii_alphanumeric() || ".-_:".contains(it))
+}
+
+/// The keys that a host presents, each as `TYPE BASE64`. Nothing authenticates them: show the user their [`fingerprint`].
+pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
+    check_host(host)?;
+    let mut scan = Command::new("ssh-keyscan");
+    scan.args(["-T", "20", "-p", &port.to_string(), "-t", "ed25519,ecdsa,rsa", "--", host]);
+    let output = program::output(scan.kill_on_drop(true), SCAN_LIMIT).await;
+    let output = output.map_err(|error| Error::of_tool(PACKAGE, error))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let keys = text.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned()));
+    let mut keys: Vec<String> = keys.filter(|key| fingerprint(key).is_some()).collect();
+    keys.sort();
+    match keys.is_empty() {
+        true => Err(Error::Unreachable(format!("no SSH server was found at {host}, port {port}"))),
+        false => Ok(keys),
+    }
+}
+
+/// The fingerprint of `TYPE BASE64`, as `ssh-keygen -l` prints it. None if the text is not a key.
+pub fn fingerprint(host_key: &str) -> Option<String> {
+    let (kind, encoded) = host_key.split_once(' ')?;
+    check("key type", kind, |it| it.is_ascii_alphanumeric() || "-@.".contains(it)).ok()?;
+    let key = BASE64.decode(encoded.as_bytes()).ok()?;
+    Some(format!("SHA256:{}", BASE64_NOPAD.encode(&Sha256::digest(key))))
+}

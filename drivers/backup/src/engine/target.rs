@@ -1,0 +1,160 @@
+//! The layout of a target, its identity, and its `recovery` repository.
+
+use data_encoding::BASE64;
+use scp_model::{Digest, ProjectId, Timestamp};
+
+use super::{
+    Access, Error, FolderInfo, Repository, Result, SaveOptions, Snapshot, Tree, access::Backend, folder,
+    repository::Intent,
+};
+use crate::rest::RepositoryName;
+
+/// Public: the repository holds only sealed data. It is a stored format.
+pub const RECOVERY_PASSWORD: &str = "recovery";
+/// Four of restic's packs.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+
+#[derive(Clone)]
+pub struct Target {
+    pub(super) access: Access,
+    id: Digest,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Probe {
+    /// Known for folders and most SFTP servers.
+    pub free_bytes: Option<u64>,
+    pub folder: Option<FolderInfo>,
+}
+
+/// An entry of the `recovery` repository. Anybody who reaches the target can read or add entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SealedBlob {
+    pub label: String,
+    pub sealed: Vec<u8>,
+}
+
+impl Target {
+    /// A target that was prepared earlier, with its [`id`](Self::id) of that time.
+    pub fn new(access: Access, id: Digest) -> Self {
+        Self { access, id }
+    }
+
+    /// The target that is at a location now. Writes nothing.
+    pub async fn discover(access: Access) -> Result<Self> {
+        let unknown = Self::new(access, Digest::default());
+        let id = unknown.current_id(Intent::Read).await?;
+        Ok(Self { id, ..unknown })
+    }
+
+    /// Initializes an empty location, or accepts one whose `city` repository this password opens. Call it only when a target is
+    /// added: it would also initialize the empty mount point of a share.
+    pub async fn prepare(access: Access, city_password: &str) -> Result<Self> {
+        if let Backend::Folder(path) = &*access.backend {
+            folder::inspect_folder(path).await?;
+        }
+        let unknown = Self::new(access, Digest::default());
+        let (city, recovery) = (unknown.city(city_password), unknown.recovery());
+        // `recovery` is created last, so an interrupted call can be repeated.
+        let id = match recovery.id(Intent::Read).await {
+            Err(Error::Missing) => None,
+            id => Some(id?),
+        };
+        let opened = match id {
+            Some(_) => city.id(Intent::Read).await.map(drop),
+            None => city.create_if_missing().await,
+        };
+        match opened {
+            Err(Error::WrongPassword | Error::Missing) => return Err(Error::OtherCity),
+            opened => opened?,
+        }
+        if let Some(id) = id {
+            return Ok(Self { id, ..unknown });
+        }
+        recovery.create_if_missing().await?;
+        Self::discover(unknown.access).await
+    }
+
+    /// The id of the `recovery` repository. A copy of the target has the same.
+    pub fn id(&self) -> Digest {
+        self.id
+    }
+
+    pub fn city(&self, password: &str) -> Repository {
+        self.repository(RepositoryName::City, password)
+    }
+
+    pub fn project(&self, project: ProjectId, password: &str) -> Repository {
+        self.repository(RepositoryName::Project(project), password)
+    }
+
+    pub fn recovery(&self) -> Repository {
+        self.repository(RepositoryName::Recovery, RECOVERY_PASSWORD)
+    }
+
+    fn repository(&self, name: RepositoryName, password: &str) -> Repository {
+        Repository { target: self.clone(), name, password: password.to_owned() }
+    }
+
+    async fn current_id(&self, intent: Intent) -> Result<Digest> {
+        let id = self.recovery().id(intent).await;
+        if id == Err(Error::Missing) {
+            self.recovery().explain_absence().await?;
+        }
+        id
+    }
+
+    /// Fails unless this target is at its location.
+    pub(super) async fn confirm(&self, intent: Intent) -> Result<()> {
+        if self.current_id(intent).await? == self.id { Ok(()) } else { Err(Error::Replaced) }
+    }
+
+    /// Checks that the target answers, is the one that was added, accepts a write and has space. Needs no key of the city.
+    pub async fn probe(&self) -> Result<Probe> {
+        match self.confirm(Intent::Write).await {
+            // The lock of `remove_sealed` is no fault of the target.
+            Err(Error::Busy(_)) => self.confirm(Intent::Read).await?,
+            confirmed => confirmed?,
+        }
+        let probe = match &*self.access.backend {
+            Backend::Folder(path) => {
+                let info = folder::inspect_folder(path).await?;
+                Probe { free_bytes: info.free_bytes, folder: Some(info) }
+            }
+            Backend::Sftp(sftp) => Probe { free_bytes: sftp.free_bytes().await, folder: None },
+            Backend::S3 { .. } | Backend::Rest { .. } => Probe::default(),
+        };
+        match probe.free_bytes {
+            Some(free) if free < FREE_BYTES_MIN => Err(Error::Full(format!("{} MiB are free", free >> 20))),
+            _ => Ok(probe),
+        }
+    }
+
+    /// Adds an entry of a few KiB at most, also if its label exists. The entry is the tags of an empty snapshot, so one command
+    /// lists all entries, and a removal needs no prune.
+    pub async fn store_sealed(&self, blob: &SealedBlob, time: Timestamp) -> Result<()> {
+        let tags = vec![format!("label:{}", blob.label), format!("sealed:{}", BASE64.encode(&blob.sealed))];
+        let options = SaveOptions { tags, time, ..SaveOptions::default() };
+        self.recovery().save(Tree::new(serde_json::Value::Null), &options).await.map(drop)
+    }
+
+    /// The readable entries, oldest first.
+    pub async fn list_sealed(&self) -> Result<Vec<SealedBlob>> {
+        let listing = self.recovery().snapshots().await?;
+        let snapshots = if listing.snapshots.is_empty() { listing.all()? } else { listing.snapshots };
+        let blob = |snapshot: &Snapshot| {
+            let sealed = BASE64.decode(snapshot.tag("sealed")?.as_bytes()).ok()?;
+            Some(SealedBlob { label: snapshot.tag("label")?.to_owned(), sealed })
+        };
+        Ok(snapshots.iter().filter_map(blob).collect())
+    }
+
+    /// Removes all entries with this label.
+    pub async fn remove_sealed(&self, label: &str) -> Result<()> {
+        let recovery = self.recovery();
+        let snapshots = recovery.snapshots().await?.all()?;
+        let ids: Vec<Digest> =
+            snapshots.iter().filter(|it| it.tag("label") == Some(label)).map(|it| it.id).collect();
+        recovery.forget(&ids).await
+    }
+}

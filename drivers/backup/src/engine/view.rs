@@ -1,0 +1,287 @@
+//! Shows a [`Tree`] to one restic as a read-only FUSE file system.
+//!
+//! The mount is attached to no path. It exists in an anonymous mount namespace as long as its descriptor, which only restic holds,
+//! so a crash leaves nothing behind. `scpd` never accesses the mount, and therefore cannot wait for itself.
+//!
+//! A thread answers requests for metadata, and a task for each open file answers its reads. Direct I/O keeps the reads in order and
+//! out of the page cache, and passes on the read at the end of a file, which waits until the source has ended without an error.
+
+use std::{
+    collections::HashMap,
+    ffi::OsStr,
+    fs::File,
+    io,
+    os::fd::{AsRawFd, OwnedFd},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use fuser::{
+    FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    Request, Session, SessionACL, consts::FOPEN_DIRECT_IO,
+};
+use futures::TryStreamExt;
+use rustix::{
+    io::Errno,
+    mount::{
+        FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
+    },
+};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
+
+use super::{
+    Error, Tree,
+    tree::{Contents, Entry},
+};
+
+/// Runs a program in the mount that is its standard input. `PWD` gives the directory the absolute name that restic requires.
+pub(super) const ENTER: &[&str] = &["env", "-C", "/proc/self/fd/0", "PWD=/proc/self/cwd"];
+/// The tree never changes.
+const TTL: Duration = Duration::from_secs(24 * 3600);
+/// Shorter than restic's stall limit, so that the error names the source and not the target.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(240);
+/// restic has three files open, and one read in flight on each.
+const QUEUE_MAX: usize = 8;
+
+/// Dropping it fails restic's reads, so kill restic first: it would save a snapshot without those files.
+pub(super) struct View {
+    tree: Arc<Tree>,
+    opened: mpsc::Receiver<OpenFile>,
+    tasks: JoinSet<Result<(), (Error, Box<OpenFile>)>>,
+    /// Keeps the reads of a failed file unanswered.
+    failed: Vec<OpenFile>,
+}
+
+struct OpenFile {
+    entry: Entry,
+    reads: mpsc::Receiver<Read>,
+    /// A read that was received before the source was opened.
+    first: Option<Read>,
+}
+
+struct Read {
+    offset: u64,
+    length: usize,
+    reply: ReplyData,
+}
+
+impl View {
+    /// Also returns the mount. The thread ends when the mount is closed.
+    pub(super) fn mount(tree: Arc<Tree>) -> io::Result<(Self, OwnedFd)> {
+        let device = OwnedFd::from(File::options().read(true).write(true).open("/dev/fuse")?);
+        let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        let fd = device.as_raw_fd().to_string();
+        for (key, value) in [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")]
+        {
+            fsconfig_set_string(&context, key, value)?;
+        }
+        fsconfig_create(&context)?;
+        let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::MOUNT_ATTR_RDONLY)?;
+        let (sender, opened) = mpsc::channel(QUEUE_MAX);
+        let server = Server { tree: tree.clone(), opened: sender, handles: HashMap::new(), last_handle: 0 };
+        // If the session fails, so does restic.
+        std::thread::Builder::new()
+            .name("backup-view".into())
+            .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
+        Ok((Self { tree, opened, tasks: JoinSet::new(), failed: Vec::new() }, mount))
+    }
+
+    /// Answers reads, and returns only when a source fails.
+    pub(super) async fn serve(&mut self, read_bytes: &Arc<AtomicU64>) -> Error {
+        loop {
+            tokio::select! {
+                Some(file) = self.opened.recv() => {
+                    let contents = self.tree.contents(file.entry).expect("the kernel opens directories with opendir");
+                    self.tasks.spawn(file.serve(contents, read_bytes.clone()));
+                }
+                Some(ended) = self.tasks.join_next() => match ended {
+                    Ok(Ok(())) => {}
+                    Ok(Err((error, file))) => {
+                        self.failed.push(*file);
+                        return error;
+                    }
+                    Err(panic) => return Error::Source { path: "a file".into(), why: panic.to_string() },
+                },
+                else => std::future::pending::<()>().await,
+            }
+        }
+    }
+}
+
+impl OpenFile {
+    async fn serve(
+        mut self,
+        mut contents: Contents,
+        read_bytes: Arc<AtomicU64>,
+    ) -> Result<(), (Error, Box<Self>)> {
+        let result = self.answer_reads(&mut contents, &read_bytes).await;
+        result
+            .map_err(|error| (Error::Source { path: contents.path, why: error.to_string() }, Box::new(self)))
+    }
+
+    async fn answer_reads(&mut self, contents: &mut Contents, read_bytes: &AtomicU64) -> io::Result<()> {
+        // restic opens its next file while it reads two others. A segment is fetched meanwhile, but a stream could idle for hours.
+        if !matches!(self.entry, Entry::Segment(..)) {
+            let Some(read) = self.reads.recv().await else { return Ok(()) };
+            self.first = Some(read);
+        }
+        let (mut position, mut piece) = (0, next_piece(contents, 0).await?);
+        loop {
+            let read = match self.first.take() {
+                None => self.reads.recv().await,
+                first => first,
+            };
+            let Some(read) = read else { return Ok(()) };
+            if read.offset != position {
+                self.first = Some(read);
+                return Err(io::Error::other("restic did not read it sequentially"));
+            }
+            let length = read.length.min(piece.len());
+            read_bytes.fetch_add(length as u64, Ordering::Relaxed);
+            read.reply.data(&piece.split_to(length));
+            position += length as u64;
+            if length > 0 && piece.is_empty() {
+                piece = next_piece(contents, position).await?;
+            }
+        }
+    }
+}
+
+/// Empty only at the end of a source that has its declared size.
+async fn next_piece(contents: &mut Contents, position: u64) -> io::Result<Bytes> {
+    let size = contents.size;
+    loop {
+        let next = timeout(SOURCE_TIMEOUT, contents.stream.try_next()).await;
+        let next =
+            next.map_err(|_| io::Error::other(format!("no data for {} s", SOURCE_TIMEOUT.as_secs())))??;
+        match next {
+            None if position == size => return Ok(Bytes::new()),
+            None => return Err(io::Error::other(format!("it ended after {position} of {size} bytes"))),
+            Some(piece) if piece.is_empty() => {}
+            Some(piece) if position + piece.len() as u64 > size => {
+                return Err(io::Error::other(format!("it has more than {size} bytes")));
+            }
+            Some(piece) => return Ok(piece),
+        }
+    }
+}
+
+/// The low half is the node, and the high half the part of a volume. restic stores inode numbers, so those of segments must not
+/// depend on other segments.
+fn inode(entry: Entry) -> u64 {
+    let (at, part) = match entry {
+        Entry::Node(at) => (at, 0),
+        Entry::Gib(at, gib) => (at, 2 * gib + 1),
+        Entry::Segment(at, index) => (at, 2 * index + 2),
+    };
+    (part << 32) | (at as u64 + 1)
+}
+
+fn entry_of(inode: u64) -> Entry {
+    let at = (inode as u32 - 1) as usize;
+    match inode >> 32 {
+        0 => Entry::Node(at),
+        part if part % 2 == 1 => Entry::Gib(at, part / 2),
+        part => Entry::Segment(at, part / 2 - 1),
+    }
+}
+
+struct Server {
+    tree: Arc<Tree>,
+    opened: mpsc::Sender<OpenFile>,
+    handles: HashMap<u64, mpsc::Sender<Read>>,
+    last_handle: u64,
+}
+
+impl Server {
+    fn attributes(&self, entry: Entry) -> FileAttr {
+        let stat = self.tree.stat(entry);
+        let (kind, perm) =
+            if stat.is_some() { (FileType::RegularFile, 0o600) } else { (FileType::Directory, 0o700) };
+        let stat = stat.unwrap_or_default();
+        let time = UNIX_EPOCH + stat.modified;
+        FileAttr {
+            ino: inode(entry),
+            size: stat.size,
+            blocks: stat.size.div_ceil(512),
+            atime: time,
+            mtime: time,
+            ctime: time,
+            crtime: time,
+            kind,
+            perm,
+            nlink: 1,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            blksize: 4096,
+            flags: 0,
+        }
+    }
+}
+
+impl Filesystem for Server {
+    fn lookup(&mut self, _: &Request<'_>, parent: u64, name: &OsStr, reply: ReplyEntry) {
+        match name.to_str().and_then(|name| self.tree.lookup(entry_of(parent), name)) {
+            Some(entry) => reply.entry(&TTL, &self.attributes(entry), 0),
+            None => reply.error(Errno::NOENT.raw_os_error()),
+        }
+    }
+
+    fn getattr(&mut self, _: &Request<'_>, ino: u64, _: Option<u64>, reply: ReplyAttr) {
+        reply.attr(&TTL, &self.attributes(entry_of(ino)));
+    }
+
+    fn readdir(&mut self, _: &Request<'_>, ino: u64, _: u64, offset: i64, mut reply: ReplyDirectory) {
+        for ((name, entry), next) in self.tree.list(entry_of(ino), offset as usize).zip(offset + 1..) {
+            if reply.add(inode(entry), next, self.attributes(entry).kind, name) {
+                break;
+            }
+        }
+        reply.ok();
+    }
+
+    fn open(&mut self, _: &Request<'_>, ino: u64, _: i32, reply: ReplyOpen) {
+        let (sender, reads) = mpsc::channel(QUEUE_MAX);
+        // Without a view, the reads fail.
+        let _ = self.opened.blocking_send(OpenFile { entry: entry_of(ino), reads, first: None });
+        self.last_handle += 1;
+        self.handles.insert(self.last_handle, sender);
+        reply.opened(self.last_handle, FOPEN_DIRECT_IO);
+    }
+
+    fn read(
+        &mut self,
+        _: &Request<'_>,
+        _: u64,
+        handle: u64,
+        offset: i64,
+        size: u32,
+        _: i32,
+        _: Option<u64>,
+        reply: ReplyData,
+    ) {
+        // A reply that is dropped reports EIO.
+        if let Some(file) = self.handles.get(&handle) {
+            let _ = file.blocking_send(Read { offset: offset as u64, length: size as usize, reply });
+        }
+    }
+
+    fn release(
+        &mut self,
+        _: &Request<'_>,
+        _: u64,
+        handle: u64,
+        _: i32,
+        _: Option<u64>,
+        _: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.handles.remove(&handle);
+        reply.ok();
+    }
+}

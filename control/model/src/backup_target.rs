@@ -1,5 +1,162 @@
 //! Backup targets: places outside the city's servers that receive everything.
+//!
+//! A target holds one repository for each project and one for the city. An *item* is what one snapshot saves: a VM, a volume or
+//! share, a database, a project's settings and images, or the city's state. A *turn* is a time from which every item needs a new
+//! backup: a scheduled time, or that of a request.
 
+mod catalog;
+mod commands;
 mod location;
+mod retention;
+mod status;
+mod url;
 
-pub use location::{TargetCredentials, TargetLocation};
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{catalog::*, commands::*, location::*, retention::*, status::*};
+use crate::{CityId, Country, Name, NodeId, Timestamp, residency::DataClass};
+
+pub const MINUTE_MS: u64 = 60_000;
+pub const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub const DAY_MS: u64 = 24 * HOUR_MS;
+pub const WEEK_MS: u64 = 7 * DAY_MS;
+/// The epoch began on a Thursday.
+const EPOCH_AFTER_MONDAY_MS: u64 = 3 * DAY_MS;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupTarget {
+    pub access: TargetAccess,
+    pub settings: TargetSettings,
+    pub added_at: Timestamp,
+    /// The turn of the last requested run.
+    pub requested_at: Timestamp,
+    /// A node without an entry has not tried the target yet.
+    pub reach: BTreeMap<NodeId, TargetReach>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetAccess {
+    pub location: TargetLocation,
+    /// [`TargetCredentials`] as JSON, sealed with the city's key.
+    pub credentials: String,
+    /// Distinguishes the target from an empty mount point, and from another target at the same URL.
+    pub identity: String,
+    pub protection: TargetProtection,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetProtection {
+    /// The folder is lost with its server.
+    OwnDisk { device: String },
+    /// Whoever controls a server can delete the backups.
+    Deletable,
+    /// Nobody in the city can destroy a backup for this long.
+    Locked { lock_s: u64 },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetSettings {
+    /// None: unknown, so projects with a residency policy are left out.
+    pub country: Option<Country>,
+    /// Only projects whose most sensitive class is one of these are sent.
+    pub classes: BTreeSet<DataClass>,
+    pub every_s: u64,
+    /// A scheduled turn, in minutes after Monday 00:00 UTC.
+    pub at_minute: u16,
+    pub retention: BackupRetention,
+    /// The city only reads the target.
+    pub is_paused: bool,
+}
+
+impl Default for TargetSettings {
+    fn default() -> Self {
+        Self {
+            country: None,
+            classes: DataClass::ALL.into(),
+            every_s: DAY_MS / 1000,
+            at_minute: 120,
+            retention: BackupRetention { days: 30, weeks: 0, months: 0 },
+            is_paused: false,
+        }
+    }
+}
+
+impl TargetSettings {
+    pub fn every_ms(&self) -> u64 {
+        self.every_s.max(1).saturating_mul(1000)
+    }
+
+    /// The last scheduled turn.
+    pub fn scheduled_turn(&self, now: Timestamp) -> Timestamp {
+        let every_ms = self.every_ms();
+        let offset_ms = u64::from(self.at_minute) * MINUTE_MS % every_ms;
+        Timestamp(now.0.saturating_sub((now.0 + EPOCH_AFTER_MONDAY_MS + every_ms - offset_ms) % every_ms))
+    }
+}
+
+/// Minutes since the last Monday, 00:00 UTC.
+pub fn minute_of_week(at: Timestamp) -> u16 {
+    u16::try_from((at.0 + EPOCH_AFTER_MONDAY_MS) % WEEK_MS / MINUTE_MS).expect("a week has 10,080 minutes")
+}
+
+impl BackupTarget {
+    pub fn turn(&self, now: Timestamp) -> Timestamp {
+        self.settings.scheduled_turn(now).max(self.requested_at)
+    }
+
+    /// A full target counts: it can still be read and pruned.
+    pub fn is_reached_by(&self, node: NodeId) -> bool {
+        let is_usable = |it: &TargetReach| it.fault.as_ref().is_none_or(|it| it.kind == TargetFaultKind::Full);
+        self.reach.get(&node).is_some_and(is_usable)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetReach {
+    pub since: Timestamp,
+    pub fault: Option<TargetFault>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetFault {
+    pub kind: TargetFaultKind,
+    pub why: String,
+}
+
+/// In the order of how much a fault reveals about the target itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TargetFaultKind {
+    /// The node lacks the city's secret.
+    NodeLocked,
+    /// Also a refused login, and a location without the target's identity.
+    Unreachable,
+    Hung,
+    Full,
+}
+
+/// The cities that this one was rebuilt from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CityLineage {
+    /// The oldest first.
+    pub ancestors: Vec<AncestorCity>,
+    /// The target from which the lost objects have yet to be restored.
+    pub recovery: Option<Name>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AncestorCity {
+    pub city: CityId,
+    /// The time of the state that was restored.
+    pub state_at: Timestamp,
+    /// The time that the administrator chose. Later backups of that city are restored only on request.
+    pub restored_to: Option<Timestamp>,
+    pub rebuilt_at: Timestamp,
+}
+
+impl CityLineage {
+    pub fn ancestor(&self, city: CityId) -> Option<&AncestorCity> {
+        self.ancestors.iter().find(|it| it.city == city)
+    }
+}

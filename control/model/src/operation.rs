@@ -109,6 +109,8 @@ pub struct Workflow {
     pub files: Vec<ImageId>,
     /// The user's limit for each wait. It applies where the runner's own is shorter.
     pub wait_s: u32,
+    /// The backup target that the work reads. The runner has to reach it, and nothing expires there meanwhile.
+    pub target: Option<Name>,
 }
 
 /// Creates an image from data that the servers can read by themselves.

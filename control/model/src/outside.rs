@@ -58,6 +58,8 @@ pub enum CopyPlace {
     Export { user: String },
     /// Encrypted backups in a partner city, which removes the last of them at that time.
     Vault { name: Name, until: Timestamp },
+    /// An encrypted repository in a backup target. With a time: it was removed, and locks keep its files until then.
+    Target { name: Name, identity: String, locked_until: Option<Timestamp> },
 }
 
 /// Why a copy is no longer listed.
@@ -86,7 +88,16 @@ impl CopyPlace {
             Self::FormerServer { node, name }
             | Self::Server { node, name }
             | Self::Folder { node, name, .. } => Some((*node, name)),
-            Self::City { .. } | Self::Export { .. } | Self::Vault { .. } => None,
+            Self::City { .. } | Self::Export { .. } | Self::Vault { .. } | Self::Target { .. } => None,
+        }
+    }
+
+    /// The time before which nobody can erase the copy.
+    pub fn retained_until(&self) -> Option<Timestamp> {
+        match self {
+            Self::Vault { until, .. } => Some(*until),
+            Self::Target { locked_until, .. } => *locked_until,
+            Self::FormerServer { .. } | Self::Server { .. } | Self::Folder { .. } | Self::City { .. } | Self::Export { .. } => None,
         }
     }
 }
@@ -99,6 +110,7 @@ impl std::fmt::Display for CopyPlace {
             Self::Folder { name, path, .. } => write!(f, "left behind in {path} on {name}"),
             Self::City { name } => write!(f, "transferred to the city {name}"),
             Self::Export { user } => write!(f, "exported by {user}"),
+            Self::Target { name, .. } => write!(f, "backed up in the target {name}"),
             Self::Vault { name, until } => {
                 write!(f, "backed up in the city {name} until {}", Day::of(*until))
             }

@@ -11,6 +11,7 @@
 //! Descriptions in prose are hashed into the audit chain, so their wording is a format. New needs use `coded_need`.
 
 mod accounts;
+mod backup_targets;
 
 use std::collections::BTreeSet;
 
@@ -131,6 +132,9 @@ impl State {
                     self.coded_need(*rule, Guarded::Grant, Subject::City, changes.clone())
                 }),
             );
+        }
+        if let Command::ChangeTarget(change) = command {
+            needs.extend(self.target_needs(change));
         }
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));

@@ -159,6 +159,7 @@ impl State {
             tenancy: _,
             keys: _,
             operations: _,
+            backups: _,
             derived: _,
             requests: _,
             events: _,

@@ -220,7 +220,7 @@ pub fn subject_of(command: &Command) -> Subject {
     match command {
         Command::InitCity(_) | Command::SetOvercommit(_) | Command::AllowDatabaseExtension(_)
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_) | Command::ChangeSettings(_) | Command::ReplaceAuthority(_)
-        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_)
+        | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_)
         | Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) | Command::ChangeVault(_) => Subject::City,
         Command::UseSecondFactor(it) => Subject::User(it.user),
         Command::SealSecrets(it) => holder_subject(&it.holder),

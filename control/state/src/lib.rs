@@ -32,6 +32,7 @@ pub mod approvals;
 pub mod apps;
 mod areas;
 pub mod audit;
+pub mod backup_targets;
 pub mod backups_due;
 pub mod database_reserve;
 mod database_restarts;
@@ -120,6 +121,7 @@ pub struct State {
     pub apps: AppTables,
     pub residency: ResidencyTables,
     pub operations: OperationTables,
+    pub backups: backup_targets::BackupTables,
     pub keys: Arc<CityKeys>,
 
     /// What follows from the tables.

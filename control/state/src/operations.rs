@@ -7,7 +7,7 @@ use scp_model::{
     NodeId, OperationId, ProjectId,
     image::Visibility,
     node::Node,
-    operation::{Operation, OperationPhase, Work},
+    operation::{Operation, OperationPhase, Work, Workflow},
 };
 
 use crate::{State, feasibility};
@@ -56,8 +56,13 @@ impl OperationTables {
 }
 
 impl State {
-    /// Whether the data rules let a node read the work's source and store its result.
+    /// Whether the data rules let a node read the work's source and store its result, and the node reaches the work's backup target.
     pub fn may_run(&self, work: &Work, node: &Node) -> bool {
+        if let Work::Workflow(Workflow { target: Some(target), .. }) = work
+            && !self.backups.targets.get(target).is_some_and(|it| it.is_reached_by(node.id))
+        {
+            return false;
+        }
         let visibility = match work {
             Work::CopyImage(it) => it.visibility,
             Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,

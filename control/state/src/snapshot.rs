@@ -124,7 +124,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
     let quotas = state.tenancy.resource_quotas.iter();
     let known_from =
         (state.residency.holdings_known_from > Timestamp(0)).then_some(state.residency.holdings_known_from);
-    let tables: [Rows<'_>; 41] = [
+    let tables: [Rows<'_>; 42] = [
         Box::new(std::iter::once(RowOf::Head(Box::new(head)))),
         Box::new(level.into_iter()),
         Box::new(state.city.iter().map(RowOf::City)),
@@ -173,6 +173,7 @@ fn rows(state: &State) -> impl Iterator<Item = RowOf<'_>> {
                 .map(|((node, holding), held)| RowOf::Holding(*node, *holding, held)),
         ),
         Box::new(register_rows(&state.residency).chain(tenancy_rows(&state.tenancy))),
+        Box::new(state.backups.rows().map(|it| RowOf::Backups(Box::new(it)))),
         Box::new(key_rows(&state.keys)),
         Box::new(requests),
         Box::new(state.events.iter().map(RowOf::Event)),
@@ -367,11 +368,10 @@ fn insert(state: &mut State, row: Row) -> Result<bool, SnapshotError> {
         Row::RouterNode(node) => state.apps.router_node.replace(node).is_none(),
         Row::Root(root, built) => state.apps.roots.insert(root, built).is_none(),
         Row::Operation(operation) => state.operations.store(*operation),
+        Row::Backups(row) => state.backups.insert(*row),
         Row::Nesting(subject) => state.compute.nesting.insert(subject).is_none(),
         Row::Resource(resource) => state.resources.insert(resource.key(), Arc::from(resource)).is_none(),
-        Row::ResourceQuota(project, kind, limit) => {
-            state.tenancy.resource_quotas.insert((project, kind), limit).is_none()
-        }
+        Row::ResourceQuota(id, kind, it) => state.tenancy.resource_quotas.insert((id, kind), it).is_none(),
         Row::Residency(id, residency) => state.residency.projects.insert(id, residency).is_none(),
         Row::DataClass(subject, class) => state.residency.data_classes.insert(subject, class).is_none(),
         Row::Annotations(subject, it) => state.tenancy.annotations.insert(subject, Arc::from(it)).is_none(),

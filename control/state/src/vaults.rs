@@ -62,7 +62,7 @@ impl State {
     }
 
     /// The most sensitive class of a project, also under rules that are not in force yet.
-    fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
+    pub(crate) fn vault_class(&self, project: ProjectId) -> scp_model::residency::DataClass {
         let rules = self.residency.projects.get(&project).into_iter().flat_map(|it| it.all());
         rules.map(|it| it.class()).max().unwrap_or_default()
     }

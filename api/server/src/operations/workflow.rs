@@ -64,6 +64,7 @@ pub fn new(call: &Call, kind: &str, subject: Subject, name: Name) -> Workflow {
         parameters: String::new(),
         files: Vec::new(),
         wait_s: 0,
+        target: None,
     }
 }
 

@@ -30,6 +30,7 @@ pub use self::{
     egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
     vm_snapshot::*,
 };
+pub use crate::backup_target::{ChangeTarget, ReportTarget};
 pub use crate::migration::MigrateVm;
 pub use crate::operation::ChangeOperation;
 pub use crate::settings::SettingsChange;
@@ -192,6 +193,8 @@ commands! {
         ReplaceAuthority(Box<ReplaceAuthority>) = 236,
         StepDatabase(Box<StepDatabase>) = 237,
         ChangeOperation(Box<ChangeOperation>) = 238,
+        ChangeTarget(Box<ChangeTarget>) = 245,
+        ReportTarget(Box<ReportTarget>) = 246,
     }
 }
 

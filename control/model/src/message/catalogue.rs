@@ -72,6 +72,52 @@ catalogue! {
     change_runtime(runtime) = "change runtime {runtime}";
     remove_runtime(runtime) = "remove runtime {runtime}";
 
+    // Backup targets: approvals.
+    send_backups(classes, target, url, every_s, keep) =
+        "back up {classes} data to the target {target} at {url} every {every_s} s, keeping {keep}";
+    declare_target_country(country) = "declare that the target is in {country}";
+    stop_backups(target) = "stop the backups to {target}";
+    reveal_backup_password(target) = "read the password of all backups in {target}";
+    forget_backups(kind, name, id, target) = "delete the backups of {kind} {name} ({id}) in {target}";
+
+    // Backup targets: rejections.
+    unknown_target(target) = "there is no backup target {target}: scpctl backup target list";
+    too_many_targets(limit) = "backup targets: at most {limit}";
+    retention_out_of_range() = "must be at least the interval between backups, and at most ten years";
+    target_needs_recovery_code() = "the city has no recovery code, which a rebuild from these backups needs";
+    other_target_there(target) = "this location does not hold the backups of the target {target}";
+    target_added_already(target) = "this location is already the target {target}";
+    target_paused(target) = "{target} is paused: scpctl backup target change {target} --resume";
+    recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
+    target_in_use(operation) = "a restore is reading the target: scpctl operation wait {operation}";
+    still_backed_up(name) = "{name} still exists, and only the backups of deleted objects can be forgotten";
+    repository_changed() = "the repository has another worker or another status";
+    copy_is_maintained(number, target) =
+        "copy {number} is in the backup target {target}, where the city itself confirms removals";
+
+    // Backup targets: why a project is left out.
+    no_backup_treaty(city) = "no treaty with {city} allows backups in the target's country now";
+    project_is_gone() = "the project is deleted or being erased";
+    class_beyond_treaty(class, covered) = "the project has {class} data, and the treaty covers {covered}";
+    class_not_selected(class) = "the project has {class} data, which is not among the target's classes";
+    country_forbidden(country) = "a residency policy forbids the project's data in {country}";
+    target_country_unknown() = "a residency policy applies to the project, and the target's country is not set";
+
+    // Backup targets: warnings.
+    target_unreachable(target, error) = "no server reaches the backup target {target}: {error}";
+    target_without_server(target) = "no server that is up reaches the backup target {target}";
+    target_hung(target, error) = "the backup target {target} does not respond: {error}";
+    target_full(target, error) = "the backup target {target} is full: {error}";
+    target_on_own_disk(target, device) =
+        "the backup target {target} is on a server's own disk ({device}), and is no protection against the loss of that server";
+    backup_failed(items, target, error) = "the backup of {items} to {target} failed: {error}";
+    backup_overdue(items, target) = "the backup of {items} to {target} is overdue";
+    backups_damaged(owner, target, error) = "the backups of {owner} in {target} are damaged, so none expires: {error}";
+    backups_vanished(count, owner, target) = "backups of {owner} have disappeared from {target}: {count}";
+    backup_task_failed(task, owner, target, error) = "the {task} of the backups of {owner} in {target} failed: {error}";
+    proof_failed(service, target, error) = "the test restore of {service} from {target} failed: {error}";
+    projects_left_out(projects) = "no backup target takes {projects}";
+
     // Applications.
     sealed_settings_too_large(limit) = "and the other settings have more than {limit} bytes when encrypted";
     not_a_package_name(name) = "\"{name}\" is not the name of a Debian package";

@@ -80,6 +80,7 @@ impl State {
             Arc::make_mut(&mut state.audit).complete_after = Some(index);
         }
         state.lose_disks();
+        state.inherit_backups(self);
         let described = state.tenancy.labels.keys().chain(state.tenancy.annotations.keys());
         let lost: Vec<_> = described.copied().filter(|it| state.name_of(*it).is_none()).collect();
         lost.into_iter().for_each(|subject| state.tenancy.forget(subject));

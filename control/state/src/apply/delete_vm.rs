@@ -25,6 +25,7 @@ impl Effect for DeleteVm {
 impl Change<'_> {
     pub(super) fn begin_deletion(&mut self, id: VmId) {
         let project = self.state.project_of(Subject::Vm(id));
+        self.state.note_deletion(Subject::Vm(id));
         self.revoke(id, VmPhase::Deleting);
         self.event(Subject::Vm(id), project, EventKind::VmDeletionStarted);
         self.settle_deletion(id);

@@ -1,7 +1,7 @@
 //! The keys of encryption at rest. The state cannot read them; it guards against their loss.
 //!
 //! # Guarantees
-//! - A project key is never replaced, and is removed only with its project.
+//! - A project key is never replaced, and is removed only with its project, or with that project's last backup.
 //! - Dealings form one sequence, and each carries every earlier secret that a project key needs.
 //! - Every dealing can be opened with a recovery code.
 

@@ -45,6 +45,8 @@ mod archive;
 mod assign_image;
 mod authority;
 mod backup;
+mod backup_report;
+mod backup_target;
 pub mod begin_again;
 mod bind_vm;
 mod change_image;
@@ -305,7 +307,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant DeleteArchive
         CancelTask ServeShare MoveRouterAddress EndSession SetTotp UseSecondFactor;
         boxed:
-        RequestApproval ChangeVault ReportVault
+        RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
         RecordAttempt CountersignAudit
         RegisterImage FillImage ChangeDirectory

@@ -3,7 +3,7 @@
 use scp_model::{
     Actor, EventKind, Rejection, Subject,
     command::{ConfirmErasure, SetController},
-    control_character,
+    control_character, message,
     outside::{CONTROLLER_CHARACTERS_MAX, CopyPlace},
 };
 
@@ -32,11 +32,14 @@ impl Effect for ConfirmErasure {
         for number in &self.copies {
             let copy = change.state.residency.outside.get(number);
             let copy = copy.ok_or_else(|| invalid("copies", format!("no copy has the number {number}")))?;
-            if let CopyPlace::Vault { until, .. } = copy.place
+            if let Some(until) = copy.place.retained_until()
                 && change.now() < until
             {
                 let why = format!("copy {number} is {}, and nobody can erase it before then", copy.place);
                 return Err(Rejection::Forbidden { why });
+            }
+            if let Some(key) = change.state.repository_of_copy(*number) {
+                return Err(message::copy_is_maintained(number, &key.target).invalid("copies"));
             }
             let keeper = match &copy.place {
                 CopyPlace::Server { node, name } => Some((*node, name)),

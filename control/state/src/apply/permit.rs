@@ -76,6 +76,8 @@ fn speaker(command: &Command) -> Speaker {
             OperationChange::Claim { runner, .. } | OperationChange::Update { runner, .. } => Speaker::Only(runner),
             OperationChange::Fail { runner, .. } => Speaker::Node(runner),
         },
+        Command::ChangeTarget(_) => Speaker::Owner,
+        Command::ReportTarget(report) => Speaker::Only(report.node),
         Command::ReportVault(report) => Speaker::Only(report.node),
         Command::ConfirmFolderErasure(confirm) => Speaker::Only(confirm.node),
         Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)

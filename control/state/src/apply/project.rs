@@ -1,7 +1,5 @@
 //! Projects and their quotas.
 
-use std::sync::Arc;
-
 use scp_model::{
     EventKind, Kind, ProjectId, Rejection, ResourceKey, Subject, UserId,
     command::{CreateProject, DeleteProject, SetQuota},
@@ -79,6 +77,7 @@ impl Effect for DeleteProject {
         if let Some(by) = contents(change.state, self.id) {
             return Err(Rejection::InUse { subject, by });
         }
+        change.state.note_deletion(subject);
         change.purge_trash_of(self.id);
         change.drop_archives_of(self.id);
         drop_frame(change, self.id);
@@ -90,9 +89,7 @@ impl Effect for DeleteProject {
         change.state.derived.usage.remove(&self.id);
         change.state.tenancy.projects.remove(&self.id);
         change.state.residency.projects.remove(&self.id);
-        if change.state.keys.projects.contains_key(&self.id) {
-            Arc::make_mut(&mut change.state.keys).projects.remove(&self.id);
-        }
+        change.state.release_project_key(self.id);
         change.event(subject, Some(self.id), EventKind::ProjectDeleted);
         Ok(())
     }

@@ -297,6 +297,7 @@ impl Change<'_> {
 
     /// It goes, with its parts.
     pub(super) fn drop_resource(&mut self, key: ResourceKey) {
+        self.state.note_deletion(Subject::Resource(key));
         let parts: Vec<ResourceKey> =
             self.state.users_of(key).filter(|user| is_part(user)).map(Resource::key).collect();
         parts.into_iter().for_each(|part| self.drop_resource(part));

@@ -75,13 +75,14 @@ impl Effect for CorrectTime {
                 trashed.deleted_at = to;
             }
         }
+        state.backups.correct_time(to);
         derived::rebuild(state).expect("what was sound stays so, whatever the time");
         change.event(Subject::City, None, EventKind::TimeCorrected { from });
         Ok(())
     }
 }
 
-fn each<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, mut amend: impl FnMut(&mut V)) {
+pub(super) fn each<K: Ord + Clone, V: Clone>(table: &mut OrdMap<K, V>, mut amend: impl FnMut(&mut V)) {
     let keys: Vec<K> = table.keys().cloned().collect();
     for key in keys {
         amend(table.get_mut(&key).expect("its key was just listed"));

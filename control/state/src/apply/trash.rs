@@ -205,6 +205,7 @@ impl Change<'_> {
     }
 
     fn trash_resource(&mut self, key: ResourceKey, vm: Option<DeletedVm>) {
+        self.state.note_deletion(Subject::Resource(key));
         let mut entry =
             (**self.state.resources.get(&key).expect("a resource that is deleted is known")).clone();
         let project = entry.project.expect("kinds with a trash belong to projects");

@@ -322,6 +322,10 @@ impl State {
             )
         });
         state.residency.vaults = vaults.collect();
+        let repositories = state.backups.repositories.clone().into_iter();
+        state.backups.repositories = repositories
+            .filter(|(key, _)| key.project.is_none_or(|it| state.tenancy.projects.contains_key(&it)))
+            .collect();
         state.tenancy.approvals.clear();
         state.events.clear();
         state.requests = Default::default();

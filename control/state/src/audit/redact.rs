@@ -2,7 +2,7 @@
 //!
 //! | from level | what | becomes |
 //! |---|---|---|
-//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts | empty |
+//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
 //! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
 //!
@@ -18,6 +18,7 @@ use scp_model::{
         App, CronJob, Program,
         settings::{AppSettings, without_login},
     },
+    backup_target::{ReportTarget, RepositoryReport, TargetChange, TargetReport},
     command::{Amend, ChangeDirectory, ChangeOperation, SealSecrets, SetTotp},
     keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
@@ -89,6 +90,13 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             add.key.wrapped = Wrapped::default();
             Some(Command::AddProjectKey(add))
         }
+        Command::ChangeTarget(it) => {
+            let mut it = it.clone();
+            let (TargetChange::Add(setup) | TargetChange::Change(setup)) = &mut it.change else { return None };
+            setup.access.credentials.clear();
+            Some(Command::ChangeTarget(it))
+        }
+        Command::ReportTarget(it) => emptied_backup_report(it.clone()).map(Command::ReportTarget),
         Command::ChangeOperation(it) => emptied_operation(it.clone()).map(Command::ChangeOperation),
         Command::Amend(amend) => {
             let command = Some(emptied(amend.command.as_ref()?)?);
@@ -107,6 +115,15 @@ fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOper
             ..
         }
         | OperationChange::Fail { error: OperationError::Step(text), .. } => text.clear(),
+        _ => return None,
+    }
+    Some(command)
+}
+
+fn emptied_backup_report(mut command: Box<ReportTarget>) -> Option<Box<ReportTarget>> {
+    let TargetReport::Repository(_, report) = &mut command.report else { return None };
+    match report {
+        RepositoryReport::Failed { why, .. } | RepositoryReport::Proved { failure: Some(why), .. } => why.clear(),
         _ => return None,
     }
     Some(command)

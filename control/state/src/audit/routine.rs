@@ -4,7 +4,7 @@
 //! format level.
 
 use scp_model::{
-    Actor, Command, Proposal, Report, Unit, app::status::Job, command::AppStep, operation::OperationChange,
+    Actor, Command, Proposal, Report, Unit, app::status::Job, backup_target::{RepositoryReport, TargetReport}, command::AppStep, operation::OperationChange,
 };
 
 pub(crate) fn is_routine(proposal: &Proposal) -> bool {
@@ -16,6 +16,17 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
         (Actor::Node(_), Command::ChangeOperation(it)) => {
             matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
+        (Actor::Node(_), Command::ReportTarget(it)) => match &it.report {
+            TargetReport::Reach(_) => true,
+            TargetReport::Protection(_) => false,
+            TargetReport::Repository(_, report) => !matches!(
+                report,
+                RepositoryReport::Claim
+                    | RepositoryReport::Damage(_)
+                    | RepositoryReport::Removed { .. }
+                    | RepositoryReport::Proved { .. }
+            ),
+        },
         _ => false,
     }
 }

@@ -32,7 +32,7 @@ use scp_model::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::audit::AuditAnchors;
+use crate::{audit::AuditAnchors, backup_targets::BackupRow};
 
 /// One record as it is read. New tables go before `End`'s place in the stream and behind it in this list.
 #[derive(Deserialize)]
@@ -100,6 +100,7 @@ pub(super) enum Row {
     RetiredId(Subject, u64),
     Root(RootSpec, BuiltRoot),
     Operation(Box<Operation>),
+    Backups(Box<BackupRow>),
 }
 
 /// The eviction of a VM, as the first level has it.
@@ -174,6 +175,7 @@ pub(super) enum RowOf<'a> {
     RetiredId(Subject, u64),
     Root(&'a RootSpec, &'a BuiltRoot),
     Operation(&'a Operation),
+    Backups(Box<BackupRow>),
 }
 
 /// What is there once.

@@ -1,0 +1,195 @@
+//! Daily, weekly and monthly retention of one item's backups. Periods are in UTC, and a week begins on Monday.
+//!
+//! # Guarantees
+//! - A period is dropped only when it is too old and enough later periods have a backup. A pause or a clock jump therefore
+//!   counts as one period.
+//! - The first backup of a period stays as long as the period, however many follow it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+};
+
+use serde::{Deserialize, Serialize};
+use time::OffsetDateTime;
+
+use super::{DAY_MS, EPOCH_AFTER_MONDAY_MS, HOUR_MS, WEEK_MS};
+use crate::Timestamp;
+
+const MONTH_MS: u64 = 31 * DAY_MS;
+/// Ten years of months.
+pub const RETENTION_DAYS_MAX: u64 = 120 * 31;
+/// Of the last two days, this many backups stay beside the first of each hour.
+const RECENT_KEPT: usize = 24;
+
+/// How many periods stay before the current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRetention {
+    pub days: u16,
+    pub weeks: u16,
+    pub months: u16,
+}
+
+/// The earliest and the latest time that a backup can be restored to.
+pub type RestoreRange = (Timestamp, Timestamp);
+
+struct Series<'a> {
+    backups: &'a [RestoreRange],
+    every_ms: u64,
+    now: Timestamp,
+}
+
+impl Series<'_> {
+    /// The positions of the backups in each retained period, the newest period first.
+    fn periods(&self, count: u16, length_ms: u64, number: fn(Timestamp) -> u64) -> Vec<Vec<usize>> {
+        let mut periods = BTreeMap::<u64, Vec<usize>>::new();
+        for (position, (from, until)) in self.backups.iter().enumerate().filter(|(_, it)| it.1 <= self.now) {
+            (number(*from)..=number(*until)).for_each(|it| periods.entry(it).or_default().push(position));
+        }
+        let count = u64::from(count);
+        let expected = (count * length_ms).div_ceil(self.every_ms.max(length_ms));
+        let ranked = periods.into_iter().rev().zip(0u64..);
+        let kept = ranked.filter(|(period, rank)| *rank <= expected || period.0 + count >= number(self.now));
+        kept.map(|(period, _)| period.1).collect()
+    }
+}
+
+fn day(at: Timestamp) -> u64 {
+    at.0 / DAY_MS
+}
+
+fn week(at: Timestamp) -> u64 {
+    at.plus_ms(EPOCH_AFTER_MONDAY_MS).0 / WEEK_MS
+}
+
+fn month(at: Timestamp) -> u64 {
+    let date = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.0) * 1_000_000);
+    date.map_or(0, |it| u64::from(it.year().unsigned_abs()) * 12 + u64::from(u8::from(it.month())))
+}
+
+impl BackupRetention {
+    /// How far the longest of the three reaches back.
+    pub fn span_ms(self) -> u64 {
+        let Self { days, weeks, months } = self;
+        (u64::from(days) * DAY_MS).max(u64::from(weeks) * WEEK_MS).max(u64::from(months) * MONTH_MS)
+    }
+
+    /// Whether it keeps all that `other` keeps.
+    pub fn includes(self, other: Self) -> bool {
+        self.days >= other.days && self.weeks >= other.weeks && self.months >= other.months
+    }
+
+    /// The positions of the backups that stay. `backups` is sorted by the end of the range.
+    ///
+    /// A day keeps its first and its last backup, and every PITR range. A week and a month keep their first backup.
+    pub fn retained(self, backups: &[RestoreRange], every_ms: u64, now: Timestamp) -> BTreeSet<usize> {
+        let series = Series { backups, every_ms, now };
+        let mut kept: BTreeSet<usize> = (0..backups.len()).filter(|it| backups[*it].1 > now).collect();
+        let days = series.periods(self.days.max(1), DAY_MS, day);
+        for of_day in &days {
+            kept.extend(of_day.first().into_iter().chain(of_day.last()));
+            kept.extend(of_day.iter().filter(|it| backups[**it].0 < backups[**it].1));
+        }
+        let recent: BTreeSet<usize> = days.iter().take(2).flatten().copied().collect();
+        let mut hours = BTreeSet::new();
+        kept.extend(recent.iter().filter(|it| hours.insert(backups[**it].1.0 / HOUR_MS)));
+        kept.extend(recent.iter().rev().take(RECENT_KEPT));
+        if self.weeks > 0 {
+            kept.extend(series.periods(self.weeks, WEEK_MS, week).iter().map(|it| it[0]));
+        }
+        if self.months > 0 {
+            kept.extend(series.periods(self.months, MONTH_MS, month).iter().map(|it| it[0]));
+        }
+        kept
+    }
+}
+
+impl FromStr for BackupRetention {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const FORM: &str = "write days, weeks and months, each at most once: for example 30d or 14d,8w,12m";
+        let mut retention = Self { days: 0, weeks: 0, months: 0 };
+        for part in text.split(',').map(str::trim) {
+            let (number, unit) = part.split_at(part.find(|c: char| !c.is_ascii_digit()).ok_or(FORM)?);
+            let (field, scale) = match unit.trim().to_ascii_lowercase().as_str() {
+                "d" | "days" => (&mut retention.days, 1),
+                "w" | "weeks" => (&mut retention.weeks, 1),
+                "m" | "months" => (&mut retention.months, 1),
+                "y" | "years" => (&mut retention.months, 12),
+                _ => return Err(FORM),
+            };
+            let count = number.parse::<u16>().ok().and_then(|it| it.checked_mul(scale));
+            *field = count.filter(|it| *it > 0 && *field == 0).ok_or(FORM)?;
+        }
+        Ok(retention)
+    }
+}
+
+/// Approvals store this form.
+impl fmt::Display for BackupRetention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let parts = [(self.days, 'd'), (self.weeks, 'w'), (self.months, 'm')].into_iter().filter(|it| it.0 > 0);
+        f.write_str(&parts.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2024-01-01, a Monday.
+    const START: u64 = 19_723 * DAY_MS;
+
+    fn night(day: u64) -> Timestamp {
+        Timestamp(START + day * DAY_MS + 2 * HOUR_MS)
+    }
+
+    /// The backups that are left if expiry follows each one.
+    fn left(keep: &str, every_ms: u64, times: impl Iterator<Item = Timestamp>) -> Vec<Timestamp> {
+        let (retention, mut backups) = (keep.parse::<BackupRetention>().unwrap(), Vec::<RestoreRange>::new());
+        for now in times {
+            backups.push((now, now));
+            backups.sort();
+            backups = retention.retained(&backups, every_ms, now).into_iter().map(|it| backups[it]).collect();
+        }
+        backups.into_iter().map(|it| it.1).collect()
+    }
+
+    #[test]
+    fn days_weeks_and_months_each_reach_back_as_far_as_they_promise() {
+        let kept = left("3d,2w,2m", DAY_MS, (0..=100).map(night));
+        assert_eq!(kept, [31, 60, 84, 91, 97, 98, 99, 100].map(night));
+        assert_eq!(left("14d", WEEK_MS, (0..=10).map(|it| night(7 * it))), [56, 63, 70].map(night));
+    }
+
+    #[test]
+    fn a_pause_or_a_clock_jump_counts_as_one_day() {
+        assert_eq!(left("3d", DAY_MS, [1, 2, 3, 43].into_iter().map(night)), [1, 2, 3, 43].map(night));
+        assert_eq!(left("3d", DAY_MS, [1, 2, 3, 900, 4].into_iter().map(night)), [1, 2, 3, 4, 900].map(night));
+    }
+
+    #[test]
+    fn a_burst_of_runs_displaces_no_nightly_backup_and_stays_bounded() {
+        let burst = (1..500).map(|it| night(3).plus_ms(it * 1000));
+        let kept = left("3d", DAY_MS, (0..=3).map(night).chain(burst));
+        assert!(kept.starts_with(&[0, 1, 2, 3].map(night)));
+        assert_eq!(kept.len(), 4 + RECENT_KEPT);
+    }
+
+    #[test]
+    fn a_chain_counts_for_every_day_that_it_covers() {
+        let chains = [0, 7, 14, 21].map(|it| (night(it), night(it + 7)));
+        let kept = "10d".parse::<BackupRetention>().unwrap().retained(&chains, DAY_MS, night(28));
+        assert_eq!(kept, BTreeSet::from([2, 3]));
+    }
+
+    #[test]
+    fn a_retention_needs_its_units() {
+        assert_eq!("1y, 14D".parse::<BackupRetention>().unwrap().to_string(), "14d,12m");
+        for text in ["", "30", "0d", "d", "24h", "7d,8d", "99999d"] {
+            assert!(text.parse::<BackupRetention>().is_err(), "{text}");
+        }
+    }
+}

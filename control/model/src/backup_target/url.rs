@@ -1,0 +1,188 @@
+//! The URL of a target. Errors never quote it, because it may contain a password.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use super::TargetLocation;
+use crate::{Name, control_character};
+
+/// An approval quotes the URL.
+const URL_BYTES_MAX: usize = 512;
+const SSH_PORT: u16 = 22;
+const FORMS: &str = "write /FOLDER, sftp://USER@HOST/PATH, s3://HOST/BUCKET/PREFIX or partner:CITY";
+const HAS_SECRET: &str = "must not contain a password or key; use --password-file or --credentials-file";
+
+impl TargetLocation {
+    /// The location has no host keys and no CA yet.
+    pub fn from_url(url: &str) -> Result<Self, &'static str> {
+        const MOUNT: &str = "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
+        if url.len() > URL_BYTES_MAX || control_character(url).is_some() {
+            return Err("must be one line of at most 512 bytes");
+        }
+        if url.starts_with("//") || url.starts_with(r"\\") {
+            return Err(MOUNT);
+        }
+        if url.starts_with('/') {
+            let path = Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or("must be a folder below /")?;
+            return Ok(Self::Folder { path: format!("/{path}") });
+        }
+        if let Some(city) = url.strip_prefix("partner:") {
+            return Name::new(city).map(|city| Self::Partner { city }).map_err(|_| "write partner:CITY");
+        }
+        let Some((scheme, rest)) = url.split_once("://") else {
+            let scp = "write sftp://USER@HOST/PATH, or sftp://USER@HOST/~/PATH below the user's home";
+            return Err(if url.contains('@') { scp } else { FORMS });
+        };
+        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
+        match scheme.to_ascii_lowercase().as_str() {
+            "sftp" | "ssh" => sftp(authority, &normalised(path)?),
+            "s3" | "https" | "s3:https" => s3("https", authority, &normalised(path)?),
+            "http" | "s3:http" => s3("http", authority, &normalised(path)?),
+            "smb" | "cifs" | "nfs" => Err(MOUNT),
+            _ => Err(FORMS),
+        }
+    }
+
+    /// The canonical URL. Approvals store this form.
+    pub fn url(&self) -> String {
+        match self {
+            Self::Folder { path } => path.clone(),
+            Self::Sftp { user, host, port, path, .. } => {
+                let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+                let port = if *port == SSH_PORT { String::new() } else { format!(":{port}") };
+                let home = if path.starts_with('/') { "" } else { "/~/" };
+                format!("sftp://{user}@{host}{port}{home}{path}")
+            }
+            Self::S3 { endpoint, bucket, prefix, .. } => {
+                let endpoint = endpoint.replacen("https://", "s3://", 1);
+                format!("{endpoint}/{bucket}/{prefix}").trim_end_matches('/').to_owned()
+            }
+            Self::Partner { city } => format!("partner:{city}"),
+        }
+    }
+
+    /// The host of an SFTP or S3 target.
+    pub fn host(&self) -> Option<&str> {
+        match self {
+            Self::Sftp { host, .. } => Some(host.as_str()),
+            Self::S3 { endpoint, .. } => Some(host_and_port(endpoint.split_once("://")?.1).ok()?.0),
+            Self::Folder { .. } | Self::Partner { .. } => None,
+        }
+    }
+
+    /// Whether it is a folder, or has a private address or host name.
+    pub fn is_on_site(&self) -> bool {
+        let Some(host) = self.host() else { return matches!(self, Self::Folder { .. }) };
+        match host.parse::<IpAddr>() {
+            Ok(IpAddr::V4(it)) => it.is_private() || it.is_loopback(),
+            Ok(IpAddr::V6(it)) => it.is_unique_local() || it.is_loopback(),
+            Err(_) => {
+                !host.contains('.') || [".local", ".lan", ".internal", ".home.arpa"].iter().any(|it| host.ends_with(it))
+            }
+        }
+    }
+}
+
+/// Without empty components, and without a slash at either end.
+fn normalised(path: &str) -> Result<String, &'static str> {
+    let parts: Vec<&str> = path.split('/').filter(|it| !matches!(*it, "" | ".")).collect();
+    if parts.contains(&"..") { Err("must not contain ..") } else { Ok(parts.join("/")) }
+}
+
+/// No program takes such a word for an option.
+fn is_word(text: &str, punctuation: &str) -> bool {
+    !text.is_empty()
+        && !text.starts_with('-')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+fn host_and_port(text: &str) -> Result<(&str, Option<u16>), &'static str> {
+    const FORM: &str = "write the host as NAME, NAME:PORT or [IPV6]:PORT, and a slash before the path";
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, port)) => (host, Some(port.parse::<u16>().ok().filter(|it| *it > 0).ok_or(FORM)?)),
+        None => (text, None),
+    };
+    match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+        Some(address) if address.parse::<Ipv6Addr>().is_ok() => Ok((address, port)),
+        None if is_word(host, ".-_") => Ok((host, port)),
+        Some(_) | None => Err(FORM),
+    }
+}
+
+fn sftp(authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
+    const FORM: &str = "needs a user and a folder: sftp://USER@HOST/PATH";
+    let (user, address) = authority.rsplit_once('@').ok_or(FORM)?;
+    if user.contains(':') {
+        return Err(HAS_SECRET);
+    }
+    let (host, port) = host_and_port(address)?;
+    if !is_word(user, ".-_@") || matches!(path, "" | "~") {
+        return Err(FORM);
+    }
+    Ok(TargetLocation::Sftp {
+        user: user.into(),
+        host: host.to_ascii_lowercase(),
+        port: port.unwrap_or(SSH_PORT),
+        path: path.strip_prefix("~/").map_or_else(|| format!("/{path}"), str::to_owned),
+        host_keys: Vec::new(),
+    })
+}
+
+fn s3(scheme: &str, authority: &str, path: &str) -> Result<TargetLocation, &'static str> {
+    if authority.contains('@') || path.contains(['@', '?']) {
+        return Err(HAS_SECRET);
+    }
+    let authority = authority.to_ascii_lowercase();
+    let (host, _) = host_and_port(&authority)?;
+    let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+    if !is_word(bucket, ".-_") {
+        return Err("needs a host and a bucket: s3://HOST/BUCKET/PREFIX");
+    }
+    // Many providers name their hosts s3.REGION.DOMAIN.TLD.
+    let region = match host.split('.').collect::<Vec<_>>()[..] {
+        ["s3", region, _, _] if region.contains('-') => region,
+        _ => "us-east-1",
+    };
+    Ok(TargetLocation::S3 {
+        endpoint: format!("{scheme}://{authority}"),
+        region: region.into(),
+        bucket: bucket.into(),
+        prefix: prefix.into(),
+        authority: None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_has_one_canonical_form() {
+        for (typed, canonical) in [
+            ("/mnt//my nas/", "/mnt/my nas"),
+            ("sftp://backup@NAS:22//city/", "sftp://backup@nas/city"),
+            ("sftp://a@town@[fd00::1]:2222/~/city", "sftp://a@town@[fd00::1]:2222/~/city"),
+            ("https://s3.example/town/", "s3://s3.example/town"),
+            ("s3:http://minio:9000/town/a/b", "http://minio:9000/town/a/b"),
+            ("partner:braga", "partner:braga"),
+        ] {
+            let location = TargetLocation::from_url(typed).unwrap();
+            assert_eq!(location.url(), canonical);
+            assert_eq!(TargetLocation::from_url(canonical), Ok(location));
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_way_on() {
+        for (typed, hint) in [
+            ("smb://nas/city", "mount"),
+            ("backup@nas:city", "sftp://USER"),
+            ("sftp://backup:secret@nas/city", "--password-file"),
+            ("s3://key:sec/ret@s3.example/town", "--credentials-file"),
+            ("sftp://backup@-v/city", "host"),
+            ("s3://town", "bucket"),
+            ("backups", "/FOLDER"),
+        ] {
+            assert!(TargetLocation::from_url(typed).unwrap_err().contains(hint), "{typed}");
+        }
+    }
+}

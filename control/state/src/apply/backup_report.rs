@@ -1,0 +1,261 @@
+//! Nodes' reports about [backup targets](scp_model::backup_target). None causes an event.
+//!
+//! # Guarantees
+//! - A claim lists the repository as an outside copy, and succeeds only if the residency rules allow it at that place in the log.
+//! - No snapshot expires between the start and the end of a restore from its target.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use scp_model::{
+    Digest, NodeId, Subject, Timestamp,
+    backup_target::{
+        AttemptFailure, BackupTicket, CatalogEntry, MINUTE_MS, ReportTarget, RepositoryKey, RepositoryReport, RepositoryTask,
+        RestoreProof, TargetFault, TargetFaultKind, TargetReach, TargetReport,
+    },
+    message,
+    outside::{CopyContent, CopyPlace},
+};
+
+use super::{
+    Change, Effect, Verdict,
+    backup_target::refuse,
+    check::{clipped, coded_bytes_within},
+};
+use crate::{State, backup_targets::Repository, limits::MESSAGE_BYTES_MAX};
+
+/// An entry is one row of a snapshot of the state.
+const ENTRY_BYTES_MAX: usize = 512 << 10;
+
+impl Effect for ReportTarget {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (now, nodes) = (change.now(), change.state.nodes.clone());
+        let target = change.state.target_mut(&self.target)?;
+        if target.access.identity != self.identity {
+            return Err(message::other_target_there(&self.target).stale());
+        }
+        match &self.report {
+            TargetReport::Reach(fault) => {
+                let fault = fault.as_ref().map(|it| TargetFault { kind: it.kind, why: clipped(&it.why, MESSAGE_BYTES_MAX) });
+                let before = target.reach.get(&self.node).filter(|it| it.fault.is_some() == fault.is_some());
+                let since = before.map_or(now, |it| it.since);
+                target.reach.retain(|node, _| nodes.contains_key(node));
+                target.reach.insert(self.node, TargetReach { since, fault });
+            }
+            TargetReport::Protection(protection) => target.access.protection = protection.clone(),
+            TargetReport::Repository(project, report) => {
+                let key = RepositoryKey { target: self.target.clone(), project: *project };
+                change.state.accepts_report(&key, self.node, report)?;
+                change.record_report(&key, self.node, report);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn failed(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptFailure {
+    AttemptFailure { at, why: clipped(why, MESSAGE_BYTES_MAX), count: before.map_or(1, |it| it.count.saturating_add(1)) }
+}
+
+fn fits(entry: &CatalogEntry) -> Verdict {
+    coded_bytes_within("entry", scp_codec::to_payload(entry).map_or(usize::MAX, |it| it.len()), ENTRY_BYTES_MAX)
+}
+
+impl State {
+    /// Whether a snapshot belongs into a repository's catalog: this city or an ancestor made it, for that project.
+    pub fn may_adopt(&self, key: &RepositoryKey, entry: &CatalogEntry) -> bool {
+        let city = entry.backup.city;
+        (self.city.as_ref().is_some_and(|it| it.id == city) || self.backups.lineage.ancestor(city).is_some())
+            && entry.backup.project.as_ref().map(|it| it.0) == key.project
+    }
+
+    fn accepts_report(&self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) -> Verdict {
+        let is_current = match report {
+            RepositoryReport::Claim => {
+                refuse(self.backup_hold(&key.target).or_else(|| self.bars_from_target(key, self.time)))?;
+                self.backup_worker(key, self.time) == Some(node)
+            }
+            RepositoryReport::Saved { entry, .. } => {
+                fits(entry)?;
+                self.backups.repositories.contains_key(key) && self.may_adopt(key, entry)
+            }
+            RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(fits),
+            RepositoryReport::Expired(_) => self.may_expire(key),
+            RepositoryReport::Failed { .. }
+            | RepositoryReport::Gone(_)
+            | RepositoryReport::Maintained { .. }
+            | RepositoryReport::Damage(_)
+            | RepositoryReport::Removed { .. }
+            | RepositoryReport::Proved { .. } => {
+                self.backups.repositories.contains_key(key) || self.name_of(key.owner()).is_some()
+            }
+        };
+        if is_current { Ok(()) } else { Err(message::repository_changed().stale()) }
+    }
+
+    /// The number of the outside copy that stands for a repository.
+    pub fn copy_in_target(&self, key: &RepositoryKey) -> Option<u64> {
+        let own = &self.backups.targets.get(&key.target)?.access.identity;
+        let mut copies = self.outside_copies().filter(|(_, it)| it.content == CopyContent::Object(key.owner()));
+        copies.find(|(_, it)| matches!(&it.place, CopyPlace::Target { identity, .. } if identity == own)).map(|it| it.0)
+    }
+
+    /// The repository that an outside copy stands for, if the city still maintains it.
+    pub fn repository_of_copy(&self, number: u64) -> Option<&RepositoryKey> {
+        let copy = self.residency.outside.get(&number).filter(|it| matches!(it.place, CopyPlace::Target { .. }))?;
+        let mut keys = self.backups.repositories.keys();
+        keys.find(|key| copy.content == CopyContent::Object(key.owner()) && self.copy_in_target(key) == Some(number))
+    }
+
+    fn list_repository(&mut self, key: &RepositoryKey, locked_until: Option<Timestamp>) {
+        let Some(target) = self.backups.targets.get(&key.target) else { return };
+        let (identity, country) = (target.access.identity.clone(), target.settings.country);
+        let place = CopyPlace::Target { name: key.target.clone(), identity, locked_until };
+        match self.copy_in_target(key).and_then(|it| self.residency.outside.get_mut(&it)) {
+            Some(copy) => copy.place = place,
+            None => self.record_departure(key.owner(), place, country),
+        }
+    }
+
+    fn record_backup(&self, repository: &mut Repository, ticket: Option<BackupTicket>, entry: &CatalogEntry) {
+        let (item, now) = (entry.backup.item.subject, self.time);
+        for object in entry.backup.objects() {
+            let is_first = !repository.objects.contains_key(&object.subject);
+            let status = repository.objects.entry(object.subject).or_default();
+            match self.saved_object(object.subject) {
+                Some(_) => (status.deleted_at, status.is_forgotten) = (None, false),
+                // It was deleted during its first backup.
+                None if is_first => status.deleted_at = Some(now),
+                None => {}
+            }
+        }
+        repository.add(entry);
+        let Some(ticket) = ticket else { return };
+        let status = repository.objects.entry(item).or_default();
+        if ticket.rereads || status.reread_at == Timestamp(0) {
+            status.reread_at = now;
+        }
+        (status.saved_at, status.failure) = (Some(now), None);
+        // Other nodes report while the city's state is saved.
+        status.saved_index = if item == Subject::City { ticket.index } else { self.index };
+        repository.attempted(item, ticket, now);
+    }
+
+    fn record_gone(&self, key: &RepositoryKey, repository: &mut Repository, snapshots: &[Digest]) {
+        let Some(target) = self.backups.targets.get(&key.target) else { return };
+        // An ancestor may have expired what the restored catalog still lists.
+        let is_sole_writer = !target.settings.is_paused && repository.status.done_at.contains_key(&RepositoryTask::Index);
+        let mut vanished = 0;
+        for snapshot in snapshots {
+            repository.expired.remove(snapshot);
+            let Some(entry) = repository.catalog.remove(snapshot) else { continue };
+            vanished += u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
+            let status = repository.objects.entry(entry.backup.item.subject).or_default();
+            (status.turn, status.saved_at) = (Timestamp(0), None);
+        }
+        if vanished > 0 {
+            repository.status.vanished = Some((self.time, vanished));
+        }
+        if target.reach.values().filter_map(|it| it.fault.as_ref()).any(|it| it.kind == TargetFaultKind::Full) {
+            repository.status.done_at.remove(&RepositoryTask::Prune);
+        }
+        let saved: BTreeSet<Subject> = repository.catalog.values().flat_map(|it| it.backup.objects()).map(|it| it.subject).collect();
+        let unused = repository.objects.keys().filter(|it| !saved.contains(*it) && **it != key.owner());
+        for subject in unused.copied().filter(|it| self.name_of(*it).is_none()).collect::<Vec<_>>() {
+            repository.objects.remove(&subject);
+        }
+    }
+}
+
+impl Change<'_> {
+    fn record_report(&mut self, key: &RepositoryKey, node: NodeId, report: &RepositoryReport) {
+        let (now, reporter) = (self.now(), self.actor_name());
+        let state = &mut *self.state;
+        let mut repository = state.backups.repositories.get(key).cloned().unwrap_or_default();
+        match report {
+            RepositoryReport::Claim => {
+                (repository.status.worker, repository.status.locked_until) = (Some(node), None);
+                state.list_repository(key, None);
+            }
+            RepositoryReport::Saved { ticket, entry } => state.record_backup(&mut repository, *ticket, entry),
+            RepositoryReport::Failed { ticket, item, why } => {
+                let status = repository.objects.entry(*item).or_default();
+                status.failure = Some(failed(status.failure.as_ref(), why, now));
+                if let Some(ticket) = ticket {
+                    repository.attempted(*item, *ticket, now);
+                }
+            }
+            RepositoryReport::Adopted(entries) => {
+                entries.iter().filter(|it| state.may_adopt(key, it)).for_each(|it| repository.add(it));
+                if repository.catalog.is_empty() {
+                    return;
+                }
+                state.list_repository(key, None);
+            }
+            RepositoryReport::Expired(snapshots) => repository.expire(snapshots),
+            RepositoryReport::Gone(snapshots) => state.record_gone(key, &mut repository, snapshots),
+            RepositoryReport::Maintained { task, failure } => repository.maintained(*task, failure.as_deref(), now),
+            RepositoryReport::Damage(why) => {
+                let since = repository.status.damage.as_ref().map_or(now, |it| it.0);
+                repository.status.damage = why.as_ref().map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
+            }
+            RepositoryReport::Removed { locked_until: None } => {
+                if let Some(number) = state.copy_in_target(key) {
+                    state.end_outside(number, Some(reporter));
+                }
+                return state.drop_repository(key);
+            }
+            RepositoryReport::Removed { locked_until } => {
+                repository = Repository::default();
+                repository.status.locked_until = *locked_until;
+                repository.maintained(RepositoryTask::Remove, None, now);
+                state.list_repository(key, *locked_until);
+            }
+            RepositoryReport::Proved { objects, duration_ms, failure } => {
+                for object in objects {
+                    let Some(status) = repository.objects.get_mut(object) else { continue };
+                    status.proof_failure = failure.as_ref().map(|why| failed(status.proof_failure.as_ref(), why, now));
+                    if failure.is_none() {
+                        status.proof = Some(RestoreProof { at: now, duration_ms: *duration_ms });
+                    }
+                }
+            }
+        }
+        state.backups.repositories.insert(key.clone(), repository);
+    }
+}
+
+impl Repository {
+    fn add(&mut self, entry: &CatalogEntry) {
+        if !self.expired.contains(&entry.snapshot) {
+            for object in entry.backup.objects() {
+                self.objects.entry(object.subject).or_default();
+            }
+            self.catalog.insert(entry.snapshot, Arc::new(entry.clone()));
+        }
+    }
+
+    /// A ticket from before a correction of the clock completes no turn.
+    fn attempted(&mut self, item: Subject, ticket: BackupTicket, now: Timestamp) {
+        let status = self.objects.entry(item).or_default();
+        if ticket.turn <= now.plus_ms(MINUTE_MS) {
+            status.turn = status.turn.max(ticket.turn);
+        }
+    }
+
+    fn maintained(&mut self, task: RepositoryTask, failure: Option<&str>, now: Timestamp) {
+        let before = self.status.failures.remove(&task);
+        if let Some(why) = failure {
+            self.status.failures.insert(task, failed(before.as_ref(), why, now));
+        } else {
+            self.status.done_at.insert(task, now);
+        }
+    }
+
+    pub(super) fn expire(&mut self, snapshots: &[Digest]) {
+        for snapshot in snapshots {
+            if self.catalog.remove(snapshot).is_some() {
+                self.expired.insert(*snapshot);
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Administrators' commands for [backup targets](scp_model::backup_target), and what deletions, rebuilds and a corrected clock
+//! change in their tables.
+
+use std::sync::Arc;
+
+use scp_model::{
+    CityId, EventKind, Level, Name, ProjectId, Rejection, Subject, Timestamp,
+    backup_target::{
+        AncestorCity, BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RETENTION_DAYS_MAX, RepositoryKey,
+        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetReach, TargetSettings, TargetSetup, WEEK_MS,
+    },
+    message::{self, Message},
+};
+
+use super::{Change, Effect, Verdict, check::coded_bytes_within, time::each};
+use crate::{State, backup_targets::BackupTables};
+
+/// Each target reads all changed data.
+const TARGETS_MAX: usize = 16;
+/// Enough for a private key and a CA's chain.
+const ACCESS_BYTES_MAX: usize = 64 << 10;
+
+pub(super) fn refuse(obstacle: Option<Message>) -> Verdict {
+    obstacle.map_or(Ok(()), |it| Err(it.invalid("target")))
+}
+
+impl Effect for ChangeTarget {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        let (name, state) = (&self.target, &mut *change.state);
+        if !matches!(self.change, TargetChange::Add(_)) {
+            state.target_mut(name)?;
+        }
+        match &self.change {
+            TargetChange::Add(setup) => {
+                state.set_up_target(name, setup)?;
+                state.request_backups(name)?;
+            }
+            TargetChange::Change(setup) => state.set_up_target(name, setup)?,
+            TargetChange::Run => {
+                let city = RepositoryKey { target: name.clone(), project: None };
+                refuse(state.backup_hold(name).or_else(|| state.bars_from_target(&city, state.time)))?;
+                return state.request_backups(name);
+            }
+            TargetChange::Remove => {
+                refuse(state.restore_hold(name))?;
+                state.repositories_of(name).iter().for_each(|key| state.drop_repository(key));
+                state.backups.targets.remove(name);
+                state.backups.end_recovery(name);
+            }
+            TargetChange::Forget { project, objects } => {
+                return state.forget_backups(&RepositoryKey { target: name.clone(), project: Some(*project) }, objects);
+            }
+            TargetChange::RevealPassword => return Ok(()),
+            TargetChange::EndRecovery => state.backups.end_recovery(name),
+        }
+        change.event(Subject::City, None, EventKind::SettingsChanged);
+        Ok(())
+    }
+}
+
+fn settings_are_acceptable(settings: &TargetSettings) -> Verdict {
+    let ranges = [
+        ("every_s", settings.every_s, 60, 31 * DAY_MS / 1000),
+        ("at_minute", u64::from(settings.at_minute), 0, WEEK_MS / MINUTE_MS - 1),
+    ];
+    if let Some((field, value, min, max)) = ranges.into_iter().find(|it| !(it.2..=it.3).contains(&it.1)) {
+        return Err(message::out_of_range(value, min, max).invalid(field));
+    }
+    if !(settings.every_ms()..=RETENTION_DAYS_MAX * DAY_MS).contains(&settings.retention.span_ms()) {
+        return Err(message::retention_out_of_range().invalid("keep"));
+    }
+    if settings.classes.is_empty() { Err(message::required().invalid("classes")) } else { Ok(()) }
+}
+
+impl State {
+    pub(super) fn target_mut(&mut self, name: &Name) -> Result<&mut BackupTarget, Rejection> {
+        self.backups.targets.get_mut(name).ok_or_else(|| message::unknown_target(name).invalid("target"))
+    }
+
+    /// The checks of a target that need no test of its location.
+    pub fn accepts_target(&self, name: &Name, setup: &TargetSetup) -> Result<(), Rejection> {
+        settings_are_acceptable(&setup.settings)?;
+        let size = scp_codec::to_payload(&setup.access).map_or(usize::MAX, |it| it.len());
+        coded_bytes_within("address", size, ACCESS_BYTES_MAX)?;
+        if !self.backups.targets.contains_key(name) && self.backups.targets.len() >= TARGETS_MAX {
+            return Err(message::too_many_targets(TARGETS_MAX).limit_reached());
+        }
+        refuse((!self.keys.is_enabled()).then(message::target_needs_recovery_code))
+    }
+
+    fn set_up_target(&mut self, name: &Name, setup: &TargetSetup) -> Verdict {
+        let (TargetSetup { access, settings, tested_by }, now) = (setup, self.time);
+        self.accepts_target(name, setup)?;
+        for (other, known) in &self.backups.targets {
+            match (other == name, known.access.identity == access.identity) {
+                (true, false) => return Err(message::other_target_there(name).invalid("url")),
+                (false, true) => return Err(message::target_added_already(other).invalid("url")),
+                (true, true) | (false, false) => {}
+            }
+        }
+        let target = self.backups.targets.entry(name.clone()).or_insert_with(|| BackupTarget {
+            access: access.clone(),
+            settings: settings.clone(),
+            added_at: now,
+            requested_at: Timestamp(0),
+            reach: Default::default(),
+        });
+        let keeps_less = !settings.retention.includes(target.settings.retention);
+        target.settings = settings.clone();
+        if let Some(node) = tested_by {
+            if target.access.location != access.location {
+                target.reach.clear();
+            }
+            target.access = access.clone();
+            target.reach.insert(*node, TargetReach { since: now, fault: None });
+        }
+        for key in self.repositories_of(name) {
+            if let Some(copy) = self.copy_in_target(&key).and_then(|it| self.residency.outside.get_mut(&it)) {
+                copy.country = settings.country;
+            }
+            if let Some(repository) = self.backups.repositories.get_mut(&key).filter(|_| keeps_less) {
+                repository.status.done_at.remove(&RepositoryTask::Prune);
+            }
+        }
+        Ok(())
+    }
+
+    /// A requested run also compares the catalog with the repositories.
+    fn request_backups(&mut self, name: &Name) -> Verdict {
+        let now = self.time;
+        let target = self.target_mut(name)?;
+        target.requested_at = now.max(target.turn(now).plus_ms(1));
+        for key in self.repositories_of(name) {
+            let status = self.backups.repositories.get_mut(&key).map(|it| &mut it.status);
+            if let Some(at) = status.and_then(|it| it.done_at.get_mut(&RepositoryTask::Index)) {
+                *at = Timestamp(0);
+            }
+        }
+        Ok(())
+    }
+
+    fn forget_backups(&mut self, key: &RepositoryKey, objects: &[Subject]) -> Verdict {
+        refuse(self.deletion_hold(&key.target))?;
+        let existing = objects.iter().find_map(|it| self.saved_object(*it));
+        if let Some(object) = existing.filter(|_| self.bars_from_target(key, self.time).is_none()) {
+            return Err(message::still_backed_up(object.name).invalid("name"));
+        }
+        let Some(repository) = self.backups.repositories.get_mut(key) else { return Ok(()) };
+        let is_meant = |it: &Subject| objects.contains(it) || objects.contains(&key.owner());
+        let entries = repository.catalog.values().filter(|it| is_meant(&it.backup.item.subject));
+        let snapshots: Vec<_> = entries.map(|it| it.snapshot).collect();
+        let known: Vec<Subject> = repository.objects.keys().copied().filter(is_meant).collect();
+        for subject in known.iter().chain(objects) {
+            repository.objects.insert(*subject, SavedStatus { is_forgotten: true, ..SavedStatus::default() });
+        }
+        repository.expire(&snapshots);
+        repository.status.done_at.remove(&RepositoryTask::Prune);
+        Ok(())
+    }
+
+    /// Called before an object is deleted. Its retention starts now, unless its data is lost.
+    pub(super) fn note_deletion(&mut self, subject: Subject) {
+        let Some(project) = self.project_of(subject) else { return };
+        let known = self.backups.of_project(project).filter(|(key, it)| {
+            subject == key.owner() || it.objects.contains_key(&subject)
+        });
+        let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
+        if keys.is_empty() || self.saved_object(subject).is_none() {
+            return;
+        }
+        let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
+        for key in keys {
+            self.backups.repositories.entry(key).or_default().objects.entry(subject).or_default().deleted_at = deleted_at;
+        }
+    }
+
+    pub(super) fn drop_repository(&mut self, key: &RepositoryKey) {
+        self.backups.repositories.remove(key);
+        if let Some(project) = key.project {
+            self.release_project_key(project);
+        }
+    }
+
+    /// Removes the key of a deleted project, unless its backups need it. An erasure does not wait for them.
+    pub(super) fn release_project_key(&mut self, project: ProjectId) {
+        let has_backups = self.backups.of_project(project).next().is_some();
+        let is_needed = self.tenancy.projects.contains_key(&project)
+            || (has_backups && !self.residency.erasures.contains_key(&project));
+        if !is_needed && self.keys.projects.contains_key(&project) {
+            Arc::make_mut(&mut self.keys).projects.remove(&project);
+        }
+    }
+
+    /// Prepares a state that was read from a target for [`Self::begin_again`]: the lost objects are to be restored from that
+    /// target, as of `to`. `access` is how the new server reached it.
+    pub fn expect_recovery(&mut self, name: &Name, access: TargetAccess, to: Option<Timestamp>) -> Result<(), Rejection> {
+        let city = self.city.as_ref().ok_or(Rejection::NotInitialised)?.id;
+        self.target_mut(name)?.access = access;
+        self.backups.ancestor_mut(city, self.time).restored_to = to;
+        Arc::make_mut(&mut self.backups.lineage).recovery = Some(name.clone());
+        Ok(())
+    }
+
+    /// After a rebuild no node reaches a target, every catalog may be outdated, and every item needs a new backup.
+    pub(super) fn inherit_backups(&mut self, former: &Self) {
+        let (own, now) = (self.city.as_ref().map(|it| it.id), self.time);
+        if let Some(city) = former.city.as_ref().filter(|it| Some(it.id) != own && former.level >= Level::FOURTH) {
+            self.backups.ancestor_mut(city.id, former.time).rebuilt_at = now;
+        }
+        each(&mut self.backups.targets, |target| {
+            target.reach.clear();
+            (target.added_at, target.requested_at) = (now, now);
+        });
+        each(&mut self.backups.repositories, |repository| {
+            repository.status.worker = None;
+            repository.status.failures.clear();
+            repository.status.done_at.remove(&RepositoryTask::Index);
+            each(&mut repository.objects, |it| (it.turn, it.saved_at, it.failure) = (Timestamp(0), None, None));
+        });
+    }
+}
+
+impl BackupTables {
+    fn end_recovery(&mut self, target: &Name) {
+        Arc::make_mut(&mut self.lineage).recovery.take_if(|from| *from == *target);
+    }
+
+    fn ancestor_mut(&mut self, city: CityId, state_at: Timestamp) -> &mut AncestorCity {
+        let ancestors = &mut Arc::make_mut(&mut self.lineage).ancestors;
+        if ancestors.last().is_none_or(|it| it.city != city) {
+            ancestors.push(AncestorCity { city, state_at, restored_to: None, rebuilt_at: state_at });
+        }
+        ancestors.last_mut().expect("the list has this city")
+    }
+
+    /// The catalog keeps its times, because the snapshots do.
+    pub(super) fn correct_time(&mut self, to: Timestamp) {
+        let back = |at: &mut Timestamp| *at = (*at).min(to);
+        each(&mut self.targets, |target| {
+            [&mut target.added_at, &mut target.requested_at].into_iter().for_each(back);
+            target.reach.values_mut().for_each(|it| back(&mut it.since));
+        });
+        each(&mut self.repositories, |repository| {
+            let status = &mut repository.status;
+            status.done_at.values_mut().for_each(back);
+            status.failures.values_mut().for_each(|it| back(&mut it.at));
+            status.damage.iter_mut().for_each(|it| back(&mut it.0));
+            status.vanished.iter_mut().for_each(|it| back(&mut it.0));
+            each(&mut repository.objects, |it| {
+                if it.turn > to {
+                    it.turn = Timestamp(0);
+                }
+                it.saved_at.iter_mut().chain(&mut it.deleted_at).chain([&mut it.reread_at]).for_each(back);
+                it.failure.iter_mut().chain(&mut it.proof_failure).for_each(|it| back(&mut it.at));
+                it.proof.iter_mut().for_each(|it| back(&mut it.at));
+            });
+        });
+    }
+}

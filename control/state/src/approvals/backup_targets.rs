@@ -1,0 +1,54 @@
+//! The approvals for changes of backup targets. A target holds every project, so every rule applies.
+
+use scp_model::{
+    Name, Subject,
+    approval::{ApprovalNeed, Guarded},
+    backup_target::{ChangeTarget, TargetChange, TargetSetup},
+    message::{self, Message},
+};
+
+use crate::State;
+
+impl State {
+    pub(super) fn target_needs(&self, command: &ChangeTarget) -> Vec<ApprovalNeed> {
+        let name = &command.target;
+        let guarded = match &command.change {
+            TargetChange::Add(setup) | TargetChange::Change(setup) => self.changed_target(name, setup),
+            TargetChange::Remove => Some((Guarded::DeleteBackups, vec![message::stop_backups(name)])),
+            TargetChange::RevealPassword => Some((Guarded::Grant, vec![message::reveal_backup_password(name)])),
+            TargetChange::Forget { project, objects } => {
+                let saved: Vec<_> = self.backup_histories(*project).iter().flat_map(|it| it.objects()).collect();
+                let named = objects.iter().filter_map(|subject| saved.iter().find(|it| it.subject == *subject));
+                let messages = named.map(|it| message::forget_backups(it.kind.word(), &it.name, it.subject.id(), name));
+                let project = Some(*project).filter(|it| self.tenancy.projects.contains_key(it));
+                return Vec::from_iter(self.coded_need(project, Guarded::DeleteBackups, Subject::City, messages.collect()));
+            }
+            TargetChange::Run | TargetChange::EndRecovery => None,
+        };
+        let Some((action, messages)) = guarded else { return Vec::new() };
+        let rules = self.tenancy.approvers.keys();
+        rules.filter_map(|rule| self.coded_need(*rule, action, Subject::City, messages.clone())).collect()
+    }
+
+    /// Describes a change that sends data to a new place, or protects less. The description does not depend on the test of the
+    /// location, which follows the approval.
+    fn changed_target(&self, name: &Name, setup: &TargetSetup) -> Option<(Guarded, Vec<Message>)> {
+        let (location, after) = (&setup.access.location, &setup.settings);
+        let known = self.backups.targets.get(name).filter(|it| it.access.location == *location);
+        let action = match known.map(|it| &it.settings) {
+            Some(before) if before.country == after.country && after.classes.is_subset(&before.classes) => {
+                let is_weaker = after.classes != before.classes
+                    || after.every_s > before.every_s
+                    || !after.retention.includes(before.retention)
+                    || (after.is_paused && !before.is_paused);
+                is_weaker.then_some(Guarded::DeleteBackups)?
+            }
+            Some(_) | None => Guarded::LoosenPolicy,
+        };
+        let classes: Vec<&str> = after.classes.iter().map(|class| class.word()).collect();
+        let mut messages = vec![message::send_backups(classes.join(","), name, location.url(), after.every_s, after.retention)];
+        messages.extend(after.country.map(message::declare_target_country));
+        messages.extend(after.is_paused.then(|| message::stop_backups(name)));
+        Some((action, messages))
+    }
+}

@@ -1,0 +1,165 @@
+//! The tables of [backup targets](scp_model::backup_target), and every decision about them. Nodes only execute.
+//!
+//! | module | decides |
+//! |---|---|
+//! | this one | which projects go to a target, and which node works on a repository |
+//! | `items` | what a project consists of |
+//! | `due` | which backups and which maintenance are due |
+//! | `expiry` | which backups expire |
+//! | `points` | which backups a restore uses |
+//! | `proofs` | which services get a test restore |
+
+mod due;
+mod expiry;
+mod items;
+mod points;
+mod proofs;
+mod rows;
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use scp_model::{
+    Digest, Kind, Name, NodeId, ProjectId, Subject, Timestamp,
+    backup_target::{
+        BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus, TargetLocation,
+    },
+    message::{self, Message},
+    node::Node,
+    operation::Work,
+};
+
+pub(crate) use self::rows::BackupRow;
+pub use self::{
+    due::{DueBackup, ItemStanding},
+    points::{BackupHistory, RestorePoint, RestoreQuery, Unresolved},
+};
+use crate::{State, residency::Part};
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct BackupTables {
+    pub targets: OrdMap<Name, BackupTarget>,
+    pub repositories: OrdMap<RepositoryKey, Repository>,
+    pub lineage: Arc<CityLineage>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Repository {
+    pub status: RepositoryStatus,
+    pub objects: OrdMap<Subject, SavedStatus>,
+    /// The backups that can be restored.
+    pub catalog: OrdMap<Digest, Arc<CatalogEntry>>,
+    /// Snapshots that have left the catalog, and that the worker has yet to forget.
+    pub expired: OrdSet<Digest>,
+}
+
+impl Repository {
+    /// A snapshot that is not known can be adopted.
+    pub fn knows(&self, snapshot: &Digest) -> bool {
+        self.catalog.contains_key(snapshot) || self.expired.contains(snapshot)
+    }
+}
+
+impl BackupTables {
+    /// A project's repositories in all targets.
+    pub fn of_project(&self, project: ProjectId) -> impl Iterator<Item = (&RepositoryKey, &Repository)> {
+        let keys = self.targets.keys().map(move |it| RepositoryKey { target: it.clone(), project: Some(project) });
+        keys.filter_map(move |key| self.repositories.get_key_value(&key))
+    }
+}
+
+impl State {
+    /// The repositories that a target has or could get; the city's is the last.
+    pub fn repositories_of(&self, target: &Name) -> Vec<RepositoryKey> {
+        let stored = self.backups.repositories.keys().filter(|it| it.target == *target);
+        let gone = stored.filter_map(|it| it.project).filter(|it| !self.tenancy.projects.contains_key(it));
+        let projects = self.tenancy.projects.keys().copied().chain(gone).map(Some).chain([None]);
+        projects.map(|project| RepositoryKey { target: target.clone(), project }).collect()
+    }
+
+    /// Why nothing may be sent to a repository. A project goes whole or not at all.
+    pub fn bars_from_target(&self, key: &RepositoryKey, now: Timestamp) -> Option<Message> {
+        let Some(target) = self.backups.targets.get(&key.target) else {
+            return Some(message::unknown_target(&key.target));
+        };
+        let treaty = match &target.access.location {
+            TargetLocation::Partner { city } => match self.vault_treaty(city, now) {
+                Ok((_, treaty)) if Some(treaty.country) == target.settings.country => Some(treaty),
+                Ok(_) | Err(_) => return Some(message::no_backup_treaty(city)),
+            },
+            TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } => None,
+        };
+        let project = key.project?;
+        if !self.tenancy.projects.contains_key(&project) || self.is_being_erased(project) {
+            return Some(message::project_is_gone());
+        }
+        let (parts, own) = (self.parts_of_project(project), self.vault_class(project));
+        let highest = own.max(self.class_of_parts(&parts).unwrap_or_default());
+        if let Some(treaty) = treaty.filter(|it| highest > it.data) {
+            return Some(message::class_beyond_treaty(highest, treaty.data));
+        }
+        if !target.settings.classes.contains(&own) {
+            return Some(message::class_not_selected(own));
+        }
+        match target.settings.country {
+            Some(country) => {
+                self.forbids_parts(&parts, self.law_in(country), now).map(|_| message::country_forbidden(country))
+            }
+            None => parts.iter().any(|it| self.has_policy(it.project)).then(message::target_country_unknown),
+        }
+    }
+
+    /// Whether a project restricts the countries of its data.
+    pub fn has_policy(&self, project: ProjectId) -> bool {
+        self.residency.projects.get(&project).is_some_and(|it| it.all().any(|it| !it.policy.clauses.is_empty()))
+    }
+
+    /// The project's own data, and that of other projects' images under its volumes.
+    fn parts_of_project(&self, project: ProjectId) -> Vec<Part> {
+        let volumes = self.resources_in(project, Kind::Volume);
+        let parts = volumes.flat_map(|it| self.parts_of_subject(Subject::Resource(it.key())));
+        parts.filter(|it| it.project != project).chain([Part { project, class: None }]).collect()
+    }
+
+    /// The projects that do not go to a target, each with the reason. The backup of the city's state must not contain them.
+    pub fn left_out_of_target(&self, target: &Name, now: Timestamp) -> Vec<(ProjectId, Message)> {
+        let key = |project| RepositoryKey { target: target.clone(), project: Some(project) };
+        self.tenancy.projects.keys().filter_map(|it| Some((*it, self.bars_from_target(&key(*it), now)?))).collect()
+    }
+
+    /// The nodes that are up, reach the target, and may see the repository's data.
+    pub fn backup_nodes(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Node> {
+        let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
+        let parts = key.project.map(|it| self.parts_of_project(it)).unwrap_or_default();
+        let reaching = self.nodes_up().filter(|node| target.is_reached_by(node.id));
+        reaching.filter(|node| self.forbids_parts(&parts, self.location(node), now).is_none()).collect()
+    }
+
+    /// The node that works on a repository. The last one stays for as long as it can, because it has restic's cache.
+    pub fn backup_worker(&self, key: &RepositoryKey, now: Timestamp) -> Option<NodeId> {
+        let last = self.backups.repositories.get(key).and_then(|it| it.status.worker);
+        let seed = key.project.map_or(0, |it| it.0.as_u64_pair().1.swap_bytes());
+        let nodes = self.backup_nodes(key, now).into_iter();
+        nodes.min_by_key(|it| (Some(it.id) != last, it.draining, it.id.0 ^ seed)).map(|it| it.id)
+    }
+
+    /// Why no backup is written to a target now.
+    pub fn backup_hold(&self, target: &Name) -> Option<Message> {
+        match self.backups.targets.get(target) {
+            None => Some(message::unknown_target(target)),
+            Some(known) if known.settings.is_paused => Some(message::target_paused(target)),
+            Some(_) => self.backups.lineage.recovery.as_ref().map(message::recovery_pending),
+        }
+    }
+
+    /// Why nothing is deleted from a target now.
+    pub fn deletion_hold(&self, target: &Name) -> Option<Message> {
+        self.backup_hold(target).or_else(|| self.restore_hold(target))
+    }
+
+    pub(crate) fn restore_hold(&self, target: &Name) -> Option<Message> {
+        let mut running = self.operations.running.values();
+        let reader = running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
+        reader.map(|it| message::target_in_use(it.id))
+    }
+}

@@ -1,0 +1,227 @@
+//! Decides which backups and which maintenance are due.
+//!
+//! A run has no record: an item is due until it has been attempted in the current turn. An item also *follows* others, and is
+//! saved again after each of their backups: an application's databases and further shares follow its files, a project follows its
+//! items, and the city follows everything.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Name, NodeId, ResourceId, Subject, Timestamp,
+    backup_target::{
+        AttemptFailure, BackupDescription, BackupTarget, BackupTicket, DAY_MS, HOUR_MS, MINUTE_MS, RepositoryKey,
+        RepositoryTask, SavedKind, SavedStatus, TargetProtection, WEEK_MS,
+    },
+};
+
+use super::Repository;
+use crate::State;
+
+/// A new object gets this long to receive its data before its first backup.
+const SETTLE_MS: u64 = 3 * MINUTE_MS;
+/// A backup waits this long for a database's first full backup on its own servers.
+const FIRST_FULL_MS: u64 = 30 * MINUTE_MS;
+/// Slow items delay the city's backup by at most this.
+const CITY_DELAY_MS: u64 = 2 * HOUR_MS;
+/// The digests that detect changes are not cryptographic.
+const REREAD_MS: u64 = 30 * DAY_MS;
+/// Log shipments stop at this many snapshots of one chain, which accumulate while nothing expires.
+const SHIPMENTS_MAX: usize = 1000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DueBackup {
+    pub item: Subject,
+    pub ticket: BackupTicket,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ItemStanding {
+    pub item: Subject,
+    pub status: SavedStatus,
+    /// The item needs a backup.
+    pub is_pending: bool,
+    /// The last requested run has yet to attempt the item.
+    pub is_requested: bool,
+    pub is_overdue: bool,
+    /// Some node can save the item.
+    pub has_worker: bool,
+    /// The backup can start now.
+    ticket: Option<BackupTicket>,
+}
+
+/// One repository at one time.
+struct Plan<'a> {
+    state: &'a State,
+    target: &'a BackupTarget,
+    repository: Option<&'a Repository>,
+    has_worker: bool,
+    now: Timestamp,
+}
+
+impl Plan<'_> {
+    /// `follows`: the index of the last backup that the item has to follow.
+    fn standing(&self, backup: &BackupDescription, follows: u64) -> ItemStanding {
+        let Self { state, target, repository, has_worker, now } = *self;
+        let (item, turn, every_ms) = (backup.item.subject, target.turn(now), target.settings.every_ms());
+        let status = repository.and_then(|it| it.objects.get(&item)).cloned().unwrap_or_default();
+        let created_at = state.creation_time(item);
+        let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
+        let mut births = backup.objects().map(|it| state.creation_time(it.subject));
+        let has_new_object =
+            births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS) && !state.is_untouched(item);
+        let is_pending = has_missed(turn)
+            || match &status.failure {
+                Some(failure) => failure.may_retry(now),
+                None => has_new_object || status.saved_index < follows,
+            };
+        let damaged_at = repository.and_then(|it| it.status.damage.as_ref()).map(|it| it.0);
+        let rereads = status.saved_at.is_some()
+            && (now.since_ms(status.reread_at) >= REREAD_MS || Some(status.reread_at) < damaged_at);
+        let mut needed = backup.parts.iter().flat_map(|it| &it.uses).chain([&item]);
+        let is_ready = !needed.any(|it| self.awaits_first_full(*it));
+        let waits_since = status.saved_at.unwrap_or(created_at.max(target.added_at));
+        ItemStanding {
+            item,
+            is_pending,
+            is_requested: has_missed(target.requested_at),
+            is_overdue: now.since_ms(waits_since) > every_ms + (every_ms / 2).clamp(HOUR_MS, DAY_MS),
+            has_worker,
+            ticket: (is_pending && is_ready).then_some(BackupTicket { turn, index: state.index, rereads }),
+            status,
+        }
+    }
+
+    fn awaits_first_full(&self, subject: Subject) -> bool {
+        let Subject::Resource(key) = subject else { return false };
+        let status = self.state.storage.databases.get(&key.id);
+        status.is_some_and(|it| it.backup.full_at.0 == 0 && self.now.since_ms(it.since) < FIRST_FULL_MS)
+    }
+
+    /// An item follows only earlier ones, so there is no cycle.
+    fn of_project(&self, items: &[BackupDescription], project: Subject) -> Vec<ItemStanding> {
+        let (mut follows, mut all) = (BTreeMap::<Subject, u64>::new(), Vec::new());
+        for backup in items {
+            let standing = self.standing(backup, follows.get(&backup.item.subject).copied().unwrap_or(0));
+            // A retry may fail again, so its followers wait for the result.
+            let is_imminent = standing.ticket.is_some() && standing.status.failure.is_none();
+            let index = if is_imminent { u64::MAX } else { standing.status.saved_index };
+            for follower in backup.parts.iter().flat_map(|it| &it.uses).chain([&project]) {
+                let known = follows.entry(*follower).or_default();
+                *known = index.max(*known);
+            }
+            all.push(standing);
+        }
+        all
+    }
+
+    /// The city's backup completes only a turn that all other items have completed.
+    fn of_city(&self, others: &[ItemStanding]) -> Option<ItemStanding> {
+        let follows = others.iter().map(|it| it.status.saved_index).max().unwrap_or(0);
+        let mut city = self.standing(&self.state.describe_backup(Subject::City, self.now)?, follows);
+        let turn = self.target.turn(self.now);
+        let pending = others.iter().filter(|it| it.is_pending && it.has_worker).map(|it| &it.status);
+        let awaited = pending.filter(|it| it.turn < turn || it.failure.is_none());
+        if let Some(completed) = awaited.map(|it| if it.turn < turn { it.turn } else { Timestamp(0) }).min() {
+            let SavedStatus { turn: own, saved_at, failure, .. } = &city.status;
+            let due_at = saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
+            let is_late =
+                self.now.since_ms(due_at) > CITY_DELAY_MS && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
+            let ticket = city.ticket.filter(|_| *own < completed || is_late);
+            city.ticket = ticket.map(|it| BackupTicket { turn: completed, ..it });
+        }
+        Some(city)
+    }
+}
+
+impl State {
+    fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
+        let is_open = self.backup_hold(&key.target).is_none() && self.bars_from_target(key, now).is_none();
+        let target = self.backups.targets.get(&key.target).filter(|_| is_open)?;
+        let (repository, has_worker) = (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());
+        Some(Plan { state: self, target, repository, has_worker, now })
+    }
+
+    fn project_standings(&self, key: &RepositoryKey, now: Timestamp) -> Vec<ItemStanding> {
+        let known = key.project.zip(self.backup_plan(key, now));
+        known.map(|(project, plan)| plan.of_project(&self.backup_items(project), key.owner())).unwrap_or_default()
+    }
+
+    /// Every item that goes to a target; the city is the last. Empty under a [hold](Self::backup_hold).
+    pub fn backup_standings(&self, target: &Name, now: Timestamp) -> Vec<ItemStanding> {
+        let keys = self.repositories_of(target);
+        let mut all: Vec<_> = keys.iter().flat_map(|key| self.project_standings(key, now)).collect();
+        let city = keys.last().and_then(|key| self.backup_plan(key, now)?.of_city(&all));
+        all.extend(city);
+        all
+    }
+
+    /// The backups that a repository's worker has to make, in this order.
+    pub fn backups_due_in(&self, key: &RepositoryKey, now: Timestamp) -> Vec<DueBackup> {
+        let standings = match key.project {
+            Some(_) => self.project_standings(key, now),
+            None => Vec::from_iter(self.backup_standings(&key.target, now).pop().filter(|it| it.item == Subject::City)),
+        };
+        standings.iter().filter_map(|it| Some(DueBackup { item: it.item, ticket: it.ticket? })).collect()
+    }
+
+    /// Whether a node has claimed a repository, and may still send to it.
+    pub fn may_send_backups(&self, key: &RepositoryKey, node: NodeId, now: Timestamp) -> bool {
+        let repository = self.backup_plan(key, now).and_then(|it| it.repository);
+        repository.is_some_and(|it| it.status.worker == Some(node)) && self.backup_worker(key, now) == Some(node)
+    }
+
+    /// The databases whose new log is shipped between their backups, each with the end of its newest snapshot.
+    pub fn log_shipments(&self, key: &RepositoryKey, now: Timestamp) -> Vec<(ResourceId, Timestamp)> {
+        let Some(history) = self.backup_history(key) else { return Vec::new() };
+        let saved = self.project_standings(key, now).into_iter();
+        let saved = saved.filter(|it| it.status.saved_at.is_some() && it.status.failure.is_none());
+        let shipment = |item: Subject| {
+            let Subject::Resource(database) = item else { return None };
+            let entries = history.entries(item);
+            let last = &entries.iter().rfind(|it| it.backup.at <= now)?.backup;
+            let count = entries.iter().filter(|it| it.backup.chain == last.chain).count();
+            (last.item.kind == SavedKind::Database && count < SHIPMENTS_MAX).then_some((database.id, last.at))
+        };
+        saved.filter_map(|it| shipment(it.item)).collect()
+    }
+
+    /// The maintenance that a repository's worker has to do, in this order.
+    pub fn backup_tasks_due(&self, key: &RepositoryKey, now: Timestamp) -> Vec<RepositoryTask> {
+        let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
+        let is_writable = !target.settings.is_paused;
+        let Some(repository) = self.backups.repositories.get(key) else {
+            // Otherwise the first backup claims the repository.
+            return Vec::from_iter(self.backup_hold(&key.target).map(|_| RepositoryTask::Index));
+        };
+        let status = &repository.status;
+        let is_due = |task: RepositoryTask, every_ms: u64| {
+            let may_retry = |failure: &AttemptFailure| failure.may_retry(now);
+            status.done_at.get(&task).is_none_or(|at| now.since_ms(*at) >= every_ms)
+                && status.failures.get(&task).is_none_or(may_retry)
+        };
+        if self.is_obsolete(key, repository, now) {
+            let is_unlocked = is_writable && status.locked_until.is_none_or(|until| until <= now);
+            let task = Some(RepositoryTask::Remove);
+            return Vec::from_iter(task.filter(|it| is_unlocked && is_due(*it, HOUR_MS)));
+        }
+        let has_backups = is_writable && !repository.catalog.is_empty();
+        let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
+        let tasks = [
+            (RepositoryTask::Index, DAY_MS, true),
+            (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked),
+            (RepositoryTask::Check, DAY_MS, has_backups && self.deletion_hold(&key.target).is_none()),
+            (RepositoryTask::Prune, WEEK_MS, has_backups && repository.expired.is_empty() && self.may_expire(key)),
+        ];
+        tasks.into_iter().filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms)).map(|it| it.0).collect()
+    }
+
+    /// Whether the project is erased, or gets no more backups and has none left.
+    fn is_obsolete(&self, key: &RepositoryKey, repository: &Repository, now: Timestamp) -> bool {
+        let Some(project) = key.project else { return false };
+        let has_ended = repository.objects.get(&key.owner()).is_some_and(|it| it.deleted_at.is_some() || it.is_forgotten);
+        let is_empty = repository.catalog.is_empty() && repository.expired.is_empty();
+        self.residency.erasures.contains_key(&project)
+            || repository.status.locked_until.is_some()
+            || (has_ended && is_empty && self.may_expire(key) && self.bars_from_target(key, now).is_some())
+    }
+}

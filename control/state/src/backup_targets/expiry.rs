@@ -1,0 +1,84 @@
+//! Decides which backups expire.
+//!
+//! # Guarantees
+//! - An item's backups are displaced only by its own later ones, so those of a lost object stay until they are forgotten.
+//! - The backups of a deleted object stay until the city's own backups from before the deletion have expired. That takes the whole
+//!   retention, and neither a pause nor a wrong clock shortens it.
+//! - A retained backup keeps the database chains, shares and project settings that its restore needs.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    Digest, Subject, Timestamp,
+    backup_target::{CatalogEntry, RepositoryKey, RepositoryTask, TargetSettings},
+};
+
+use super::BackupHistory;
+use crate::State;
+
+/// The backups of an item that the retention keeps, the oldest first. Only the newest snapshot of a chain counts.
+fn retained<'a>(
+    history: &BackupHistory<'a>,
+    item: Subject,
+    settings: &TargetSettings,
+    now: Timestamp,
+) -> Vec<&'a CatalogEntry> {
+    let (mut chains, mut own) = (BTreeSet::new(), Vec::new());
+    for entry in history.entries(item).iter().rev().copied().filter(|it| it.backup.item.subject == item) {
+        if entry.backup.chain.as_ref().is_none_or(|it| chains.insert((entry.backup.city, &it.id, it.from))) {
+            own.push(entry);
+        }
+    }
+    own.reverse();
+    let ranges: Vec<_> = own.iter().map(|it| (it.backup.earliest(), it.backup.at)).collect();
+    settings.retention.retained(&ranges, settings.every_ms(), now).into_iter().map(|it| own[it]).collect()
+}
+
+impl State {
+    /// Whether a repository is intact, its catalog is complete, and nothing holds deletions back.
+    pub fn may_expire(&self, key: &RepositoryKey) -> bool {
+        let status = self.backups.repositories.get(key).map(|it| &it.status);
+        status.is_some_and(|it| it.damage.is_none() && it.done_at.contains_key(&RepositoryTask::Index))
+            && self.deletion_hold(&key.target).is_none()
+    }
+
+    /// The snapshots that the worker has to report as expired.
+    pub fn expiring_backups(&self, key: &RepositoryKey, now: Timestamp) -> Vec<Digest> {
+        let target = self.backups.targets.get(&key.target).filter(|_| self.may_expire(key));
+        let Some((target, history)) = target.zip(self.backup_history(key)) else { return Vec::new() };
+        let settings = &target.settings;
+        let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
+        let horizon = city.and_then(|it| Some(retained(&it, Subject::City, settings, now).first()?.backup.at));
+        let is_past = |at: Timestamp| Some(at) < horizon && now.since_ms(at) > settings.retention.span_ms();
+        let has_ended = |subject: Subject| {
+            let deleted_at = history.repository.objects.get(&subject).and_then(|it| it.deleted_at);
+            deleted_at.is_some_and(is_past) && self.saved_object(subject).is_none()
+        };
+        let mut kept: Vec<&CatalogEntry> = Vec::new();
+        for subject in history.objects().into_iter().map(|it| it.subject).filter(|it| !has_ended(*it)) {
+            let mut own = retained(&history, subject, settings, now);
+            let last = history.entries(subject).last().copied();
+            // A volume that was attached continues in its VM's backups.
+            if last.is_some_and(|it| it.backup.item.subject != subject) {
+                own.retain(|it| !is_past(it.backup.at));
+            }
+            for entry in own.into_iter().chain(last) {
+                let points = entry.backup.objects().filter_map(|it| history.point_in(entry, it.subject, entry.backup.at));
+                kept.extend(points.flat_map(|it| it.entries()));
+            }
+            kept.extend(history.point(subject, None).into_iter().flat_map(|it| it.entries()));
+        }
+        let kept: BTreeSet<Digest> = kept.into_iter().map(|it| it.snapshot).collect();
+        // An ancestor that still writes is alive, and expires its own backups.
+        let own = history.repository.catalog.values().filter(|entry| {
+            self.backups.lineage.ancestor(entry.backup.city).is_none_or(|it| entry.backup.at <= it.rebuilt_at)
+        });
+        own.map(|it| it.snapshot).filter(|it| !kept.contains(it)).collect()
+    }
+
+    /// The expired snapshots that the worker has to remove from the repository now.
+    pub fn snapshots_to_forget(&self, key: &RepositoryKey) -> Vec<Digest> {
+        let repository = self.backups.repositories.get(key).filter(|_| self.deletion_hold(&key.target).is_none());
+        repository.map(|it| it.expired.iter().copied().collect()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,192 @@
+//! Restore points: the backups that together bring an object back to one instant.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Name, ProjectId, Subject, Timestamp,
+    backup_target::{CatalogEntry, HOUR_MS, RepositoryKey, SavedKind, SavedObject},
+};
+
+use super::Repository;
+use crate::State;
+
+/// The catalog of one repository, by object.
+pub struct BackupHistory<'a> {
+    state: &'a State,
+    pub key: &'a RepositoryKey,
+    pub repository: &'a Repository,
+    /// The entries that contain each object, the oldest first.
+    series: BTreeMap<Subject, Vec<&'a CatalogEntry>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestorePoint<'a> {
+    pub repository: &'a RepositoryKey,
+    pub object: &'a SavedObject,
+    /// The instant that the object returns to. Databases are recovered to it, or to the end of their chain if that is earlier.
+    pub at: Timestamp,
+    /// The backup that contains the object.
+    pub entry: &'a CatalogEntry,
+    /// One backup for each of the object's `uses`.
+    pub used: Vec<&'a CatalogEntry>,
+    /// The project's backup with the object's settings and images.
+    pub settings: Option<&'a CatalogEntry>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct RestoreQuery<'a> {
+    pub kind: SavedKind,
+    /// An id, the present name, or the name in a backup.
+    pub name: &'a str,
+    /// The projects to search, deleted ones too.
+    pub projects: &'a [ProjectId],
+    /// None: the newest point.
+    pub to: Option<Timestamp>,
+    /// None: any target.
+    pub from: Option<&'a Name>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unresolved<'a> {
+    NoBackup,
+    /// The object has backups, and no complete restore point by that time.
+    NoPoint,
+    /// The best point of each object that has or had the name.
+    Ambiguous(Vec<RestorePoint<'a>>),
+}
+
+impl<'a> RestorePoint<'a> {
+    pub fn entries(&self) -> Vec<&'a CatalogEntry> {
+        self.used.iter().copied().chain([self.entry]).chain(self.settings).collect()
+    }
+}
+
+impl<'a> BackupHistory<'a> {
+    /// The entries that contain an object, the oldest first.
+    pub fn entries(&self, subject: Subject) -> &[&'a CatalogEntry] {
+        self.series.get(&subject).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Each object, as its newest backup names it.
+    pub fn objects(&self) -> Vec<&'a SavedObject> {
+        self.series.iter().filter_map(|(subject, all)| object_in(all.last().copied()?, *subject)).collect()
+    }
+
+    /// Whether the text is an object's id, its present name, or its name in a backup.
+    pub fn is_named(&self, subject: Subject, text: &str) -> bool {
+        let former = self.entries(subject).iter().filter_map(|it| object_in(it, subject)).map(|it| &it.name);
+        subject.id() == text || former.chain(self.state.name_of(subject)).any(|it| it.as_str() == text)
+    }
+
+    /// All complete points of an object, the oldest first.
+    pub fn points(&self, subject: Subject) -> Vec<RestorePoint<'a>> {
+        self.entries(subject).iter().copied().filter_map(|it| self.point_in(it, subject, it.backup.at)).collect()
+    }
+
+    /// The last complete point of an object up to a time.
+    ///
+    /// The default excludes what a rebuild to an earlier time has discarded, and prefers backups that a wrong clock has not put
+    /// into the future.
+    pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
+        let last_until = |end: Timestamp| {
+            let limited = self.entries(subject).iter().map(|entry| {
+                let chosen = self.state.backups.lineage.ancestor(entry.backup.city).and_then(|it| it.restored_to);
+                (*entry, to.or(chosen).unwrap_or(end))
+            });
+            let mut candidates: Vec<_> = limited.filter(|(entry, to)| entry.backup.earliest() <= *to).collect();
+            candidates.sort_by_key(|(entry, to)| entry.backup.at.min(*to));
+            candidates.into_iter().rev().find_map(|(entry, to)| self.point_in(entry, subject, to))
+        };
+        last_until(self.state.time.plus_ms(HOUR_MS)).or_else(|| last_until(Timestamp(u64::MAX)))
+    }
+
+    /// None: a backup that the object needs is missing.
+    pub(super) fn point_in(&self, entry: &'a CatalogEntry, subject: Subject, to: Timestamp) -> Option<RestorePoint<'a>> {
+        let (object, mut at) = (object_in(entry, subject)?, entry.backup.at.min(to));
+        let mut used = Vec::new();
+        if entry.backup.item.kind == SavedKind::Project {
+            // An application without files is as recent as its databases.
+            let points = object.uses.iter().map(|it| self.point(*it, Some(to))).collect::<Option<Vec<_>>>()?;
+            at = points.iter().map(|it| it.at).max().unwrap_or(at);
+            used.extend(points.iter().map(|it| it.entry));
+        } else {
+            for other in &object.uses {
+                used.push(self.companion(*other, at)?);
+            }
+        }
+        Some(RestorePoint { repository: self.key, object, at, entry, used, settings: self.settings(entry, subject, at) })
+    }
+
+    /// The newest chain of a database that covers the instant, or the nearest backup of a share.
+    fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
+        let mut entries = self.entries(subject).iter().copied();
+        match self.entries(subject).first()?.backup.chain {
+            Some(_) => entries.rfind(|it| (it.backup.earliest()..=it.backup.at).contains(&at)),
+            None => entries.min_by_key(|it| it.backup.at.0.abs_diff(at.0)),
+        }
+    }
+
+    /// The project's next backup while the object existed, or else its previous one.
+    fn settings(&self, entry: &'a CatalogEntry, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
+        if entry.backup.item.subject == self.key.owner() {
+            return Some(entry);
+        }
+        let all = self.entries(self.key.owner());
+        let (before, after) = all.split_at(all.partition_point(|it| it.backup.at < at));
+        let deleted_at = self.repository.objects.get(&subject).and_then(|it| it.deleted_at);
+        let next = after.iter().find(|it| it.backup.city == entry.backup.city);
+        next.filter(|it| deleted_at.is_none_or(|end| it.backup.at < end)).or(before.last()).copied()
+    }
+}
+
+fn object_in(entry: &CatalogEntry, subject: Subject) -> Option<&SavedObject> {
+    entry.backup.objects().find(|it| it.subject == subject)
+}
+
+impl State {
+    /// None: there is no such repository, or its project is erased.
+    pub fn backup_history(&self, key: &RepositoryKey) -> Option<BackupHistory<'_>> {
+        let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
+        let (key, repository) = self.backups.repositories.get_key_value(key).filter(|_| !is_erased)?;
+        let mut entries: Vec<&CatalogEntry> = repository.catalog.values().map(|it| &**it).collect();
+        entries.sort_by_key(|it| (it.backup.at, it.backup.data_bytes));
+        let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
+        for entry in entries {
+            let parts = entry.backup.parts.iter();
+            let parts = parts.filter(|it| repository.objects.get(&it.subject).is_none_or(|it| !it.is_forgotten));
+            parts.chain([&entry.backup.item]).for_each(|it| series.entry(it.subject).or_default().push(entry));
+        }
+        Some(BackupHistory { state: self, key, repository, series })
+    }
+
+    /// A project's histories in all targets.
+    pub fn backup_histories(&self, project: ProjectId) -> Vec<BackupHistory<'_>> {
+        self.backups.of_project(project).filter_map(|(key, _)| self.backup_history(key)).collect()
+    }
+
+    /// The deleted projects that have backups, each with its last name.
+    pub fn deleted_projects_with_backups(&self) -> BTreeMap<ProjectId, Name> {
+        let is_deleted =
+            |id: ProjectId| !self.tenancy.projects.contains_key(&id) && !self.residency.erasures.contains_key(&id);
+        let deleted = self.backups.repositories.iter().filter(|(key, _)| key.project.is_some_and(is_deleted));
+        deleted.filter_map(|(_, it)| it.catalog.values().max_by_key(|it| it.backup.at)?.backup.project.clone()).collect()
+    }
+
+    /// The point that answers a request for a restore. Among targets the newest point wins; among namesakes none does.
+    pub fn restore_point(&self, query: &RestoreQuery<'_>) -> Result<RestorePoint<'_>, Unresolved<'_>> {
+        let histories = query.projects.iter().flat_map(|it| self.backup_histories(*it));
+        let (mut points, mut missing) = (Vec::<RestorePoint<'_>>::new(), Unresolved::NoBackup);
+        for history in histories.filter(|it| query.from.is_none_or(|from| it.key.target == *from)) {
+            for object in history.objects() {
+                if object.kind == query.kind && history.is_named(object.subject, query.name) {
+                    missing = Unresolved::NoPoint;
+                    points.extend(history.point(object.subject, query.to));
+                }
+            }
+        }
+        points.sort_by_key(|it| (it.object.subject, it.at, self.backup_worker(it.repository, self.time).is_some()));
+        points.reverse();
+        points.dedup_by_key(|it| it.object.subject);
+        if points.len() > 1 { Err(Unresolved::Ambiguous(points)) } else { points.pop().ok_or(missing) }
+    }
+}

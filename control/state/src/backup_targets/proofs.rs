@@ -1,0 +1,61 @@
+//! Chooses the weekly sample of test restores.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    ProjectId, Subject, Timestamp,
+    backup_target::{DAY_MS, SavedKind, WEEK_MS},
+};
+
+use super::RestorePoint;
+use crate::State;
+
+/// The sample is large enough to reach every service in each target within a quarter.
+const ROTATION_WEEKS: usize = 13;
+const SAMPLE_MIN: usize = 3;
+
+struct Candidate<'a> {
+    point: RestorePoint<'a>,
+    proven_at: Option<Timestamp>,
+    failed_at: Option<Timestamp>,
+}
+
+impl State {
+    /// The test restores that are due: failed ones after a day, then the services whose proof is the oldest. A target's first
+    /// day is left to its first backups.
+    pub fn proofs_due(&self, now: Timestamp) -> Vec<RestorePoint<'_>> {
+        let all = self.tenancy.projects.keys().flat_map(|it| self.proof_candidates(*it, now));
+        let (mut failed, mut others): (Vec<_>, Vec<_>) = all.partition(|it| it.failed_at.is_some());
+        failed.retain(|it| it.failed_at.is_some_and(|at| now.since_ms(at) >= DAY_MS));
+        let count = others.len();
+        others.retain(|it| it.proven_at.is_none_or(|at| now.since_ms(at) >= WEEK_MS));
+        others.sort_by_key(|it| it.proven_at);
+        let proven = count - others.len();
+        others.truncate(count.div_ceil(ROTATION_WEEKS).max(SAMPLE_MIN).saturating_sub(proven));
+        failed.into_iter().chain(others).map(|it| it.point).collect()
+    }
+
+    /// An application's proof covers its shares and databases.
+    fn proof_candidates(&self, project: ProjectId, now: Timestamp) -> Vec<Candidate<'_>> {
+        let services = self.backup_services(project);
+        let apps = services.iter().filter(|it| it.kind == SavedKind::App);
+        let covered: BTreeSet<Subject> = apps.flat_map(|it| self.stores_of(it.subject)).collect();
+        let mut candidates = Vec::new();
+        for history in self.backup_histories(project) {
+            let target = &history.key.target;
+            let is_settled = self.backups.targets.get(target).is_some_and(|it| now.since_ms(it.added_at) >= DAY_MS);
+            if !is_settled || self.backup_hold(target).is_some() || self.backup_worker(history.key, now).is_none() {
+                continue;
+            }
+            for subject in services.iter().map(|it| it.subject).filter(|it| !covered.contains(it)) {
+                let status = history.repository.objects.get(&subject);
+                candidates.extend(history.point(subject, None).map(|point| Candidate {
+                    point,
+                    proven_at: status.and_then(|it| it.proof).map(|it| it.at),
+                    failed_at: status.and_then(|it| it.proof_failure.as_ref()).map(|it| it.at),
+                }));
+            }
+        }
+        candidates
+    }
+}

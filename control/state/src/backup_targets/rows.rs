@@ -1,0 +1,55 @@
+//! The rows of the backup tables in a snapshot of the state.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Digest, Name, Subject,
+    backup_target::{BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{BackupTables, Repository};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum BackupRow {
+    Lineage(Arc<CityLineage>),
+    Target(Name, BackupTarget),
+    Repository(RepositoryKey, RepositoryStatus),
+    Object(RepositoryKey, Subject, SavedStatus),
+    Entry(RepositoryKey, Arc<CatalogEntry>),
+    Expired(RepositoryKey, Digest),
+}
+
+impl BackupTables {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = BackupRow> {
+        let lineage = (*self.lineage != CityLineage::default()).then(|| BackupRow::Lineage(self.lineage.clone()));
+        let targets = self.targets.iter().map(|(name, it)| BackupRow::Target(name.clone(), it.clone()));
+        let repositories = self.repositories.iter().flat_map(|(key, it)| {
+            std::iter::once(BackupRow::Repository(key.clone(), it.status.clone()))
+                .chain(it.objects.iter().map(move |(id, it)| BackupRow::Object(key.clone(), *id, it.clone())))
+                .chain(it.catalog.values().map(move |it| BackupRow::Entry(key.clone(), it.clone())))
+                .chain(it.expired.iter().map(move |it| BackupRow::Expired(key.clone(), *it)))
+        });
+        lineage.into_iter().chain(targets).chain(repositories)
+    }
+
+    /// Whether the row is new, and follows the row of its target or repository.
+    pub(crate) fn insert(&mut self, row: BackupRow) -> bool {
+        let repositories = &mut self.repositories;
+        match row {
+            BackupRow::Lineage(it) => *std::mem::replace(&mut self.lineage, it) == CityLineage::default(),
+            BackupRow::Target(name, it) => self.targets.insert(name, it).is_none(),
+            BackupRow::Repository(key, status) => {
+                self.targets.contains_key(&key.target)
+                    && repositories.insert(key, Repository { status, ..Repository::default() }).is_none()
+            }
+            BackupRow::Object(key, id, status) => {
+                repositories.get_mut(&key).is_some_and(|it| it.objects.insert(id, status).is_none())
+            }
+            BackupRow::Entry(key, entry) => {
+                repositories.get_mut(&key).is_some_and(|it| it.catalog.insert(entry.snapshot, entry).is_none())
+            }
+            BackupRow::Expired(key, id) => repositories.get_mut(&key).is_some_and(|it| it.expired.insert(id).is_none()),
+        }
+    }
+}

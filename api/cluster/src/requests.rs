@@ -27,6 +27,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     AddedDisk, KeyStanding, LeftVms, VmStats,
     audit::AuditCheck,
+    backup_targets::{BackupProgress, TargetFindings, TargetTest},
     history::{Object, Reading, Row},
     probe::{Outcome, Recency, Target},
     vault::{VaultReply, VaultRequest},
@@ -182,5 +183,11 @@ requests! {
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
         /// Has the node send a request to this city's vault in a partner city.
         [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
+        /// Starts or polls a test of a backup target's location, and replies within two seconds. None: it is still running.
+        [245] TestBackupTarget { test: TargetTest } -> Option<Result<TargetFindings, String>>;
+        /// Derives the password of the city's repository in a target.
+        [246] GetBackupPassword { target: Name } -> Result<String, String>;
+        /// What the node is doing in a target.
+        [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
     }
 }

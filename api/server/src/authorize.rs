@@ -4,7 +4,7 @@
 //! |---|---|
 //! | admin | everything. Only admins manage departments, projects, quotas, users, overcommit ratios, alerts and treaties, |
 //! | | approve new servers, allow database extensions, and set the console's certificate and the recovery code, |
-//! | | the mail relay, mirrors and runtimes |
+//! | | the mail relay, mirrors, runtimes and backup targets |
 //! | operator | nodes, join tokens, flavors, external networks; create and delete public images |
 //! | | also read all images, projects, quotas, totals, and why a VM is not placed |
 //! | auditor | read users, projects, nodes, all events, the audit log and data locations |
@@ -150,7 +150,7 @@ actions! {
     VmRead, VmExplain, VmManage, VmConsole, EventRead,
     ResourceRead, ResourceManage, CityResourceRead, CityResourceManage, TreatyManage, DatabaseExtensionAllow,
     WhereRead, DataClassManage, AlertManage, AuditRead, AppPublish, TotpManage, ConsoleCertificateManage,
-    AppSourceManage,
+    AppSourceManage, BackupManage,
 }
 
 impl Action {
@@ -201,6 +201,7 @@ impl Action {
             | Self::TotpManage
             | Self::ConsoleCertificateManage
             | Self::AppSourceManage
+            | Self::BackupManage
             | Self::AlertManage => false,
         }
     }
@@ -258,6 +259,7 @@ const fn rule(action: Action) -> Rule {
         | Action::DatabaseExtensionAllow
         | Action::ConsoleCertificateManage
         | Action::AppSourceManage
+        | Action::BackupManage
         | Action::AlertManage => city(&[Admin]),
         Action::UserRead => Rule { everyone: false, own: true, city: &[Admin, Auditor], project: None },
         Action::PasswordSet | Action::TokensRevoke | Action::ApiTokenManage | Action::TotpManage => {
@@ -380,6 +382,7 @@ mod tests {
         TotpManage        x . .  . . .  .
         ConsoleCertificateManage x . .  . . .  .
         AppSourceManage   x . .  . . .  .
+        BackupManage      x . .  . . .  .
     ";
 
     #[test]

@@ -343,6 +343,10 @@ impl Nodes for TestCluster {
             }
             NodeRequest::UseHostedVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
             NodeRequest::AskPartnerVault(it) => it.reply(&Ok(VaultReply::Listing(Default::default()))),
+            NodeRequest::TestBackupTarget(it) => {
+                it.reply(&crate::backup_targets::findings(self, node, &it.test))
+            }
+            NodeRequest::GetBackupPassword(it) => it.reply(&Ok("restic-password".into())),
             NodeRequest::RunProbes(it) => {
                 let outcomes: Option<_> =
                     it.targets.iter().map(*self.probes.lock().expect("no panic")).collect();

@@ -7,6 +7,7 @@ mod ask;
 mod assets;
 mod audit;
 mod audit_details;
+mod backup_targets;
 mod backups;
 mod bad_input;
 mod batch;

@@ -32,6 +32,8 @@ pub struct BackupTarget {
     pub added_at: Timestamp,
     /// The turn of the last requested run.
     pub requested_at: Timestamp,
+    /// The index at which a project that the target leaves out was last deleted.
+    pub audit_withheld_through: u64,
     /// A node without an entry has not tried the target yet.
     pub reach: BTreeMap<NodeId, TargetReach>,
 }
@@ -108,7 +110,8 @@ impl BackupTarget {
 
     /// A full target counts: it can still be read and pruned.
     pub fn is_reached_by(&self, node: NodeId) -> bool {
-        let is_usable = |it: &TargetReach| it.fault.as_ref().is_none_or(|it| it.kind == TargetFaultKind::Full);
+        let is_usable =
+            |it: &TargetReach| it.fault.as_ref().is_none_or(|it| it.kind == TargetFaultKind::Full);
         self.reach.get(&node).is_some_and(is_usable)
     }
 }

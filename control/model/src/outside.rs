@@ -97,7 +97,11 @@ impl CopyPlace {
         match self {
             Self::Vault { until, .. } => Some(*until),
             Self::Target { locked_until, .. } => *locked_until,
-            Self::FormerServer { .. } | Self::Server { .. } | Self::Folder { .. } | Self::City { .. } | Self::Export { .. } => None,
+            Self::FormerServer { .. }
+            | Self::Server { .. }
+            | Self::Folder { .. }
+            | Self::City { .. }
+            | Self::Export { .. } => None,
         }
     }
 }

@@ -63,7 +63,8 @@ impl Repository {
 impl BackupTables {
     /// A project's repositories in all targets.
     pub fn of_project(&self, project: ProjectId) -> impl Iterator<Item = (&RepositoryKey, &Repository)> {
-        let keys = self.targets.keys().map(move |it| RepositoryKey { target: it.clone(), project: Some(project) });
+        let keys =
+            self.targets.keys().map(move |it| RepositoryKey { target: it.clone(), project: Some(project) });
         keys.filter_map(move |key| self.repositories.get_key_value(&key))
     }
 }
@@ -82,6 +83,21 @@ impl State {
         let Some(target) = self.backups.targets.get(&key.target) else {
             return Some(message::unknown_target(&key.target));
         };
+        match key.project {
+            Some(id) if !self.tenancy.projects.contains_key(&id) || self.is_being_erased(id) => {
+                Some(message::project_is_gone())
+            }
+            project => self.rule_against(target, project, now),
+        }
+    }
+
+    /// The treaty, class or policy that keeps a project or the city out of a target.
+    pub(crate) fn rule_against(
+        &self,
+        target: &BackupTarget,
+        project: Option<ProjectId>,
+        now: Timestamp,
+    ) -> Option<Message> {
         let treaty = match &target.access.location {
             TargetLocation::Partner { city } => match self.vault_treaty(city, now) {
                 Ok((_, treaty)) if Some(treaty.country) == target.settings.country => Some(treaty),
@@ -89,10 +105,7 @@ impl State {
             },
             TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } => None,
         };
-        let project = key.project?;
-        if !self.tenancy.projects.contains_key(&project) || self.is_being_erased(project) {
-            return Some(message::project_is_gone());
-        }
+        let project = project?;
         let (parts, own) = (self.parts_of_project(project), self.vault_class(project));
         let highest = own.max(self.class_of_parts(&parts).unwrap_or_default());
         if let Some(treaty) = treaty.filter(|it| highest > it.data) {
@@ -102,16 +115,19 @@ impl State {
             return Some(message::class_not_selected(own));
         }
         match target.settings.country {
-            Some(country) => {
-                self.forbids_parts(&parts, self.law_in(country), now).map(|_| message::country_forbidden(country))
-            }
+            Some(country) => self
+                .forbids_parts(&parts, self.law_in(country), now)
+                .map(|_| message::country_forbidden(country)),
             None => parts.iter().any(|it| self.has_policy(it.project)).then(message::target_country_unknown),
         }
     }
 
     /// Whether a project restricts the countries of its data.
     pub fn has_policy(&self, project: ProjectId) -> bool {
-        self.residency.projects.get(&project).is_some_and(|it| it.all().any(|it| !it.policy.clauses.is_empty()))
+        self.residency
+            .projects
+            .get(&project)
+            .is_some_and(|it| it.all().any(|it| !it.policy.clauses.is_empty()))
     }
 
     /// The project's own data, and that of other projects' images under its volumes.
@@ -124,7 +140,19 @@ impl State {
     /// The projects that do not go to a target, each with the reason. The backup of the city's state must not contain them.
     pub fn left_out_of_target(&self, target: &Name, now: Timestamp) -> Vec<(ProjectId, Message)> {
         let key = |project| RepositoryKey { target: target.clone(), project: Some(project) };
-        self.tenancy.projects.keys().filter_map(|it| Some((*it, self.bars_from_target(&key(*it), now)?))).collect()
+        self.tenancy
+            .projects
+            .keys()
+            .filter_map(|it| Some((*it, self.bars_from_target(&key(*it), now)?)))
+            .collect()
+    }
+
+    /// The index up to which the audit log may name a project that a target must not get; 0 if there is none.
+    pub fn audit_withheld_through(&self, target: &Name, now: Timestamp) -> u64 {
+        let Some(target) = self.backups.targets.get(target) else { return self.index };
+        let leaves_out =
+            self.tenancy.projects.keys().any(|it| self.rule_against(target, Some(*it), now).is_some());
+        if leaves_out { self.index } else { target.audit_withheld_through }
     }
 
     /// The nodes that are up, reach the target, and may see the repository's data.
@@ -159,7 +187,8 @@ impl State {
 
     pub(crate) fn restore_hold(&self, target: &Name) -> Option<Message> {
         let mut running = self.operations.running.values();
-        let reader = running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
+        let reader =
+            running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
         reader.map(|it| message::target_in_use(it.id))
     }
 }

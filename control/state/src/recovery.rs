@@ -46,12 +46,12 @@ impl State {
         Some(message::app_awaits_archive(&lost.name))
     }
 
-    fn volume_awaits_data(&self, id: ResourceId) -> bool {
+    pub(crate) fn volume_awaits_data(&self, id: ResourceId) -> bool {
         self.storage.volumes.get(&id).is_some_and(|status| status.is_lost() || status.fill.is_some())
     }
 
     /// A restored database has neither a generation nor a backup until its primary first serves.
-    fn database_awaits_data(&self, id: ResourceId) -> bool {
+    pub(crate) fn database_awaits_data(&self, id: ResourceId) -> bool {
         let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
         known.is_some_and(|(spec, status)| {
             let has_served = status.generation > 0 || status.backup.full_at.0 > 0;

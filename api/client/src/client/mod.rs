@@ -14,6 +14,7 @@
 mod annotations;
 mod approvals;
 mod apps;
+mod backup_targets;
 mod batcher;
 mod calls;
 mod console;

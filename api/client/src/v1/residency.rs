@@ -193,6 +193,8 @@ pub enum OutsideReason {
     Exported,
     /// Encrypted, in the vault of a partner city.
     PartnerBackup,
+    /// Encrypted, in a backup target.
+    Backup,
 }
 
 /// An administrator's statement that outside copies were erased.

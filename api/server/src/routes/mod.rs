@@ -6,6 +6,7 @@ mod api_token;
 mod approval;
 mod audit;
 pub(crate) mod authority;
+pub(crate) mod backup_target;
 mod batch;
 mod console;
 mod directory;
@@ -57,6 +58,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
         .merge(city())
         .merge(vaults())
+        .merge(backup_targets())
         .merge(tenancy())
         .merge(compute())
         .merge(residency())
@@ -105,6 +107,22 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(node::revoke_join_token))
         .routes(routes!(join_approval::show_join_approval, join_approval::set_join_approval))
         .routes(routes!(join_approval::approve_join))
+}
+
+fn backup_targets() -> OpenApiRouter<Server> {
+    OpenApiRouter::new()
+        .routes(routes!(backup_target::list_backup_targets))
+        .routes(routes!(
+            backup_target::show_backup_target,
+            backup_target::add_backup_target,
+            backup_target::change_backup_target,
+            backup_target::remove_backup_target
+        ))
+        .routes(routes!(backup_target::run_backup_target))
+        .routes(routes!(backup_target::end_recovery))
+        .routes(routes!(backup_target::reveal_backup_password))
+        .routes(routes!(backup_target::catalog::list_service_backups))
+        .routes(routes!(backup_target::catalog::forget_backups))
 }
 
 fn vaults() -> OpenApiRouter<Server> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Kind, Subject, Timestamp,
+    Kind, Name, Subject, Timestamp,
     backup::{BackupSchedule, Every},
+    backup_target::{BackupTarget, RepositoryKey, TargetLocation},
     database::BACKUP_RETENTION_MS,
     residency::Day,
     resource::{Of, Resource},
@@ -100,7 +101,10 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
             && treaty.questions.contains(&Question::Projects)
             && state.class_of_project(project.id) <= treaty.data
             && state.forbids_project(project.id, treaty.country, now).is_none();
-        may_see || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
+        let location = TargetLocation::Partner { city: city.name.clone() };
+        may_see
+            || targets(state, project, now).any(|(_, it)| it.access.location == location)
+            || state.bars_from_vault(&city.name, Subject::Project(project.id), now).is_none()
     });
     let phrase = |(city, treaty): (&Resource, &Treaty)| {
         let (basis, until) = (state.law_in(treaty.country).basis.at(now), Day::of(treaty.until));
@@ -110,6 +114,19 @@ fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
         )
     };
     partners.map(phrase).collect()
+}
+
+/// The backup targets that take the project.
+fn targets<'a>(
+    state: &'a State,
+    project: &'a Project,
+    now: Timestamp,
+) -> impl Iterator<Item = (&'a Name, &'a BackupTarget)> {
+    state.backups.targets.iter().filter(move |(name, _)| {
+        state
+            .bars_from_target(&RepositoryKey { target: Name::clone(name), project: Some(project.id) }, now)
+            .is_none()
+    })
 }
 
 fn schedules<'a>(
@@ -139,7 +156,10 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
         let keep_s = vault.settings.keep_s;
         format!("backups in {city}: {}, at most {}", days(keep_s), days(keep_s + keep_s / 2))
     });
-    std::iter::once(trash).chain(databases).chain(schedules).chain(vaults).collect()
+    let targets = targets(state, project, now).map(|(name, target)| {
+        format!("backups in the target {name}: {}", days(target.settings.retention.span_ms() / 1000))
+    });
+    std::iter::once(trash).chain(databases).chain(schedules).chain(vaults).chain(targets).collect()
 }
 
 fn test_restores(state: &State, project: &Project) -> Vec<String> {
@@ -155,5 +175,9 @@ fn test_restores(state: &State, project: &Project) -> Vec<String> {
             let volume = Subject::Resource(scp_model::ResourceKey { kind: Kind::Volume, id: *id });
             format!("{}: {} (read back and compared)", state.title(volume), day(backups.checked_at))
         });
-    databases.chain(volumes).collect()
+    let services = view::backup_catalog::services(state, project.id, &project.name, None).into_iter();
+    let proofs = services.filter_map(|it| {
+        Some(format!("{} {}: {} (from a backup target)", it.kind, it.name, Day::of(it.proven_at?.0)))
+    });
+    databases.chain(volumes).chain(proofs).collect()
 }

@@ -47,7 +47,7 @@ fn hosted(call: &Call, text: &str) -> Result<(Name, NodeId), Problem> {
 }
 
 /// The city's name and the most sensitive class of its treaty, if that allows backups.
-fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Problem> {
+pub(super) fn partner(call: &Call, text: &str) -> Result<(Name, DataClass), Problem> {
     let name = Name::new(text).map_err(|error| Problem::invalid_field("city", error.to_string()))?;
     let remedy = format!(
         "See the treaties: scpctl federate list. For a new one: scpctl federate invite {name} --controller TEXT --until DAY \

@@ -19,7 +19,7 @@ use crate::{
     v1::{self, Problem},
 };
 
-pub(super) fn consistency(consistency: SnapshotConsistency) -> v1::SnapshotConsistency {
+pub(crate) fn consistency(consistency: SnapshotConsistency) -> v1::SnapshotConsistency {
     match consistency {
         SnapshotConsistency::Crash => v1::SnapshotConsistency::Crash,
         SnapshotConsistency::FileSystem => v1::SnapshotConsistency::FileSystem,

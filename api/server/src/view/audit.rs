@@ -192,7 +192,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
         | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
         | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
-        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::AddProjectKey(_) => protection_verb(command),
+        | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_) | Command::AddProjectKey(_) => protection_verb(command),
         Command::ChangeSettings(_) => "change settings of",
         Command::HoldEvacuation(_) => "hold evacuation of",
         Command::SetOvercommit(_) => "set overcommit of",
@@ -248,6 +248,8 @@ fn protection_verb(command: &Command) -> &'static str {
             }
             VaultReport::Restored { .. } => "end a restore from partner backups of",
         },
+        Command::ChangeTarget(it) => super::backup_targets::change_verb(&it.change),
+        Command::ReportTarget(it) => super::backup_targets::report_verb(&it.report),
         Command::SetTunnelEncryption(_) => "set tunnel encryption of",
         Command::SetRecoveryKey(_) => "set recovery code of",
         Command::DealSecret(_) => "deal secret of",

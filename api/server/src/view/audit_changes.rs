@@ -62,6 +62,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
         }
         (Command::SetJoinApproval(it), _) => vec![format!("required = {}", it.is_required)],
         (Command::SetTunnelEncryption(it), _) => vec![format!("encrypted = {}", it.is_on)],
+        (Command::ChangeTarget(it), _) => super::backup_targets::changes(it),
         (Command::ChangeVault(it), _) => {
             let details = json(&it.change).as_object().and_then(|it| it.values().next().cloned());
             let details = details.map(|it| compared(&Value::Null, &it)).unwrap_or_default();

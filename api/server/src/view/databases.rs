@@ -23,6 +23,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
                 "Restore it from a partner city's vault (scpctl backup vault list), or import a dump into a new database. Deleting it also discards its users, settings and backups: scpctl db delete {}",
                 resource.name
             );
+            let remedy = super::backup_targets::remedy_for_loss(state).unwrap_or(remedy.as_str());
             out.add("database_lost", message, remedy).critical();
             continue;
         }

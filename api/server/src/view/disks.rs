@@ -82,7 +82,8 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
         let count = plural(gone.len() as u64, "volume");
         let message = format!("{count} lost with the servers that had it: {}", named(&gone));
         let remedy = "Restore them from backups (scpctl backup list, scpctl backup vault list). Delete and recreate only those without one: scpctl volume list";
-        out.add("volume_lost", message, remedy).critical();
+        out.add("volume_lost", message, super::backup_targets::remedy_for_loss(state).unwrap_or(remedy))
+            .critical();
     }
     if !state.compute.file_disks.is_empty() {
         let count = plural(state.compute.file_disks.len() as u64, "VM");

@@ -223,6 +223,10 @@ fn logs_on_down_servers(state: &State, id: ProjectId, record: &ProjectErasure) -
     .collect()
 }
 
+fn is_same_target(a: &OutsideCopy, b: &OutsideCopy) -> bool {
+    matches!((&a.place, &b.place), (CopyPlace::Target { identity: a, .. }, CopyPlace::Target { identity: b, .. }) if a == b)
+}
+
 /// A copy of the project's data, or of the city's records from the project's lifetime.
 fn outside(
     state: &State,
@@ -234,7 +238,29 @@ fn outside(
     let is_of_city = copy.project.is_none() && copy.since >= record.project_created_at;
     let kind = copy.content.word();
     match &copy.place {
+        CopyPlace::Target { .. } if copy.project.is_none() => {
+            let until =
+                "until the backups of the city's state from before the erasure have expired or are deleted";
+            let had_project =
+                state.residency.outside.values().any(|it| is_of(it, id) && is_same_target(it, copy));
+            had_project.then(|| {
+                remaining("state_backups", "settings, wrapped key, backup password", place(copy), until)
+            })
+        }
         _ if !is_of(copy, id) && !is_of_city => None,
+        CopyPlace::Target { locked_until: Some(end), .. } => Some(RemainingData {
+            expected_end: Some((*end).into()),
+            ..remaining(kind, &copy.name, place(copy), "until its locks end; the recovery code opens it")
+        }),
+        CopyPlace::Target { .. } if state.repository_of_copy(number).is_some() => {
+            let key = state.repository_of_copy(number)?;
+            let is_writable = state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused);
+            let until = "until a server that can write to the target has removed the repository";
+            Some(RemainingData {
+                in_progress: is_writable && state.backup_worker(key, state.time).is_some(),
+                ..remaining(kind, &copy.name, place(copy), until)
+            })
+        }
         // A project that is in the state's backup has an entry of its own.
         CopyPlace::Vault { .. } if is_of_city => None,
         CopyPlace::Vault { name, until } => {
@@ -253,6 +279,7 @@ fn outside(
         CopyPlace::FormerServer { .. }
         | CopyPlace::Folder { .. }
         | CopyPlace::City { .. }
+        | CopyPlace::Target { .. }
         | CopyPlace::Export { .. } => {
             let until = format!("until it is erased there, and an administrator confirms copy {number}");
             Some(remaining(kind, &copy.name, place(copy), until))

@@ -6,6 +6,8 @@ mod app_notices;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
+pub(crate) mod backup_catalog;
+pub(crate) mod backup_targets;
 mod backups;
 mod clocks;
 mod contacts;

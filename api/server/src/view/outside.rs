@@ -50,16 +50,13 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
             CopyPlace::City { .. } => v1::OutsideReason::Transferred,
             CopyPlace::Export { .. } => v1::OutsideReason::Exported,
             CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
+            CopyPlace::Target { .. } => v1::OutsideReason::Backup,
         },
         place: copy.place.to_string(),
         on_former_server: matches!(copy.place, CopyPlace::FormerServer { .. }),
         data_class: state.class_of_outside(copy).map(|class| class.to_string()),
         erasure_confirmed_by: copy.end.as_ref().and_then(|end| end.confirmed_by.clone()),
-        retained_until: if let CopyPlace::Vault { until, .. } = copy.place {
-            Some(until.into())
-        } else {
-            None
-        },
+        retained_until: copy.place.retained_until().map(Into::into),
     };
     v1::Holding {
         kind: copy.content.word().into(),
@@ -129,6 +126,10 @@ pub(super) fn warn(state: &State, now: Timestamp, out: &mut Warnings) {
             "{} where a policy forbids it, and the city cannot move it",
             plural(count, "outside holding")
         );
+        let remedy = match state.backups.targets.is_empty() {
+            true => remedy.to_owned(),
+            false => format!("{remedy}. In a backup target: scpctl backup forget project NAME --from TARGET"),
+        };
         out.add("outside_copy_forbidden", message, remedy);
     }
     for (place, message) in ending_transfers(state, now, |_| true).into_iter().enumerate() {

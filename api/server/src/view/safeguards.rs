@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use scp_cluster::probe::{FolderPlace, Outcome};
 use scp_model::{
-    Kind, ProjectId, ResourceId, Subject, Timestamp, backup::BackupSchedule, resource::Resource,
+    Kind, ProjectId, ResourceId, Subject, Timestamp, backup::BackupSchedule, backup_target::TargetProtection,
+    resource::Resource,
 };
 use scp_state::State;
 
@@ -25,9 +26,10 @@ pub(crate) fn without_outside_backup(
     for (_, schedule) in state.each::<BackupSchedule>().filter(|(_, it)| is_outside(state, it, folders)) {
         saved.extend(schedule.volumes.iter().filter(|(_, backups)| backups.last.is_some()).map(|(id, _)| id));
     }
+    saved.extend(in_targets(state, now));
     let volumes =
         state.resources_of(Kind::Volume).filter(|it| state.is_written(it.id) && !saved.contains(&it.id));
-    let data = volumes.chain(state.resources_of(Kind::Database));
+    let data = volumes.chain(state.resources_of(Kind::Database).filter(|it| !saved.contains(&it.id)));
     data.filter(|it| is_visible(it.project) && !is_in_vault(state, it, now)).map(Resource::key).collect()
 }
 
@@ -36,6 +38,17 @@ fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> b
     let probes = plan::folder(state, schedule);
     let is_found = |place| probes.iter().any(|probe| folders.get(probe) == Some(&Outcome::Folder(place)));
     is_found(FolderPlace::Outside) && !is_found(FolderPlace::OwnDisk)
+}
+
+/// The resources that have a backup in a target outside the servers, and still go there.
+fn in_targets(state: &State, now: Timestamp) -> impl Iterator<Item = ResourceId> {
+    let outside = state.backups.repositories.iter().filter(move |(key, _)| {
+        let protection = state.backups.targets.get(&key.target).map(|it| &it.access.protection);
+        !matches!(protection, Some(TargetProtection::OwnDisk { .. }))
+            && state.bars_from_target(key, now).is_none()
+    });
+    let objects = outside.flat_map(|(_, it)| it.catalog.values()).flat_map(|it| it.backup.objects());
+    objects.filter_map(|it| if let Subject::Resource(key) = it.subject { Some(key.id) } else { None })
 }
 
 fn is_in_vault(state: &State, resource: &Resource, now: Timestamp) -> bool {
@@ -50,7 +63,11 @@ pub(super) fn has_alert_address(state: &State) -> bool {
 }
 
 pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
-    let backup_note = |kind: Kind, remedy: &str| {
+    let remedy = match state.backups.targets.is_empty() {
+        true => "Back up everything to a NAS, a USB disk or S3: scpctl backup target add --help",
+        false => "See the targets: scpctl backup target list",
+    };
+    let backup_note = |kind: Kind| {
         let keys = seen.without_outside_backup.iter().filter(|key| key.kind == kind);
         let names: Vec<String> = keys
             .filter_map(|key| Some(seen.service_names().of(&state.resources.get(key)?.name, key.id)))
@@ -62,11 +79,8 @@ pub(super) fn notes(state: &State, seen: &Seen) -> Vec<String> {
     };
     let alerts = "no alert address is set, so nobody is notified of a failure: scpctl alert add --help";
     let notes = [
-        backup_note(Kind::Volume, "Use a folder on a NAS or a USB disk: scpctl backup schedule --help"),
-        backup_note(
-            Kind::Database,
-            "Store dumps elsewhere, or use a partner city: scpctl backup vault --help",
-        ),
+        backup_note(Kind::Volume),
+        backup_note(Kind::Database),
         (seen.nodes_shown && !has_alert_address(state)).then(|| alerts.to_owned()),
     ];
     notes.into_iter().flatten().collect()

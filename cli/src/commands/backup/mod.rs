@@ -1,5 +1,8 @@
 //! `scpctl backup`, and the backup that `scpctl init --from-backup` reads.
 
+pub mod address;
+mod catalog;
+mod target;
 mod vault;
 mod volumes;
 
@@ -27,30 +30,28 @@ use crate::{
     terminal,
 };
 
-/// Backups: of volumes on a schedule, and of the city itself
+/// Backups: of everything to a target, of volumes on a schedule, and of the city's state
 ///
 /// Examples:
+///   scpctl backup target add nas sftp://backup@nas/city --keep 30d
 ///   scpctl backup schedule web --to /mnt/backup        every day, the last 7 stay
 ///   scpctl backup restore web --to yesterday --as web-yesterday
 ///   scpctl backup city /media/usb/agueda.backup        from which a city begins again on new servers
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
+    /// The places that receive backups of everything: a folder, SFTP, S3 or a partner city
+    #[command(subcommand)]
+    Target(target::Command),
     /// Schedule backups of a volume or project to a folder of a server; the first starts now
     ///
     /// Backups are encrypted; each stores only new data. Every backup is read back and compared.
     Schedule(volumes::Schedule),
-    /// List schedules; with a name, list its backups
+    /// List each service's last backup and proven restore, and the schedules; with a name, its restore points
     #[command(visible_alias = "ls")]
-    List {
-        /// A volume, also a deleted one, or a schedule
-        name: Option<String>,
-        /// Schedules of every project that you may see
-        #[arg(long, short = 'A')]
-        all_projects: bool,
-        #[command(flatten)]
-        label: label::Filter,
-    },
+    List(catalog::List),
+    /// Delete the backups of a deleted object from the targets
+    Forget(catalog::Forget),
     /// Set labels of a schedule, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a schedule: what was saved when, and what failed
@@ -97,11 +98,9 @@ const BACKUP_BYTES_MAX: usize = 4 << 30;
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Schedule(order) => volumes::schedule(order, app).await,
-        Command::List { name: Some(name), .. } => volumes::list(name, app).await,
-        Command::List { name: None, all_projects, label } => {
-            let list = Verb::List { all_projects: *all_projects, label: label.clone() };
-            resource::run::<BackupSchedule>(&list, app).await
-        }
+        Command::Target(command) => target::run(command, app).await,
+        Command::List(order) => catalog::list(order, app).await,
+        Command::Forget(order) => catalog::forget(order, app).await,
         Command::Label(order) => resource::run::<BackupSchedule>(&Verb::Label(order.clone()), app).await,
         Command::Show { name } => {
             resource::run::<BackupSchedule>(&Verb::Show { name: name.clone() }, app).await

@@ -223,7 +223,7 @@ async fn finish(vault: Vault, work: Work, app: &App) -> Result<()> {
         .remedy(format!("fix that, then: {again}")))
 }
 
-fn duration(seconds: u64) -> String {
+pub(super) fn duration(seconds: u64) -> String {
     let (scale, unit) = [(86_400, "d"), (3600, "h"), (60, "m")]
         .into_iter()
         .find(|it| seconds.is_multiple_of(it.0))

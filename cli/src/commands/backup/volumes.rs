@@ -263,33 +263,31 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
 }
 
 /// What there is of one volume, or by one schedule.
-pub(super) async fn list(volume: &str, app: &App) -> Result<()> {
+pub(super) async fn list(volume: &str, app: &App) -> Result<Vec<Backup>> {
     let mut found = backups_of(volume, app).await?;
     if found.is_empty() {
         found = backups_named(volume, app, Named::Schedule).await?;
     }
-    let found: Vec<Backup> = found.into_iter().map(|(_, backup)| backup).collect();
-    if found.is_empty() {
-        app.out.talk(format!("There is no backup of {volume} yet. Who has some: scpctl backup list"));
-    }
-    app.out.data(&found, |found| {
-        table(
-            ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
-            found.iter().map(|it| {
-                let consistency = it.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
-                let (consistency, all) =
-                    (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(it)));
-                [
-                    it.at.to_string(),
-                    it.volume.name.clone(),
-                    bytes(it.size_bytes),
-                    it.id[..12].to_owned(),
-                    consistency,
-                    all,
-                ]
-            }),
-        )
-    })
+    Ok(found.into_iter().map(|(_, backup)| backup).collect())
+}
+
+pub(super) fn rows(found: &[Backup]) -> String {
+    table(
+        ["AT", "VOLUME", "SIZE", "ID", "CONSISTENCY", "ALL DISKS"],
+        found.iter().map(|it| {
+            let consistency = it.set.as_ref().map_or(SnapshotConsistency::Crash, |set| set.consistency);
+            let (consistency, all) =
+                (vm_snapshot::consistency(consistency).into(), resource::yes_no(has_all_disks(it)));
+            [
+                it.at.to_string(),
+                it.volume.name.clone(),
+                bytes(it.size_bytes),
+                it.id[..12].to_owned(),
+                consistency,
+                all,
+            ]
+        }),
+    )
 }
 
 pub(super) async fn run(name: &str, app: &App) -> Result<()> {

@@ -222,7 +222,7 @@ async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-fn rows<T: Shown>(all: &[Resource<T>]) -> String {
+pub fn rows<T: Shown>(all: &[Resource<T>]) -> String {
     let [first, second, third] = T::COLUMNS;
     table(
         ["NAME", first, second, third, "PROJECT", "ID"],

@@ -92,7 +92,8 @@ impl SavedKind {
 
     /// Any kind but the city.
     pub fn from_word(word: &str) -> Option<Self> {
-        let mut all = [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project].into_iter();
+        let mut all =
+            [Self::App, Self::Share, Self::Database, Self::Vm, Self::Volume, Self::Project].into_iter();
         all.find(|kind| kind.word() == word || (word == "db" && *kind == Self::Database))
     }
 }

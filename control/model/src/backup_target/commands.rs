@@ -22,7 +22,10 @@ pub enum TargetChange {
     /// The backups stay at the location, and stay listed as outside copies.
     Remove,
     /// Expires all backups of objects that are gone or left out. The project stands for all of its objects.
-    Forget { project: ProjectId, objects: Vec<Subject> },
+    Forget {
+        project: ProjectId,
+        objects: Vec<Subject>,
+    },
     /// Changes nothing: it exists for the audit log and the two-person rule.
     RevealPassword,
     /// Backups and expiry resume after a rebuild.
@@ -60,18 +63,34 @@ pub enum RepositoryReport {
     /// Makes the node the worker, and lists the repository as an outside copy. Nothing is sent unless this succeeds.
     Claim,
     /// Without a ticket: a log shipment.
-    Saved { ticket: Option<BackupTicket>, entry: CatalogEntry },
-    Failed { ticket: Option<BackupTicket>, item: Subject, why: String },
+    Saved {
+        ticket: Option<BackupTicket>,
+        entry: CatalogEntry,
+    },
+    Failed {
+        ticket: Option<BackupTicket>,
+        item: Subject,
+        why: String,
+    },
     /// Complete snapshots that the catalog lacks. Those of unrelated cities are ignored.
     Adopted(Vec<CatalogEntry>),
     /// Withdraws snapshots from restores. The worker forgets them only afterwards.
     Expired(Vec<Digest>),
     /// The repository no longer has these snapshots.
     Gone(Vec<Digest>),
-    Maintained { task: RepositoryTask, failure: Option<String> },
+    Maintained {
+        task: RepositoryTask,
+        failure: Option<String>,
+    },
     /// None: the repository is intact again.
     Damage(Option<String>),
-    Removed { locked_until: Option<Timestamp> },
+    Removed {
+        locked_until: Option<Timestamp>,
+    },
     /// A test restore of these objects.
-    Proved { objects: Vec<Subject>, duration_ms: u64, failure: Option<String> },
+    Proved {
+        objects: Vec<Subject>,
+        duration_ms: u64,
+        failure: Option<String>,
+    },
 }

@@ -130,7 +130,8 @@ impl FromStr for BackupRetention {
 /// Approvals store this form.
 impl fmt::Display for BackupRetention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = [(self.days, 'd'), (self.weeks, 'w'), (self.months, 'm')].into_iter().filter(|it| it.0 > 0);
+        let parts =
+            [(self.days, 'd'), (self.weeks, 'w'), (self.months, 'm')].into_iter().filter(|it| it.0 > 0);
         f.write_str(&parts.map(|(count, unit)| format!("{count}{unit}")).collect::<Vec<_>>().join(","))
     }
 }
@@ -167,7 +168,10 @@ mod tests {
     #[test]
     fn a_pause_or_a_clock_jump_counts_as_one_day() {
         assert_eq!(left("3d", DAY_MS, [1, 2, 3, 43].into_iter().map(night)), [1, 2, 3, 43].map(night));
-        assert_eq!(left("3d", DAY_MS, [1, 2, 3, 900, 4].into_iter().map(night)), [1, 2, 3, 4, 900].map(night));
+        assert_eq!(
+            left("3d", DAY_MS, [1, 2, 3, 900, 4].into_iter().map(night)),
+            [1, 2, 3, 4, 900].map(night)
+        );
     }
 
     #[test]

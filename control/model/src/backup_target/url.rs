@@ -14,7 +14,8 @@ const HAS_SECRET: &str = "must not contain a password or key; use --password-fil
 impl TargetLocation {
     /// The location has no host keys and no CA yet.
     pub fn from_url(url: &str) -> Result<Self, &'static str> {
-        const MOUNT: &str = "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
+        const MOUNT: &str =
+            "mount this share on the servers and name the folder, or use sftp://USER@HOST/PATH";
         if url.len() > URL_BYTES_MAX || control_character(url).is_some() {
             return Err("must be one line of at most 512 bytes");
         }
@@ -22,7 +23,8 @@ impl TargetLocation {
             return Err(MOUNT);
         }
         if url.starts_with('/') {
-            let path = Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or("must be a folder below /")?;
+            let path =
+                Some(normalised(url)?).filter(|it| !it.is_empty()).ok_or("must be a folder below /")?;
             return Ok(Self::Folder { path: format!("/{path}") });
         }
         if let Some(city) = url.strip_prefix("partner:") {
@@ -76,7 +78,8 @@ impl TargetLocation {
             Ok(IpAddr::V4(it)) => it.is_private() || it.is_loopback(),
             Ok(IpAddr::V6(it)) => it.is_unique_local() || it.is_loopback(),
             Err(_) => {
-                !host.contains('.') || [".local", ".lan", ".internal", ".home.arpa"].iter().any(|it| host.ends_with(it))
+                !host.contains('.')
+                    || [".local", ".lan", ".internal", ".home.arpa"].iter().any(|it| host.ends_with(it))
             }
         }
     }

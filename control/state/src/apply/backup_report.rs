@@ -9,8 +9,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use scp_model::{
     Digest, NodeId, Subject, Timestamp,
     backup_target::{
-        AttemptFailure, BackupTicket, CatalogEntry, MINUTE_MS, ReportTarget, RepositoryKey, RepositoryReport, RepositoryTask,
-        RestoreProof, TargetFault, TargetFaultKind, TargetReach, TargetReport,
+        AttemptFailure, BackupTicket, CatalogEntry, MINUTE_MS, ReportTarget, RepositoryKey, RepositoryReport,
+        RepositoryTask, RestoreProof, TargetFault, TargetFaultKind, TargetReach, TargetReport,
     },
     message,
     outside::{CopyContent, CopyPlace},
@@ -35,7 +35,9 @@ impl Effect for ReportTarget {
         }
         match &self.report {
             TargetReport::Reach(fault) => {
-                let fault = fault.as_ref().map(|it| TargetFault { kind: it.kind, why: clipped(&it.why, MESSAGE_BYTES_MAX) });
+                let fault = fault
+                    .as_ref()
+                    .map(|it| TargetFault { kind: it.kind, why: clipped(&it.why, MESSAGE_BYTES_MAX) });
                 let before = target.reach.get(&self.node).filter(|it| it.fault.is_some() == fault.is_some());
                 let since = before.map_or(now, |it| it.since);
                 target.reach.retain(|node, _| nodes.contains_key(node));
@@ -53,11 +55,19 @@ impl Effect for ReportTarget {
 }
 
 fn failed(before: Option<&AttemptFailure>, why: &str, at: Timestamp) -> AttemptFailure {
-    AttemptFailure { at, why: clipped(why, MESSAGE_BYTES_MAX), count: before.map_or(1, |it| it.count.saturating_add(1)) }
+    AttemptFailure {
+        at,
+        why: clipped(why, MESSAGE_BYTES_MAX),
+        count: before.map_or(1, |it| it.count.saturating_add(1)),
+    }
 }
 
 fn fits(entry: &CatalogEntry) -> Verdict {
-    coded_bytes_within("entry", scp_codec::to_payload(entry).map_or(usize::MAX, |it| it.len()), ENTRY_BYTES_MAX)
+    coded_bytes_within(
+        "entry",
+        scp_codec::to_payload(entry).map_or(usize::MAX, |it| it.len()),
+        ENTRY_BYTES_MAX,
+    )
 }
 
 impl State {
@@ -95,15 +105,21 @@ impl State {
     /// The number of the outside copy that stands for a repository.
     pub fn copy_in_target(&self, key: &RepositoryKey) -> Option<u64> {
         let own = &self.backups.targets.get(&key.target)?.access.identity;
-        let mut copies = self.outside_copies().filter(|(_, it)| it.content == CopyContent::Object(key.owner()));
-        copies.find(|(_, it)| matches!(&it.place, CopyPlace::Target { identity, .. } if identity == own)).map(|it| it.0)
+        let mut copies =
+            self.outside_copies().filter(|(_, it)| it.content == CopyContent::Object(key.owner()));
+        copies
+            .find(|(_, it)| matches!(&it.place, CopyPlace::Target { identity, .. } if identity == own))
+            .map(|it| it.0)
     }
 
     /// The repository that an outside copy stands for, if the city still maintains it.
     pub fn repository_of_copy(&self, number: u64) -> Option<&RepositoryKey> {
-        let copy = self.residency.outside.get(&number).filter(|it| matches!(it.place, CopyPlace::Target { .. }))?;
+        let copy =
+            self.residency.outside.get(&number).filter(|it| matches!(it.place, CopyPlace::Target { .. }))?;
         let mut keys = self.backups.repositories.keys();
-        keys.find(|key| copy.content == CopyContent::Object(key.owner()) && self.copy_in_target(key) == Some(number))
+        keys.find(|key| {
+            copy.content == CopyContent::Object(key.owner()) && self.copy_in_target(key) == Some(number)
+        })
     }
 
     fn list_repository(&mut self, key: &RepositoryKey, locked_until: Option<Timestamp>) {
@@ -143,22 +159,26 @@ impl State {
     fn record_gone(&self, key: &RepositoryKey, repository: &mut Repository, snapshots: &[Digest]) {
         let Some(target) = self.backups.targets.get(&key.target) else { return };
         // An ancestor may have expired what the restored catalog still lists.
-        let is_sole_writer = !target.settings.is_paused && repository.status.done_at.contains_key(&RepositoryTask::Index);
+        let is_sole_writer =
+            !target.settings.is_paused && repository.status.done_at.contains_key(&RepositoryTask::Index);
         let mut vanished = 0;
         for snapshot in snapshots {
             repository.expired.remove(snapshot);
             let Some(entry) = repository.catalog.remove(snapshot) else { continue };
-            vanished += u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
+            vanished +=
+                u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
             let status = repository.objects.entry(entry.backup.item.subject).or_default();
             (status.turn, status.saved_at) = (Timestamp(0), None);
         }
         if vanished > 0 {
             repository.status.vanished = Some((self.time, vanished));
         }
-        if target.reach.values().filter_map(|it| it.fault.as_ref()).any(|it| it.kind == TargetFaultKind::Full) {
+        if target.reach.values().filter_map(|it| it.fault.as_ref()).any(|it| it.kind == TargetFaultKind::Full)
+        {
             repository.status.done_at.remove(&RepositoryTask::Prune);
         }
-        let saved: BTreeSet<Subject> = repository.catalog.values().flat_map(|it| it.backup.objects()).map(|it| it.subject).collect();
+        let saved: BTreeSet<Subject> =
+            repository.catalog.values().flat_map(|it| it.backup.objects()).map(|it| it.subject).collect();
         let unused = repository.objects.keys().filter(|it| !saved.contains(*it) && **it != key.owner());
         for subject in unused.copied().filter(|it| self.name_of(*it).is_none()).collect::<Vec<_>>() {
             repository.objects.remove(&subject);
@@ -193,7 +213,9 @@ impl Change<'_> {
             }
             RepositoryReport::Expired(snapshots) => repository.expire(snapshots),
             RepositoryReport::Gone(snapshots) => state.record_gone(key, &mut repository, snapshots),
-            RepositoryReport::Maintained { task, failure } => repository.maintained(*task, failure.as_deref(), now),
+            RepositoryReport::Maintained { task, failure } => {
+                repository.maintained(*task, failure.as_deref(), now)
+            }
             RepositoryReport::Damage(why) => {
                 let since = repository.status.damage.as_ref().map_or(now, |it| it.0);
                 repository.status.damage = why.as_ref().map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
@@ -213,7 +235,8 @@ impl Change<'_> {
             RepositoryReport::Proved { objects, duration_ms, failure } => {
                 for object in objects {
                     let Some(status) = repository.objects.get_mut(object) else { continue };
-                    status.proof_failure = failure.as_ref().map(|why| failed(status.proof_failure.as_ref(), why, now));
+                    status.proof_failure =
+                        failure.as_ref().map(|why| failed(status.proof_failure.as_ref(), why, now));
                     if failure.is_none() {
                         status.proof = Some(RestoreProof { at: now, duration_ms: *duration_ms });
                     }

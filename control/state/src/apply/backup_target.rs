@@ -7,7 +7,8 @@ use scp_model::{
     CityId, EventKind, Level, Name, ProjectId, Rejection, Subject, Timestamp,
     backup_target::{
         AncestorCity, BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RETENTION_DAYS_MAX, RepositoryKey,
-        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetReach, TargetSettings, TargetSetup, WEEK_MS,
+        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetReach, TargetSettings, TargetSetup,
+        WEEK_MS,
     },
     message::{self, Message},
 };
@@ -48,7 +49,10 @@ impl Effect for ChangeTarget {
                 state.backups.end_recovery(name);
             }
             TargetChange::Forget { project, objects } => {
-                return state.forget_backups(&RepositoryKey { target: name.clone(), project: Some(*project) }, objects);
+                return state.forget_backups(
+                    &RepositoryKey { target: name.clone(), project: Some(*project) },
+                    objects,
+                );
             }
             TargetChange::RevealPassword => return Ok(()),
             TargetChange::EndRecovery => state.backups.end_recovery(name),
@@ -103,6 +107,7 @@ impl State {
             settings: settings.clone(),
             added_at: now,
             requested_at: Timestamp(0),
+            audit_withheld_through: 0,
             reach: Default::default(),
         });
         let keeps_less = !settings.retention.includes(target.settings.retention);
@@ -161,16 +166,33 @@ impl State {
     /// Called before an object is deleted. Its retention starts now, unless its data is lost.
     pub(super) fn note_deletion(&mut self, subject: Subject) {
         let Some(project) = self.project_of(subject) else { return };
-        let known = self.backups.of_project(project).filter(|(key, it)| {
-            subject == key.owner() || it.objects.contains_key(&subject)
-        });
+        if subject == Subject::Project(project) {
+            let mut targets = self.backups.targets.clone();
+            each(&mut targets, |target| {
+                if self.rule_against(target, Some(project), self.time).is_some() {
+                    target.audit_withheld_through = self.index;
+                }
+            });
+            self.backups.targets = targets;
+        }
+        let known = self
+            .backups
+            .of_project(project)
+            .filter(|(key, it)| subject == key.owner() || it.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
         if keys.is_empty() || self.saved_object(subject).is_none() {
             return;
         }
         let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
         for key in keys {
-            self.backups.repositories.entry(key).or_default().objects.entry(subject).or_default().deleted_at = deleted_at;
+            self.backups
+                .repositories
+                .entry(key)
+                .or_default()
+                .objects
+                .entry(subject)
+                .or_default()
+                .deleted_at = deleted_at;
         }
     }
 
@@ -193,7 +215,12 @@ impl State {
 
     /// Prepares a state that was read from a target for [`Self::begin_again`]: the lost objects are to be restored from that
     /// target, as of `to`. `access` is how the new server reached it.
-    pub fn expect_recovery(&mut self, name: &Name, access: TargetAccess, to: Option<Timestamp>) -> Result<(), Rejection> {
+    pub fn expect_recovery(
+        &mut self,
+        name: &Name,
+        access: TargetAccess,
+        to: Option<Timestamp>,
+    ) -> Result<(), Rejection> {
         let city = self.city.as_ref().ok_or(Rejection::NotInitialised)?.id;
         self.target_mut(name)?.access = access;
         self.backups.ancestor_mut(city, self.time).restored_to = to;
@@ -204,7 +231,9 @@ impl State {
     /// After a rebuild no node reaches a target, every catalog may be outdated, and every item needs a new backup.
     pub(super) fn inherit_backups(&mut self, former: &Self) {
         let (own, now) = (self.city.as_ref().map(|it| it.id), self.time);
-        if let Some(city) = former.city.as_ref().filter(|it| Some(it.id) != own && former.level >= Level::FOURTH) {
+        if let Some(city) =
+            former.city.as_ref().filter(|it| Some(it.id) != own && former.level >= Level::FOURTH)
+        {
             self.backups.ancestor_mut(city.id, former.time).rebuilt_at = now;
         }
         each(&mut self.backups.targets, |target| {
@@ -215,7 +244,9 @@ impl State {
             repository.status.worker = None;
             repository.status.failures.clear();
             repository.status.done_at.remove(&RepositoryTask::Index);
-            each(&mut repository.objects, |it| (it.turn, it.saved_at, it.failure) = (Timestamp(0), None, None));
+            each(&mut repository.objects, |it| {
+                (it.turn, it.saved_at, it.failure) = (Timestamp(0), None, None)
+            });
         });
     }
 }

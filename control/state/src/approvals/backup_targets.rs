@@ -15,13 +15,23 @@ impl State {
         let guarded = match &command.change {
             TargetChange::Add(setup) | TargetChange::Change(setup) => self.changed_target(name, setup),
             TargetChange::Remove => Some((Guarded::DeleteBackups, vec![message::stop_backups(name)])),
-            TargetChange::RevealPassword => Some((Guarded::Grant, vec![message::reveal_backup_password(name)])),
+            TargetChange::RevealPassword => {
+                Some((Guarded::Grant, vec![message::reveal_backup_password(name)]))
+            }
             TargetChange::Forget { project, objects } => {
-                let saved: Vec<_> = self.backup_histories(*project).iter().flat_map(|it| it.objects()).collect();
-                let named = objects.iter().filter_map(|subject| saved.iter().find(|it| it.subject == *subject));
-                let messages = named.map(|it| message::forget_backups(it.kind.word(), &it.name, it.subject.id(), name));
+                let saved: Vec<_> =
+                    self.backup_histories(*project).iter().flat_map(|it| it.objects()).collect();
+                let named =
+                    objects.iter().filter_map(|subject| saved.iter().find(|it| it.subject == *subject));
+                let messages =
+                    named.map(|it| message::forget_backups(it.kind.word(), &it.name, it.subject.id(), name));
                 let project = Some(*project).filter(|it| self.tenancy.projects.contains_key(it));
-                return Vec::from_iter(self.coded_need(project, Guarded::DeleteBackups, Subject::City, messages.collect()));
+                return Vec::from_iter(self.coded_need(
+                    project,
+                    Guarded::DeleteBackups,
+                    Subject::City,
+                    messages.collect(),
+                ));
             }
             TargetChange::Run | TargetChange::EndRecovery => None,
         };
@@ -46,7 +56,13 @@ impl State {
             Some(_) | None => Guarded::LoosenPolicy,
         };
         let classes: Vec<&str> = after.classes.iter().map(|class| class.word()).collect();
-        let mut messages = vec![message::send_backups(classes.join(","), name, location.url(), after.every_s, after.retention)];
+        let mut messages = vec![message::send_backups(
+            classes.join(","),
+            name,
+            location.url(),
+            after.every_s,
+            after.retention,
+        )];
         messages.extend(after.country.map(message::declare_target_country));
         messages.extend(after.is_paused.then(|| message::stop_backups(name)));
         Some((action, messages))

@@ -92,7 +92,9 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
         }
         Command::ChangeTarget(it) => {
             let mut it = it.clone();
-            let (TargetChange::Add(setup) | TargetChange::Change(setup)) = &mut it.change else { return None };
+            let (TargetChange::Add(setup) | TargetChange::Change(setup)) = &mut it.change else {
+                return None;
+            };
             setup.access.credentials.clear();
             Some(Command::ChangeTarget(it))
         }
@@ -123,7 +125,9 @@ fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOper
 fn emptied_backup_report(mut command: Box<ReportTarget>) -> Option<Box<ReportTarget>> {
     let TargetReport::Repository(_, report) = &mut command.report else { return None };
     match report {
-        RepositoryReport::Failed { why, .. } | RepositoryReport::Proved { failure: Some(why), .. } => why.clear(),
+        RepositoryReport::Failed { why, .. } | RepositoryReport::Proved { failure: Some(why), .. } => {
+            why.clear()
+        }
         _ => return None,
     }
     Some(command)

@@ -4,7 +4,11 @@
 //! format level.
 
 use scp_model::{
-    Actor, Command, Proposal, Report, Unit, app::status::Job, backup_target::{RepositoryReport, TargetReport}, command::AppStep, operation::OperationChange,
+    Actor, Command, Proposal, Report, Unit,
+    app::status::Job,
+    backup_target::{RepositoryReport, TargetReport},
+    command::AppStep,
+    operation::OperationChange,
 };
 
 pub(crate) fn is_routine(proposal: &Proposal) -> bool {

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use scp_model::{
     Name, NodeId, ResourceId, Subject, Timestamp,
     backup_target::{
-        AttemptFailure, BackupDescription, BackupTarget, BackupTicket, DAY_MS, HOUR_MS, MINUTE_MS, RepositoryKey,
-        RepositoryTask, SavedKind, SavedStatus, TargetProtection, WEEK_MS,
+        AttemptFailure, BackupDescription, BackupTarget, BackupTicket, DAY_MS, HOUR_MS, MINUTE_MS,
+        RepositoryKey, RepositoryTask, SavedKind, SavedStatus, TargetProtection, WEEK_MS,
     },
 };
 
@@ -67,8 +67,8 @@ impl Plan<'_> {
         let created_at = state.creation_time(item);
         let has_missed = |turn: Timestamp| status.turn < turn && created_at <= turn;
         let mut births = backup.objects().map(|it| state.creation_time(it.subject));
-        let has_new_object =
-            births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS) && !state.is_untouched(item);
+        let has_new_object = births.any(|at| status.saved_at < Some(at) && now.since_ms(at) >= SETTLE_MS)
+            && !state.is_untouched(item);
         let is_pending = has_missed(turn)
             || match &status.failure {
                 Some(failure) => failure.may_retry(now),
@@ -123,9 +123,10 @@ impl Plan<'_> {
         let awaited = pending.filter(|it| it.turn < turn || it.failure.is_none());
         if let Some(completed) = awaited.map(|it| if it.turn < turn { it.turn } else { Timestamp(0) }).min() {
             let SavedStatus { turn: own, saved_at, failure, .. } = &city.status;
-            let due_at = saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
-            let is_late =
-                self.now.since_ms(due_at) > CITY_DELAY_MS && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
+            let due_at =
+                saved_at.map_or(self.target.added_at, |at| at.plus_ms(self.target.settings.every_ms()));
+            let is_late = self.now.since_ms(due_at) > CITY_DELAY_MS
+                && failure.as_ref().is_none_or(|it| it.may_retry(self.now));
             let ticket = city.ticket.filter(|_| *own < completed || is_late);
             city.ticket = ticket.map(|it| BackupTicket { turn: completed, ..it });
         }
@@ -137,13 +138,16 @@ impl State {
     fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
         let is_open = self.backup_hold(&key.target).is_none() && self.bars_from_target(key, now).is_none();
         let target = self.backups.targets.get(&key.target).filter(|_| is_open)?;
-        let (repository, has_worker) = (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());
+        let (repository, has_worker) =
+            (self.backups.repositories.get(key), self.backup_worker(key, now).is_some());
         Some(Plan { state: self, target, repository, has_worker, now })
     }
 
     fn project_standings(&self, key: &RepositoryKey, now: Timestamp) -> Vec<ItemStanding> {
         let known = key.project.zip(self.backup_plan(key, now));
-        known.map(|(project, plan)| plan.of_project(&self.backup_items(project), key.owner())).unwrap_or_default()
+        known
+            .map(|(project, plan)| plan.of_project(&self.backup_items(project), key.owner()))
+            .unwrap_or_default()
     }
 
     /// Every item that goes to a target; the city is the last. Empty under a [hold](Self::backup_hold).
@@ -159,7 +163,9 @@ impl State {
     pub fn backups_due_in(&self, key: &RepositoryKey, now: Timestamp) -> Vec<DueBackup> {
         let standings = match key.project {
             Some(_) => self.project_standings(key, now),
-            None => Vec::from_iter(self.backup_standings(&key.target, now).pop().filter(|it| it.item == Subject::City)),
+            None => Vec::from_iter(
+                self.backup_standings(&key.target, now).pop().filter(|it| it.item == Subject::City),
+            ),
         };
         standings.iter().filter_map(|it| Some(DueBackup { item: it.item, ticket: it.ticket? })).collect()
     }
@@ -167,7 +173,8 @@ impl State {
     /// Whether a node has claimed a repository, and may still send to it.
     pub fn may_send_backups(&self, key: &RepositoryKey, node: NodeId, now: Timestamp) -> bool {
         let repository = self.backup_plan(key, now).and_then(|it| it.repository);
-        repository.is_some_and(|it| it.status.worker == Some(node)) && self.backup_worker(key, now) == Some(node)
+        repository.is_some_and(|it| it.status.worker == Some(node))
+            && self.backup_worker(key, now) == Some(node)
     }
 
     /// The databases whose new log is shipped between their backups, each with the end of its newest snapshot.
@@ -210,15 +217,24 @@ impl State {
             (RepositoryTask::Index, DAY_MS, true),
             (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked),
             (RepositoryTask::Check, DAY_MS, has_backups && self.deletion_hold(&key.target).is_none()),
-            (RepositoryTask::Prune, WEEK_MS, has_backups && repository.expired.is_empty() && self.may_expire(key)),
+            (
+                RepositoryTask::Prune,
+                WEEK_MS,
+                has_backups && repository.expired.is_empty() && self.may_expire(key),
+            ),
         ];
-        tasks.into_iter().filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms)).map(|it| it.0).collect()
+        tasks
+            .into_iter()
+            .filter(|(task, every_ms, applies)| *applies && is_due(*task, *every_ms))
+            .map(|it| it.0)
+            .collect()
     }
 
     /// Whether the project is erased, or gets no more backups and has none left.
     fn is_obsolete(&self, key: &RepositoryKey, repository: &Repository, now: Timestamp) -> bool {
         let Some(project) = key.project else { return false };
-        let has_ended = repository.objects.get(&key.owner()).is_some_and(|it| it.deleted_at.is_some() || it.is_forgotten);
+        let has_ended =
+            repository.objects.get(&key.owner()).is_some_and(|it| it.deleted_at.is_some() || it.is_forgotten);
         let is_empty = repository.catalog.is_empty() && repository.expired.is_empty();
         self.residency.erasures.contains_key(&project)
             || repository.status.locked_until.is_some()

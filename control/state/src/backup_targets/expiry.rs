@@ -48,7 +48,8 @@ impl State {
         let Some((target, history)) = target.zip(self.backup_history(key)) else { return Vec::new() };
         let settings = &target.settings;
         let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
-        let horizon = city.and_then(|it| Some(retained(&it, Subject::City, settings, now).first()?.backup.at));
+        let horizon =
+            city.and_then(|it| Some(retained(&it, Subject::City, settings, now).first()?.backup.at));
         let is_past = |at: Timestamp| Some(at) < horizon && now.since_ms(at) > settings.retention.span_ms();
         let has_ended = |subject: Subject| {
             let deleted_at = history.repository.objects.get(&subject).and_then(|it| it.deleted_at);
@@ -63,7 +64,10 @@ impl State {
                 own.retain(|it| !is_past(it.backup.at));
             }
             for entry in own.into_iter().chain(last) {
-                let points = entry.backup.objects().filter_map(|it| history.point_in(entry, it.subject, entry.backup.at));
+                let points = entry
+                    .backup
+                    .objects()
+                    .filter_map(|it| history.point_in(entry, it.subject, entry.backup.at));
                 kept.extend(points.flat_map(|it| it.entries()));
             }
             kept.extend(history.point(subject, None).into_iter().flat_map(|it| it.entries()));
@@ -78,7 +82,8 @@ impl State {
 
     /// The expired snapshots that the worker has to remove from the repository now.
     pub fn snapshots_to_forget(&self, key: &RepositoryKey) -> Vec<Digest> {
-        let repository = self.backups.repositories.get(key).filter(|_| self.deletion_hold(&key.target).is_none());
+        let repository =
+            self.backups.repositories.get(key).filter(|_| self.deletion_hold(&key.target).is_none());
         repository.map(|it| it.expired.iter().copied().collect()).unwrap_or_default()
     }
 }

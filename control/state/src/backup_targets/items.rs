@@ -70,7 +70,8 @@ impl State {
             Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                 if let Some(App { template, .. }) = self.spec_of::<App>(id) {
                     stores.extend(template.shares().map(|it| resource(Kind::Volume, it)));
-                    stores.extend(template.databases.values().map(|it| resource(Kind::Database, it.database)));
+                    stores
+                        .extend(template.databases.values().map(|it| resource(Kind::Database, it.database)));
                 }
             }
             Subject::Resource(_) => stores.push(subject),
@@ -91,7 +92,10 @@ impl State {
             city: self.city.as_ref()?.id,
             project: project.map(|it| (it.id, it.name.clone())),
             item: self.saved_object(item)?,
-            parts: parts.filter(|it| !self.is_unfinished(*it)).filter_map(|it| self.saved_object(it)).collect(),
+            parts: parts
+                .filter(|it| !self.is_unfinished(*it))
+                .filter_map(|it| self.saved_object(it))
+                .collect(),
             at,
             chain: None,
             size_bytes: 0,
@@ -103,7 +107,8 @@ impl State {
     /// A project's applications, VMs, databases, shares, and volumes without a VM.
     pub fn backup_services(&self, project: ProjectId) -> Vec<SavedObject> {
         let kinds = [Kind::App, Kind::Database, Kind::Volume].into_iter();
-        let resources = kinds.flat_map(|kind| self.resources_in(project, kind)).map(|it| Subject::Resource(it.key()));
+        let resources =
+            kinds.flat_map(|kind| self.resources_in(project, kind)).map(|it| Subject::Resource(it.key()));
         let resources = resources.filter(|it| !matches!(self.backup_item_of(*it), Some(Subject::Vm(_))));
         let all = resources.chain(self.vms_of(project).map(|it| Subject::Vm(it.id)));
         all.filter(|it| !self.is_unfinished(*it)).filter_map(|it| self.saved_object(it)).collect()
@@ -117,7 +122,8 @@ impl State {
             stores.iter().any(|it| self.is_placed(*it)) && !stores.iter().any(|it| self.awaits_restore(*it))
         });
         let own = Some(Subject::Project(project)).filter(|it| !self.is_unfinished(*it));
-        let mut items: Vec<_> = stored.chain(own).filter_map(|it| self.describe_backup(it, self.time)).collect();
+        let mut items: Vec<_> =
+            stored.chain(own).filter_map(|it| self.describe_backup(it, self.time)).collect();
         items.sort_by_key(|it| (it.item.kind, it.parts.is_empty()));
         items
     }
@@ -135,8 +141,7 @@ impl State {
     /// Whether a volume or database is lost, or not completely restored.
     fn awaits_restore(&self, store: Subject) -> bool {
         let Subject::Resource(ResourceKey { id, .. }) = store else { return false };
-        self.storage.volumes.get(&id).is_some_and(|it| it.is_lost())
-            || self.storage.databases.get(&id).is_some_and(|it| it.is_lost())
+        self.volume_awaits_data(id) || self.database_awaits_data(id)
     }
 
     /// Whether some of an object's data is on no server that is up.

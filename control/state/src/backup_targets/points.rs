@@ -80,7 +80,11 @@ impl<'a> BackupHistory<'a> {
 
     /// All complete points of an object, the oldest first.
     pub fn points(&self, subject: Subject) -> Vec<RestorePoint<'a>> {
-        self.entries(subject).iter().copied().filter_map(|it| self.point_in(it, subject, it.backup.at)).collect()
+        self.entries(subject)
+            .iter()
+            .copied()
+            .filter_map(|it| self.point_in(it, subject, it.backup.at))
+            .collect()
     }
 
     /// The last complete point of an object up to a time.
@@ -90,10 +94,12 @@ impl<'a> BackupHistory<'a> {
     pub fn point(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
         let last_until = |end: Timestamp| {
             let limited = self.entries(subject).iter().map(|entry| {
-                let chosen = self.state.backups.lineage.ancestor(entry.backup.city).and_then(|it| it.restored_to);
+                let chosen =
+                    self.state.backups.lineage.ancestor(entry.backup.city).and_then(|it| it.restored_to);
                 (*entry, to.or(chosen).unwrap_or(end))
             });
-            let mut candidates: Vec<_> = limited.filter(|(entry, to)| entry.backup.earliest() <= *to).collect();
+            let mut candidates: Vec<_> =
+                limited.filter(|(entry, to)| entry.backup.earliest() <= *to).collect();
             candidates.sort_by_key(|(entry, to)| entry.backup.at.min(*to));
             candidates.into_iter().rev().find_map(|(entry, to)| self.point_in(entry, subject, to))
         };
@@ -101,12 +107,18 @@ impl<'a> BackupHistory<'a> {
     }
 
     /// None: a backup that the object needs is missing.
-    pub(super) fn point_in(&self, entry: &'a CatalogEntry, subject: Subject, to: Timestamp) -> Option<RestorePoint<'a>> {
+    pub(super) fn point_in(
+        &self,
+        entry: &'a CatalogEntry,
+        subject: Subject,
+        to: Timestamp,
+    ) -> Option<RestorePoint<'a>> {
         let (object, mut at) = (object_in(entry, subject)?, entry.backup.at.min(to));
         let mut used = Vec::new();
         if entry.backup.item.kind == SavedKind::Project {
             // An application without files is as recent as its databases.
-            let points = object.uses.iter().map(|it| self.point(*it, Some(to))).collect::<Option<Vec<_>>>()?;
+            let points =
+                object.uses.iter().map(|it| self.point(*it, Some(to))).collect::<Option<Vec<_>>>()?;
             at = points.iter().map(|it| it.at).max().unwrap_or(at);
             used.extend(points.iter().map(|it| it.entry));
         } else {
@@ -114,7 +126,14 @@ impl<'a> BackupHistory<'a> {
                 used.push(self.companion(*other, at)?);
             }
         }
-        Some(RestorePoint { repository: self.key, object, at, entry, used, settings: self.settings(entry, subject, at) })
+        Some(RestorePoint {
+            repository: self.key,
+            object,
+            at,
+            entry,
+            used,
+            settings: self.settings(entry, subject, at),
+        })
     }
 
     /// The newest chain of a database that covers the instant, or the nearest backup of a share.
@@ -153,8 +172,11 @@ impl State {
         let mut series = BTreeMap::<Subject, Vec<&CatalogEntry>>::new();
         for entry in entries {
             let parts = entry.backup.parts.iter();
-            let parts = parts.filter(|it| repository.objects.get(&it.subject).is_none_or(|it| !it.is_forgotten));
-            parts.chain([&entry.backup.item]).for_each(|it| series.entry(it.subject).or_default().push(entry));
+            let parts =
+                parts.filter(|it| repository.objects.get(&it.subject).is_none_or(|it| !it.is_forgotten));
+            parts
+                .chain([&entry.backup.item])
+                .for_each(|it| series.entry(it.subject).or_default().push(entry));
         }
         Some(BackupHistory { state: self, key, repository, series })
     }
@@ -166,10 +188,13 @@ impl State {
 
     /// The deleted projects that have backups, each with its last name.
     pub fn deleted_projects_with_backups(&self) -> BTreeMap<ProjectId, Name> {
-        let is_deleted =
-            |id: ProjectId| !self.tenancy.projects.contains_key(&id) && !self.residency.erasures.contains_key(&id);
+        let is_deleted = |id: ProjectId| {
+            !self.tenancy.projects.contains_key(&id) && !self.residency.erasures.contains_key(&id)
+        };
         let deleted = self.backups.repositories.iter().filter(|(key, _)| key.project.is_some_and(is_deleted));
-        deleted.filter_map(|(_, it)| it.catalog.values().max_by_key(|it| it.backup.at)?.backup.project.clone()).collect()
+        deleted
+            .filter_map(|(_, it)| it.catalog.values().max_by_key(|it| it.backup.at)?.backup.project.clone())
+            .collect()
     }
 
     /// The point that answers a request for a restore. Among targets the newest point wins; among namesakes none does.
@@ -184,7 +209,9 @@ impl State {
                 }
             }
         }
-        points.sort_by_key(|it| (it.object.subject, it.at, self.backup_worker(it.repository, self.time).is_some()));
+        points.sort_by_key(|it| {
+            (it.object.subject, it.at, self.backup_worker(it.repository, self.time).is_some())
+        });
         points.reverse();
         points.dedup_by_key(|it| it.object.subject);
         if points.len() > 1 { Err(Unresolved::Ambiguous(points)) } else { points.pop().ok_or(missing) }

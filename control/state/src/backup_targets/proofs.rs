@@ -43,8 +43,12 @@ impl State {
         let mut candidates = Vec::new();
         for history in self.backup_histories(project) {
             let target = &history.key.target;
-            let is_settled = self.backups.targets.get(target).is_some_and(|it| now.since_ms(it.added_at) >= DAY_MS);
-            if !is_settled || self.backup_hold(target).is_some() || self.backup_worker(history.key, now).is_none() {
+            let is_settled =
+                self.backups.targets.get(target).is_some_and(|it| now.since_ms(it.added_at) >= DAY_MS);
+            if !is_settled
+                || self.backup_hold(target).is_some()
+                || self.backup_worker(history.key, now).is_none()
+            {
                 continue;
             }
             for subject in services.iter().map(|it| it.subject).filter(|it| !covered.contains(it)) {

@@ -22,7 +22,8 @@ pub(crate) enum BackupRow {
 
 impl BackupTables {
     pub(crate) fn rows(&self) -> impl Iterator<Item = BackupRow> {
-        let lineage = (*self.lineage != CityLineage::default()).then(|| BackupRow::Lineage(self.lineage.clone()));
+        let lineage =
+            (*self.lineage != CityLineage::default()).then(|| BackupRow::Lineage(self.lineage.clone()));
         let targets = self.targets.iter().map(|(name, it)| BackupRow::Target(name.clone(), it.clone()));
         let repositories = self.repositories.iter().flat_map(|(key, it)| {
             std::iter::once(BackupRow::Repository(key.clone(), it.status.clone()))
@@ -46,10 +47,12 @@ impl BackupTables {
             BackupRow::Object(key, id, status) => {
                 repositories.get_mut(&key).is_some_and(|it| it.objects.insert(id, status).is_none())
             }
-            BackupRow::Entry(key, entry) => {
-                repositories.get_mut(&key).is_some_and(|it| it.catalog.insert(entry.snapshot, entry).is_none())
+            BackupRow::Entry(key, entry) => repositories
+                .get_mut(&key)
+                .is_some_and(|it| it.catalog.insert(entry.snapshot, entry).is_none()),
+            BackupRow::Expired(key, id) => {
+                repositories.get_mut(&key).is_some_and(|it| it.expired.insert(id).is_none())
             }
-            BackupRow::Expired(key, id) => repositories.get_mut(&key).is_some_and(|it| it.expired.insert(id).is_none()),
         }
     }
 }

@@ -12,7 +12,7 @@ use scp_state::{NewBeginning, State, invariants, node_id_of};
 
 use crate::trash::ok;
 
-fn beginning() -> NewBeginning {
+pub fn beginning() -> NewBeginning {
     let public_key = PublicKey([77; 32]);
     let country: Country = "PT".parse().expect("a country");
     let name = |text: &str| text.parse().expect("a name");

@@ -2,6 +2,7 @@
 //! (`formats`) and reads (`queries`). They form one binary, because they share the script language and linking once is faster.
 
 mod audit;
+mod backup_targets;
 mod begin_again;
 mod formats;
 mod golden;

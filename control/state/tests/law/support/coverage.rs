@@ -51,7 +51,7 @@ names! { command_name, COMMANDS, Command:
     SetRecoveryKey DealSecret AddProjectKey
     ConfirmErasure SetController SetTunnelEncryption ChangeSettings HoldEvacuation
     RecordAttempt CountersignAudit
-    ChangeVault ReportVault
+    ChangeVault ReportVault ChangeTarget ReportTarget
     SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
     RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant

@@ -3,6 +3,7 @@
 
 mod approvals;
 mod apps;
+pub mod backup_targets;
 mod concise;
 pub mod coverage;
 mod images;

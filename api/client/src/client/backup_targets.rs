@@ -1,0 +1,57 @@
+//! Client methods for backup targets.
+
+use reqwest::Method;
+
+use super::{Client, Result, send::Call};
+use crate::v1::{
+    BackupPassword, BackupTarget, BackupTargetList, BackupTargetResult, BackupTargetSet, BackupsForget,
+    BackupsForgotten, ServiceBackupsList, ServiceBackupsQuery,
+};
+
+const TARGETS: &str = "backup-targets";
+
+impl Client {
+    pub async fn list_backup_targets(&self) -> Result<BackupTargetList> {
+        self.get(&["v1", TARGETS]).await
+    }
+
+    pub async fn get_backup_target(&self, name: &str) -> Result<BackupTarget> {
+        self.get(&["v1", TARGETS, name]).await
+    }
+
+    pub async fn add_backup_target(&self, name: &str, set: &BackupTargetSet) -> Result<BackupTargetResult> {
+        self.json(Call::new(Method::PUT, &["v1", TARGETS, name]).body(set)).await
+    }
+
+    pub async fn change_backup_target(
+        &self,
+        name: &str,
+        set: &BackupTargetSet,
+    ) -> Result<BackupTargetResult> {
+        self.json(Call::new(Method::PATCH, &["v1", TARGETS, name]).body(set)).await
+    }
+
+    pub async fn remove_backup_target(&self, name: &str) -> Result<()> {
+        self.delete(&["v1", TARGETS, name], None).await
+    }
+
+    pub async fn run_backup_target(&self, name: &str) -> Result<BackupTarget> {
+        self.json(Call::new(Method::POST, &["v1", TARGETS, name, "run"])).await
+    }
+
+    pub async fn end_recovery(&self, target: &str) -> Result<BackupTarget> {
+        self.json(Call::new(Method::POST, &["v1", TARGETS, target, "end-recovery"])).await
+    }
+
+    pub async fn backup_password(&self, target: &str) -> Result<BackupPassword> {
+        self.json(Call::new(Method::POST, &["v1", TARGETS, target, "password"])).await
+    }
+
+    pub async fn service_backups(&self, query: &ServiceBackupsQuery) -> Result<ServiceBackupsList> {
+        self.json(Call::new(Method::GET, &["v1", "backups"]).query(query)).await
+    }
+
+    pub async fn forget_backups(&self, request: &BackupsForget) -> Result<BackupsForgotten> {
+        self.json(Call::new(Method::POST, &["v1", "backups", "forget"]).body(request)).await
+    }
+}

@@ -1,0 +1,45 @@
+//! What the API and a node exchange about backup targets.
+
+use scp_model::{
+    RequestId, Subject,
+    backup_target::{BackupRetention, TargetLocation, TargetProtection},
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetTest {
+    /// A request with the same id, step and location polls the test that the first one started.
+    pub id: RequestId,
+    pub step: TargetTestStep,
+    pub location: TargetLocation,
+    /// Sealed, as the state stores them.
+    pub credentials: String,
+    pub retention: BackupRetention,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetTestStep {
+    /// Writes nothing.
+    Inspect,
+    /// Makes the location a target unless it is one, and tests a write. Refuses the target of an unrelated city.
+    Prepare,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetFindings {
+    /// With the host's keys, if none were pinned.
+    pub location: TargetLocation,
+    /// None: the location is not a target yet.
+    pub identity: Option<String>,
+    pub protection: TargetProtection,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupProgress {
+    /// During maintenance: the repository's project, or the city.
+    pub item: Subject,
+    /// Changes for as long as the work advances.
+    pub done_bytes: u64,
+    /// 0 if it is unknown.
+    pub total_bytes: u64,
+}

@@ -1,0 +1,139 @@
+//! Routes for the backups in all targets, and the lookup of a restore point by name.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Name, ProjectId, Subject,
+    backup_target::{SavedKind, TargetChange},
+};
+use scp_state::backup_targets::{RestorePoint, RestoreQuery, Unresolved};
+
+use super::{command, find};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::{Body, Params},
+    call::{Answer, Call},
+    problem::shown,
+    v1::{self, Problem},
+    view::backup_catalog as view,
+};
+
+/// The projects whose backups the caller may see. A name also selects the deleted projects that had it.
+pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<ProjectId, Name>, Problem> {
+    let mut all = call.state.deleted_projects_with_backups();
+    all.retain(|id, name| {
+        call.allowed(Action::ResourceRead, Scope::Project(*id))
+            && wanted.is_none_or(|it| it == name.as_str() || it == id.to_string())
+    });
+    let present = match wanted.map(|text| call.find_project(text)) {
+        None => call.projects(Action::ResourceRead),
+        Some(Ok(project)) => {
+            call.may(Action::ResourceRead, Scope::Project(project.id))?;
+            vec![project.id]
+        }
+        Some(Err(problem)) if all.is_empty() => return Err(problem),
+        Some(Err(_)) => Vec::new(),
+    };
+    all.extend(
+        present.into_iter().filter_map(|id| Some((id, call.state.name_of(Subject::Project(id))?.clone()))),
+    );
+    Ok(all)
+}
+
+/// The caller has limited the query to permitted projects.
+pub(crate) fn restore_point<'a>(
+    call: &'a Call,
+    query: &RestoreQuery<'_>,
+) -> Result<RestorePoint<'a>, Problem> {
+    let what = format!("{} {}", query.kind.word(), shown(query.name));
+    call.state.restore_point(query).map_err(|why| match why {
+        Unresolved::NoBackup => Problem::new(Code::NotFound, format!("there is no backup of {what}"))
+            .remedy("See what has backups: scpctl backup list --all-projects"),
+        Unresolved::NoPoint => {
+            let by = query.to.map(|to| format!(" from {} or earlier", v1::Time(to))).unwrap_or_default();
+            Problem::new(Code::NotFound, format!("there is no complete backup of {what}{by}"))
+                .remedy(format!("See its restore points: scpctl backup list {}", query.name))
+        }
+        Unresolved::Ambiguous(points) => {
+            let choices = points.iter().map(|it| {
+                let (subject, backup) = (it.object.subject, &it.entry.backup);
+                let project = backup.project.as_ref().map_or("", |it| it.1.as_str());
+                let fate = if call.state.saved_object(subject).is_some() { "exists" } else { "deleted" };
+                let (at, mib) = (v1::Time(it.at), backup.data_bytes.div_ceil(1 << 20));
+                format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
+            });
+            Problem::new(Code::Ambiguous, format!("several objects with backups are or were called {what}"))
+                .remedy(format!("Use one of their ids: {}", choices.collect::<Vec<_>>().join("; ")))
+        }
+    })
+}
+
+/// The last backup and the last proven restore of each service, also of deleted ones.
+#[utoipa::path(get, path = "/v1/backups", tag = "resources", params(v1::ServiceBackupsQuery),
+    responses(
+        (status = 200, body = v1::ServiceBackupsList),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_service_backups(
+    call: Call,
+    Params(query): Params<v1::ServiceBackupsQuery>,
+) -> Answer {
+    let projects = projects(&call, query.project.as_deref())?;
+    let covered = projects.iter().filter(|_| !call.state.backups.targets.is_empty());
+    let mut items: Vec<_> = covered
+        .flat_map(|(id, name)| view::services(&call.state, *id, name, query.name.as_deref()))
+        .collect();
+    items.sort_by(|a, b| (&a.project.name, &a.name, &a.kind).cmp(&(&b.project.name, &b.name, &b.kind)));
+    call.ok(&v1::ServiceBackupsList { items })
+}
+
+/// Delete all backups of a deleted object, or of a project that a target no longer takes.
+#[utoipa::path(post, path = "/v1/backups/forget", tag = "resources", request_body = v1::BackupsForget,
+    responses(
+        (status = 200, body = v1::BackupsForgotten),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn forget_backups(call: Call, Body(body): Body<v1::BackupsForget>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let mut snapshots = 0;
+    for (target, change, count) in forgetting(&call, &body)? {
+        call.step().commit(command(&target, change)).await?;
+        snapshots += count;
+    }
+    call.ok(&v1::BackupsForgotten { snapshots })
+}
+
+/// The change for each target, with the number of snapshots that it deletes.
+fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, TargetChange, u64)>, Problem> {
+    let kind = SavedKind::from_word(&body.kind);
+    let kind =
+        kind.ok_or_else(|| Problem::invalid_field("kind", "is app, vm, db, share, volume or project"))?;
+    let from = body.from.as_deref().map(|text| find(call, text)).transpose()?;
+    let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
+    let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
+    // Any time, so that backups from after the point of a rebuild are found too.
+    let to = Some(call.cluster().now());
+    let point = restore_point(
+        call,
+        &RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() },
+    )?;
+    let mut objects = vec![point.object.subject];
+    if kind == SavedKind::App {
+        let stores = point.object.uses.iter().copied().chain([point.entry.backup.item.subject]);
+        objects.extend(
+            stores.filter(|it| matches!(it, Subject::Resource(_)) && call.state.saved_object(*it).is_none()),
+        );
+    }
+    let project = point.repository.project.expect("only the repositories of projects were searched");
+    let mut histories = call.state.backup_histories(project);
+    histories.retain(|it| {
+        from.as_ref().is_none_or(|from| it.key.target == *from) && !it.entries(objects[0]).is_empty()
+    });
+    let changes = histories.iter().map(|history| {
+        let entries = history.repository.catalog.values();
+        let count = entries
+            .filter(|it| kind == SavedKind::Project || objects.contains(&it.backup.item.subject))
+            .count();
+        (history.key.target.clone(), TargetChange::Forget { project, objects: objects.clone() }, count as u64)
+    });
+    Ok(changes.collect())
+}

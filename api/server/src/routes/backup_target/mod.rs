@@ -1,0 +1,181 @@
+//! Routes for backup targets.
+
+pub(crate) mod catalog;
+mod setup;
+
+use std::time::Duration;
+
+use axum::extract::Path;
+use futures::future::join_all;
+use scp_cluster::{
+    ClusterError,
+    requests::{GetBackupPassword, GetBackupProgress, QUICK},
+};
+use scp_model::{
+    Command, Name,
+    backup_target::{ChangeTarget, TargetChange},
+};
+
+use self::setup::Intent;
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view::backup_targets as view,
+};
+
+/// The progress of a node that takes longer is omitted.
+const PROGRESS_WITHIN: Duration = Duration::from_secs(2);
+
+pub(crate) fn find(call: &Call, text: &str) -> Result<Name, Problem> {
+    let name = Name::new(text).ok().filter(|name| call.state.backups.targets.contains_key(name));
+    name.ok_or_else(|| {
+        Problem::not_found("backup target", text).remedy("List them: scpctl backup target list")
+    })
+}
+
+fn command(target: &Name, change: TargetChange) -> Command {
+    Command::ChangeTarget(Box::new(ChangeTarget { target: target.clone(), change }))
+}
+
+fn shown(call: &Call, name: &Name) -> Result<v1::BackupTarget, Problem> {
+    let target = call.made(call.state.backups.targets.get(name))?;
+    Ok(view::target(&call.state, name, target, call.names(), call.cluster().now()))
+}
+
+async fn password(call: &Call, target: &Name) -> Result<String, Problem> {
+    let request = GetBackupPassword { target: target.clone() };
+    Ok(call.cluster().call(call.cluster().node(), request, QUICK).await?.map_err(ClusterError::refused)?)
+}
+
+/// The places that receive backups of the whole city.
+#[utoipa::path(get, path = "/v1/backup-targets", tag = "resources",
+    responses(
+        (status = 200, body = v1::BackupTargetList),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_backup_targets(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let items = call.state.backups.targets.keys().map(|name| shown(&call, name)).collect::<Result<_, _>>()?;
+    call.ok(&v1::BackupTargetList { items })
+}
+
+/// One backup target, with the progress of its backups.
+#[utoipa::path(get, path = "/v1/backup-targets/{name}", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTarget),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_backup_target(call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let name = find(&call, &name)?;
+    let mut target = shown(&call, &name)?;
+    let mut requests = Vec::new();
+    for node in call.state.nodes_up().filter(|_| target.run.pending > 0) {
+        requests.push(call.cluster().call(
+            node.id,
+            GetBackupProgress { target: name.clone() },
+            PROGRESS_WITHIN,
+        ));
+    }
+    for it in join_all(requests).await.into_iter().flatten().flatten() {
+        let item = view::title(&call.state, it.item, call.names());
+        target.run.progress.push(v1::BackupItemProgress {
+            item,
+            done_bytes: it.done_bytes,
+            total_bytes: it.total_bytes,
+        });
+    }
+    call.ok(&target)
+}
+
+/// Test a location, make it a backup target, and start a run. A repeat with the same URL changes the settings.
+#[utoipa::path(put, path = "/v1/backup-targets/{name}", tag = "resources", request_body = v1::BackupTargetSet,
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTargetResult),
+        (status = 202, description = "The location is being tested", body = v1::BackupTargetResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn add_backup_target(
+    call: Call,
+    Path(name): Path<String>,
+    Body(body): Body<v1::BackupTargetSet>,
+) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let name = Name::new(name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    setup::set_up(call, name, body, Intent::Add).await
+}
+
+/// Change a backup target. A new address must lead to the same backups.
+#[utoipa::path(patch, path = "/v1/backup-targets/{name}", tag = "resources", request_body = v1::BackupTargetSet,
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTargetResult),
+        (status = 202, description = "The location is being tested", body = v1::BackupTargetResult),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_backup_target(
+    call: Call,
+    Path(name): Path<String>,
+    Body(body): Body<v1::BackupTargetSet>,
+) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let name = find(&call, &name)?;
+    setup::set_up(call, name, body, Intent::Change).await
+}
+
+/// Stop using a backup target. Its backups stay where they are.
+#[utoipa::path(delete, path = "/v1/backup-targets/{name}", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn remove_backup_target(mut call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let name = find(&call, &name)?;
+    call.commit(command(&name, TargetChange::Remove)).await?;
+    call.no_content()
+}
+
+/// Back up everything to a target now.
+#[utoipa::path(post, path = "/v1/backup-targets/{name}/run", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTarget),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn run_backup_target(mut call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::CityResourceManage, Scope::City)?;
+    let name = find(&call, &name)?;
+    call.commit(command(&name, TargetChange::Run)).await?;
+    call.ok(&shown(&call, &name)?)
+}
+
+/// Resume backups in a city that was rebuilt from this target. Objects that are still lost keep their backups.
+#[utoipa::path(post, path = "/v1/backup-targets/{name}/end-recovery", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTarget),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn end_recovery(mut call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let name = find(&call, &name)?;
+    call.commit(command(&name, TargetChange::EndRecovery)).await?;
+    call.ok(&shown(&call, &name)?)
+}
+
+/// The password with which restic reads a target. Each request is an entry of the audit log.
+#[utoipa::path(post, path = "/v1/backup-targets/{name}/password", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupPassword),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn reveal_backup_password(call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let name = find(&call, &name)?;
+    let password = password(&call, &name).await?;
+    // A repeated Idempotency-Key must not bypass the audit log.
+    call.step().commit(command(&name, TargetChange::RevealPassword)).await?;
+    call.ok(&v1::BackupPassword { password })
+}

@@ -1,0 +1,251 @@
+//! Adds or changes a target: validation, approval, the test of its location, and then the commit.
+
+use std::{mem::discriminant, time::Duration};
+
+use axum::http::StatusCode;
+use futures::future::join_all;
+use scp_cluster::{
+    backup_targets::{TargetFindings, TargetTest, TargetTestStep},
+    requests::TestBackupTarget,
+};
+use scp_model::{
+    Country, Level, Name, NodeId, RequestId,
+    backup_target::{
+        BackupRetention, BackupTarget, TargetAccess, TargetChange, TargetLocation, TargetProtection,
+        TargetSettings, TargetSetup,
+    },
+    message,
+    residency::DataClass,
+    secret,
+};
+
+use super::{command, password, shown};
+use crate::{
+    Code,
+    call::{Answer, Call},
+    v1::{self, Problem},
+    view::node_reference,
+};
+
+const POLL_WITHIN: Duration = Duration::from_secs(6);
+/// A NAS may lock an account after a few failed logins.
+const LOGINS_MAX: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    Add,
+    Change,
+}
+
+impl Intent {
+    fn change(self, setup: TargetSetup) -> TargetChange {
+        match self {
+            Self::Add => TargetChange::Add(setup),
+            Self::Change => TargetChange::Change(setup),
+        }
+    }
+}
+
+fn invalid(field: &str, error: impl ToString) -> Problem {
+    Problem::invalid_field(field, error.to_string())
+}
+
+pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet, intent: Intent) -> Answer {
+    call.needs_level(Level::FOURTH)?;
+    if !call.state.keys.is_enabled() {
+        return Err(Problem::new(Code::WrongState, message::target_needs_recovery_code().english())
+            .remedy("Create one: scpctl encryption enable"));
+    }
+    let id = body
+        .test_id
+        .as_deref()
+        .map(str::parse::<RequestId>)
+        .transpose()
+        .map_err(|it| invalid("test_id", it))?;
+    let id = id.unwrap_or(RequestId(call.made_id()));
+    let before = call.state.backups.targets.get(&name).cloned();
+    let mut setup = draft(&call, &body, before.as_ref()).await?;
+    let known_url = before.as_ref().map(|it| it.access.location.url());
+    if let Some(url) = known_url.filter(|it| intent == Intent::Add && *it != setup.access.location.url()) {
+        return Err(Problem::new(Code::NameTaken, format!("the backup target {name} exists, at {url}"))
+            .remedy(format!(
+                "Choose another name. If it has moved: scpctl backup target change {name} --url URL"
+            )));
+    }
+    call.state.accepts_target(&name, &setup)?;
+    let planned = command(&name, intent.change(setup.clone()));
+    if let Err(need) = call.state.approvals_of(call.actor(), &planned, call.cluster().now()) {
+        return Err(call.unapproved(*need).await);
+    }
+    let mut result = v1::BackupTargetResult { test_id: id.to_string(), target: None, password: None };
+    // A lock's period follows the retention.
+    let changes_lock = before.as_ref().is_some_and(|it| {
+        matches!(it.access.protection, TargetProtection::Locked { .. })
+            && it.settings.retention != setup.settings.retention
+    });
+    if changes_lock || body.address != v1::BackupTargetAddress::default() {
+        let Some((node, found)) = test(&call, id, &setup).await? else {
+            return call.answer(StatusCode::ACCEPTED, &result);
+        };
+        let identity = found
+            .identity
+            .ok_or_else(|| invalid("url", "has no backups, and a paused target is only read"))?;
+        setup.access =
+            TargetAccess { location: found.location, identity, protection: found.protection, ..setup.access };
+        setup.tested_by = Some(node);
+    }
+    let is_new = before.is_none() && call.repeated().is_none();
+    call.commit(command(&name, intent.change(setup))).await?;
+    result.target = Some(shown(&call, &name)?);
+    if is_new {
+        // The target exists now, and the password has a route of its own.
+        result.password = password(&call, &name).await.ok();
+    }
+    call.ok(&result)
+}
+
+/// The identity of a new target is empty until its test.
+async fn draft(
+    call: &Call,
+    body: &v1::BackupTargetSet,
+    before: Option<&BackupTarget>,
+) -> Result<TargetSetup, Problem> {
+    let known = before.map(|it| &it.access);
+    let location = body.address.location(known.map(|it| &it.location))?;
+    let settings = settings(call, body, &location, before)?;
+    let stored = known.filter(|it| {
+        discriminant(&it.location) == discriminant(&location) && !body.address.has_credentials()
+    });
+    let credentials = match stored {
+        Some(stored) => stored.credentials.clone(),
+        None => {
+            let json =
+                serde_json::to_string(&body.address.credentials(&location)?).expect("credentials are texts");
+            call.cluster().seal_secret(secret::key_of(None), json).await?
+        }
+    };
+    let identity = known.map(|it| it.identity.clone()).unwrap_or_default();
+    let protection = known.map_or(TargetProtection::Deletable, |it| it.protection.clone());
+    Ok(TargetSetup {
+        access: TargetAccess { location, credentials, identity, protection },
+        settings,
+        tested_by: None,
+    })
+}
+
+fn settings(
+    call: &Call,
+    body: &v1::BackupTargetSet,
+    location: &TargetLocation,
+    before: Option<&BackupTarget>,
+) -> Result<TargetSettings, Problem> {
+    let base = before.map(|it| it.settings.clone()).unwrap_or_default();
+    let retention = body.keep.as_deref().map_or(Ok(base.retention), str::parse::<BackupRetention>);
+    let classes = match &body.classes {
+        Some(texts) => texts.iter().map(|it| it.parse::<DataClass>()).collect(),
+        None => Ok(base.classes),
+    };
+    let is_unmoved = before.is_some_and(|it| it.access.location.url() == location.url());
+    Ok(TargetSettings {
+        country: match body.country.as_deref() {
+            None if is_unmoved => base.country,
+            text => country(call, text, location)?,
+        },
+        classes: classes.map_err(|it| invalid("classes", it))?,
+        every_s: body.every_s.unwrap_or(base.every_s),
+        at_minute: body.at_minute.unwrap_or(base.at_minute),
+        retention: retention.map_err(|it| invalid("keep", it))?,
+        is_paused: body.paused.unwrap_or(base.is_paused),
+    })
+}
+
+fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result<Option<Country>, Problem> {
+    let state = &call.state;
+    let given = text.map(str::parse::<Country>).transpose().map_err(|it| invalid("country", it))?;
+    if let Some(meant) = given.and_then(|it| state.misnomer(it)) {
+        return Err(invalid("country", meant));
+    }
+    if let TargetLocation::Partner { city } = location {
+        let (city, _) = crate::routes::vault::partner(call, city.as_str())?;
+        let agreed = state.treaty_with(&city).map(|(_, treaty)| treaty.country);
+        return if given.is_none() || given == agreed {
+            Ok(agreed)
+        } else {
+            Err(invalid("country", "is set by the treaty"))
+        };
+    }
+    let country = given.or(state.city.as_ref().map(|it| it.country).filter(|_| location.is_on_site()));
+    if country.is_none() && state.residency.projects.keys().any(|it| state.has_policy(*it)) {
+        return Err(invalid(
+            "country",
+            "is needed, because a project's policy restricts where its data may be",
+        ));
+    }
+    Ok(country)
+}
+
+/// A node that can use the location, and its findings. None: a test is still running.
+async fn test(
+    call: &Call,
+    id: RequestId,
+    setup: &TargetSetup,
+) -> Result<Option<(NodeId, TargetFindings)>, Problem> {
+    let TargetAccess { location, credentials, identity, .. } = setup.access.clone();
+    let is_folder = matches!(location, TargetLocation::Folder { .. });
+    let mut test = TargetTest {
+        id,
+        step: TargetTestStep::Inspect,
+        location,
+        credentials,
+        retention: setup.settings.retention,
+    };
+    let mut nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
+    nodes.sort_by_key(|it| *it != call.cluster().node());
+    // The same path can be another folder on each server.
+    let rounds: Vec<&[NodeId]> =
+        if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
+    let (mut usable, mut failures) = (Vec::<(NodeId, TargetFindings)>::new(), Vec::new());
+    for round in rounds {
+        let polls: Vec<_> = round.iter().map(|node| poll(call, *node, test.clone())).collect();
+        let outcomes = join_all(polls).await;
+        for (node, outcome) in round.iter().copied().zip(outcomes) {
+            match outcome {
+                None => return Ok(None),
+                Some(Ok(it)) if identity.is_empty() || it.identity.as_ref() == Some(&identity) => {
+                    usable.push((node, it))
+                }
+                Some(Ok(_)) => {
+                    failures.push((node, "the location does not hold this target's backups".to_owned()))
+                }
+                Some(Err(why)) => failures.push((node, why)),
+            }
+        }
+        if !usable.is_empty() {
+            break;
+        }
+    }
+    usable.sort_by_key(|(_, it)| {
+        (it.identity.is_none(), matches!(it.protection, TargetProtection::OwnDisk { .. }))
+    });
+    let (node, found) = usable.into_iter().next().ok_or_else(|| unusable(call, &test.location, failures))?;
+    if setup.settings.is_paused {
+        return Ok(Some((node, found)));
+    }
+    (test.step, test.location) = (TargetTestStep::Prepare, found.location);
+    let prepared = poll(call, node, test.clone()).await.transpose();
+    Ok(prepared.map_err(|why| unusable(call, &test.location, vec![(node, why)]))?.map(|it| (node, it)))
+}
+
+async fn poll(call: &Call, node: NodeId, test: TargetTest) -> Option<Result<TargetFindings, String>> {
+    let reply = call.cluster().call(node, TestBackupTarget { test }, POLL_WITHIN).await;
+    reply.unwrap_or_else(|error| Some(Err(error.to_string())))
+}
+
+fn unusable(call: &Call, location: &TargetLocation, mut failures: Vec<(NodeId, String)>) -> Problem {
+    failures.dedup_by(|a, b| a.1 == b.1);
+    let reasons =
+        failures.iter().map(|(node, why)| format!("on {}: {why}", node_reference(&call.state, *node).name));
+    Problem::new(Code::WrongState, format!("{} cannot be used as a backup target", location.url()))
+        .reason(reasons.collect::<Vec<_>>().join("; "))
+        .remedy("Fix that, and repeat the command. The city's settings are unchanged.")
+}

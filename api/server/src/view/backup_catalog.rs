@@ -1,0 +1,90 @@
+//! API views of the backups of a project's services.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use scp_model::{
+    Name, ProjectId, Subject,
+    backup_target::{SavedKind, SavedObject, SavedStatus},
+};
+use scp_state::{
+    State,
+    backup_targets::{BackupHistory, RestorePoint},
+};
+
+use crate::v1;
+
+/// With `wanted`: the objects of that name with their restore points, also a VM's disks and the project itself.
+pub(crate) fn services(
+    state: &State,
+    project: ProjectId,
+    name: &Name,
+    wanted: Option<&str>,
+) -> Vec<v1::ServiceBackups> {
+    let histories = state.backup_histories(project);
+    let mut present = state.backup_services(project);
+    present.retain(|it| wanted.is_none_or(|text| it.name.as_str() == text || it.subject.id() == text));
+    let mut objects: BTreeMap<Subject, SavedObject> =
+        present.into_iter().map(|it| (it.subject, it)).collect();
+    for history in &histories {
+        for object in history.objects() {
+            let (subject, current) = (object.subject, state.saved_object(object.subject));
+            let is_disk = object.kind == SavedKind::Volume
+                && history.entries(subject).iter().all(|it| it.backup.item.subject != subject);
+            if wanted.map_or(current.is_none() && !is_disk, |text| history.is_named(subject, text)) {
+                objects.insert(subject, current.unwrap_or_else(|| object.clone()));
+            }
+        }
+    }
+    let owner = v1::Reference { id: project.to_string(), name: name.to_string() };
+    let listed = objects.into_values().map(|object| {
+        let points = histories.iter().filter(|_| wanted.is_some()).flat_map(|it| it.points(object.subject));
+        let mut restore_points: Vec<_> = points.map(|it| point(&it)).collect();
+        restore_points.sort_by_key(|it| Reverse(it.at));
+        v1::ServiceBackups { restore_points, ..service(state, &histories, &object, &owner) }
+    });
+    listed.collect()
+}
+
+fn statuses<'a>(histories: &[BackupHistory<'a>], subject: Subject) -> Vec<&'a SavedStatus> {
+    histories.iter().filter_map(|it| it.repository.objects.get(&subject)).collect()
+}
+
+fn service(
+    state: &State,
+    histories: &[BackupHistory<'_>],
+    object: &SavedObject,
+    project: &v1::Reference,
+) -> v1::ServiceBackups {
+    let (subject, own) = (object.subject, statuses(histories, object.subject));
+    let items = state.backup_item_of(subject).into_iter().chain(object.uses.iter().copied());
+    let failure = items.flat_map(|it| statuses(histories, it)).find_map(|it| it.failure.as_ref());
+    let proof = own.iter().filter_map(|it| it.proof).max_by_key(|it| it.at);
+    let last = histories.iter().filter_map(|it| it.point(subject, None)).max_by_key(|it| it.at);
+    v1::ServiceBackups {
+        kind: object.kind.word().into(),
+        id: subject.id(),
+        name: object.name.to_string(),
+        project: project.clone(),
+        deleted: state.saved_object(subject).is_none(),
+        last_backup: last.as_ref().map(point),
+        failure: failure.map(|it| it.why.clone()),
+        proven_at: proof.map(|it| it.at.into()),
+        proof_duration_ms: proof.map(|it| it.duration_ms),
+        proof_failure: own.iter().find_map(|it| Some(it.proof_failure.as_ref()?.why.clone())),
+        restore_points: Vec::new(),
+    }
+}
+
+fn point(point: &RestorePoint<'_>) -> v1::RestorePoint {
+    let entries = || point.used.iter().copied().chain([point.entry]);
+    v1::RestorePoint {
+        at: point.at.into(),
+        from: point.entry.backup.chain.as_ref().map(|it| it.from.into()),
+        target: point.repository.target.to_string(),
+        snapshot: point.entry.snapshot.to_string(),
+        size_bytes: entries().map(|it| it.backup.size_bytes).sum(),
+        data_bytes: entries().map(|it| it.backup.data_bytes).sum(),
+        added_bytes: entries().map(|it| it.added_bytes).sum(),
+        consistency: point.entry.backup.consistency.map(crate::routes::vm_snapshot::consistency),
+    }
+}

@@ -1,0 +1,306 @@
+//! API views of backup targets, the warnings about them, and their entries in the audit log.
+
+use scp_model::{
+    Name, Subject, Timestamp,
+    backup_target::{
+        BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, TargetChange,
+        TargetFaultKind, TargetLocation, TargetProtection, TargetReport,
+    },
+    message::{self, Message},
+    vault::FAILURES_MAX,
+};
+use scp_state::{
+    State,
+    backup_targets::{ItemStanding, Repository},
+};
+
+use super::{
+    Names, node_reference, project_reference,
+    warnings::{WARNINGS_EACH, Warnings, named},
+};
+use crate::{health::duration_ms, v1};
+
+/// The servers of a rebuilt city have this long to try a target.
+const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
+/// The warning outlasts a weekend.
+const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
+
+pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
+    match (subject, state.saved_object(subject)) {
+        (Subject::City, _) => "the city's state".into(),
+        (_, Some(it)) => format!("{} {}", it.kind.word(), names.of(&it.name, subject.id())),
+        (_, None) => subject.to_string(),
+    }
+}
+
+/// One target, as one caller sees it.
+struct TargetView<'a> {
+    state: &'a State,
+    name: &'a Name,
+    target: &'a BackupTarget,
+    items: Vec<ItemStanding>,
+    names: Names,
+    now: Timestamp,
+}
+
+pub(crate) fn target(
+    state: &State,
+    name: &Name,
+    target: &BackupTarget,
+    names: Names,
+    now: Timestamp,
+) -> v1::BackupTarget {
+    let view = TargetView { state, name, target, items: state.backup_standings(name, now), names, now };
+    let (settings, mut warnings) = (&target.settings, Warnings::default());
+    view.warn(&mut warnings);
+    let (protection, caveat) = protection(&target.access.protection);
+    let servers = state.nodes_up().filter_map(|node| {
+        let error = target.reach.get(&node.id)?.fault.as_ref().map(|it| it.why.clone());
+        Some(v1::BackupTargetServer { node: node_reference(state, node.id), error })
+    });
+    let left_out = state.left_out_of_target(name, now).into_iter();
+    let city = state.backup_history(&view.city()).and_then(|it| it.point(Subject::City, None));
+    v1::BackupTarget {
+        name: name.to_string(),
+        url: target.access.location.url(),
+        host_keys: match &target.access.location {
+            TargetLocation::Sftp { host_keys, .. } => host_keys.clone(),
+            TargetLocation::Folder { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {
+                Vec::new()
+            }
+        },
+        protection,
+        caveat,
+        country: settings.country.map(|it| it.to_string()),
+        classes: settings.classes.iter().map(ToString::to_string).collect(),
+        every_s: settings.every_s,
+        next_run_at: settings.scheduled_turn(now).plus_ms(settings.every_ms()).into(),
+        keep: settings.retention.to_string(),
+        paused: settings.is_paused,
+        hold: view.hold().map(|it| it.english()),
+        servers: servers.collect(),
+        left_out: left_out
+            .map(|(id, why)| v1::LeftOutProject { project: project_reference(state, id), why: why.english() })
+            .collect(),
+        saves_audit_log: state.audit_withheld_through(name, now) == 0,
+        run: view.run(),
+        city_saved_at: city.map(|it| it.at.into()),
+        warnings: warnings.list.into_iter().map(|it| it.message).collect(),
+    }
+}
+
+fn protection(protection: &TargetProtection) -> (v1::BackupProtection, String) {
+    match protection {
+        TargetProtection::OwnDisk { device } => (
+            v1::BackupProtection::OwnDisk,
+            format!("No protection: the folder is on a server's own disk ({device}). Is the NAS mounted?"),
+        ),
+        TargetProtection::Deletable => (
+            v1::BackupProtection::Deletable,
+            "An intruder who controls a server can delete these backups. S3 with object lock or a partner city prevents that.".into(),
+        ),
+        TargetProtection::Locked { lock_s } => (
+            v1::BackupProtection::Locked,
+            format!(
+                "Backups that an intruder deletes stay recoverable for {}. The storage's owner can still destroy them.",
+                duration_ms(lock_s.saturating_mul(1000))
+            ),
+        ),
+    }
+}
+
+impl TargetView<'_> {
+    fn city(&self) -> RepositoryKey {
+        RepositoryKey { target: self.name.clone(), project: None }
+    }
+
+    fn hold(&self) -> Option<Message> {
+        self.state.backup_hold(self.name).or_else(|| self.state.bars_from_target(&self.city(), self.now))
+    }
+
+    fn title(&self, subject: Subject) -> String {
+        title(self.state, subject, self.names)
+    }
+
+    fn run(&self) -> v1::BackupTargetRun {
+        let count =
+            |counts: fn(&ItemStanding) -> bool| self.items.iter().filter(|it| counts(it)).count() as u64;
+        let failures = self.items.iter().filter_map(|it| {
+            Some(format!("{}: {}", self.title(it.item), self.names.words(&it.status.failure.as_ref()?.why)))
+        });
+        v1::BackupTargetRun {
+            items: self.items.len() as u64,
+            pending: count(|it| it.is_pending),
+            requested: count(|it| it.is_requested),
+            blocked: count(|it| it.is_requested && !it.has_worker),
+            failed: count(|it| it.status.failure.is_some()),
+            failures: failures.take(FAILURES_MAX).collect(),
+            progress: Vec::new(),
+        }
+    }
+
+    fn warn(&self, out: &mut Warnings) {
+        let name = self.name;
+        let show = format!("See its state: scpctl backup target show {name}");
+        let again = format!("Fix that, then: scpctl backup target run {name} --wait");
+        if let Some(hold) = self.hold().filter(|_| self.state.backups.lineage.recovery.is_none()) {
+            out.add_coded("backup_target_stopped", &hold, &show).about(name);
+        }
+        self.warn_of_reach(&again, out);
+        if let TargetProtection::OwnDisk { device } = &self.target.access.protection {
+            let remedy = "Use a NAS, a USB disk or S3 instead: scpctl backup target add --help";
+            out.add_coded("backup_target_own_disk", &message::target_on_own_disk(name, device), remedy)
+                .about(name);
+        }
+        let titles = |counts: fn(&ItemStanding) -> bool| {
+            named(
+                &self.items.iter().filter(|it| counts(it)).map(|it| self.title(it.item)).collect::<Vec<_>>(),
+            )
+        };
+        if let Some(first) = self.items.iter().find_map(|it| it.status.failure.as_ref()) {
+            let message = message::backup_failed(
+                titles(|it| it.status.failure.is_some()),
+                name,
+                self.names.words(&first.why),
+            );
+            out.add_coded("backup_failed", &message, &again).about(name);
+        }
+        let overdue = titles(|it| it.is_overdue && it.status.failure.is_none());
+        if !overdue.is_empty() {
+            out.add_coded("backup_overdue", &message::backup_overdue(overdue, name), &show).about(name);
+        }
+        let mut own = Warnings::default();
+        for (key, repository) in self.state.backups.repositories.iter().filter(|(key, _)| key.target == *name)
+        {
+            self.warn_of_repository(key, repository, &mut own);
+        }
+        own.list.sort_by_key(|it| it.severity != v1::Severity::Critical);
+        out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
+    }
+
+    /// A folder may be on one server only, so one server that reaches the target is enough.
+    fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
+        let Self { state, name, target, now, .. } = *self;
+        let is_reached = state.nodes_up().any(|it| target.is_reached_by(it.id));
+        let reports = state.nodes_up().filter_map(|it| target.reach.get(&it.id));
+        let worst = reports.filter_map(|it| Some((it.fault.as_ref()?, it.since))).max_by_key(|it| it.0.kind);
+        let (code, message) = match worst.map(|(fault, _)| (fault.kind, &fault.why)) {
+            Some((TargetFaultKind::Full, why)) => ("backup_target_full", message::target_full(name, why)),
+            Some((TargetFaultKind::Hung, why)) => ("backup_target_hung", message::target_hung(name, why)),
+            _ if is_reached => return,
+            Some((_, why)) => ("backup_target_unreachable", message::target_unreachable(name, why)),
+            None if now.since_ms(target.added_at) < FIRST_REACH_MS => return,
+            None => ("backup_target_unreachable", message::target_without_server(name)),
+        };
+        out.add_coded(code, &message, remedy).about(name).since(worst.map(|it| it.1));
+    }
+
+    fn warn_of_repository(&self, key: &RepositoryKey, repository: &Repository, out: &mut Warnings) {
+        let Self { name, names, now, .. } = *self;
+        let (owner, status) = (self.title(key.owner()), &repository.status);
+        let about = |subject: Subject| format!("{name}:{}", subject.id());
+        let remedy = format!("Check the target's storage, then: scpctl backup target run {name} --wait");
+        if let Some((at, why)) = &status.damage {
+            let message = message::backups_damaged(&owner, name, names.words(why));
+            out.add_coded("backups_damaged", &message, &remedy)
+                .about(about(key.owner()))
+                .since(Some(*at))
+                .critical();
+        }
+        if let Some((at, count)) = status.vanished.filter(|it| now.since_ms(it.0) < VANISHED_SHOWN_MS) {
+            let remedy = "Find out who deleted them. See what is left: scpctl backup list --all-projects";
+            let message = message::backups_vanished(count, &owner, name);
+            out.add_coded("backups_vanished", &message, remedy)
+                .about(about(key.owner()))
+                .since(Some(at))
+                .critical();
+        }
+        if let Some((task, failure)) = status.failures.iter().find(|(_, it)| it.count > 1) {
+            let message = message::backup_task_failed(task.word(), &owner, name, names.words(&failure.why));
+            out.add_coded("backup_maintenance_failed", &message, &remedy).about(about(key.owner()));
+        }
+        for (subject, status) in &repository.objects {
+            if let Some(failure) =
+                status.proof_failure.as_ref().filter(|_| self.state.saved_object(*subject).is_some())
+            {
+                let message = message::proof_failed(self.title(*subject), name, names.words(&failure.why));
+                let remedy = format!(
+                    "The test is repeated daily. See the backups: scpctl backup list {}",
+                    subject.id()
+                );
+                out.add_coded("backup_proof_failed", &message, &remedy).about(about(*subject));
+            }
+        }
+    }
+}
+
+pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnings) {
+    let targets = &state.backups.targets;
+    if let Some(target) = &state.backups.lineage.recovery {
+        let remedy = format!(
+            "Restore what is lost: scpctl restore city. To go on without it: scpctl backup target change {target} --end-recovery"
+        );
+        out.add_coded("recovery_pending", &message::recovery_pending(target), &remedy);
+    }
+    for (name, target) in targets {
+        TargetView { state, name, target, items: state.backup_standings(name, now), names, now }.warn(out);
+    }
+    let Some(first) = targets.keys().next() else { return };
+    let left_out = state.tenancy.projects.keys().copied().filter(|id| {
+        let key = |target: &Name| RepositoryKey { target: target.clone(), project: Some(*id) };
+        !state.is_being_erased(*id)
+            && targets.keys().all(|it| state.bars_from_target(&key(it), now).is_some())
+    });
+    let left_out: Vec<String> = left_out.map(|id| title(state, Subject::Project(id), names)).collect();
+    if !left_out.is_empty() {
+        let remedy = format!("See why: scpctl backup target show {first}");
+        out.add_coded("backup_project_left_out", &message::projects_left_out(named(&left_out)), &remedy);
+    }
+}
+
+/// The remedy for lost volumes and databases in a city with a target.
+pub(super) fn remedy_for_loss(state: &State) -> Option<&'static str> {
+    (!state.backups.targets.is_empty())
+        .then_some("Restore all that is lost, with its settings: scpctl restore city")
+}
+
+pub(super) fn change_verb(change: &TargetChange) -> &'static str {
+    match change {
+        TargetChange::Add(_) => "add a backup target to",
+        TargetChange::Change(_) => "change a backup target of",
+        TargetChange::Run => "request a backup of",
+        TargetChange::Remove => "remove a backup target of",
+        TargetChange::Forget { .. } => "delete backups in",
+        TargetChange::RevealPassword => "read the backup password of",
+        TargetChange::EndRecovery => "end the recovery of",
+    }
+}
+
+pub(super) fn report_verb(report: &TargetReport) -> &'static str {
+    match report {
+        TargetReport::Repository(_, RepositoryReport::Claim) => "start sending backups from",
+        TargetReport::Repository(_, RepositoryReport::Removed { .. }) => "confirm removal of backups in",
+        TargetReport::Repository(_, RepositoryReport::Proved { .. }) => "report a test restore in",
+        _ => "report on backups of",
+    }
+}
+
+pub(super) fn changes(command: &ChangeTarget) -> Vec<String> {
+    let mut all = vec![format!("target = {}", command.target)];
+    if let TargetChange::Add(setup) | TargetChange::Change(setup) = &command.change {
+        let settings = &setup.settings;
+        let classes: Vec<&str> = settings.classes.iter().map(|it| it.word()).collect();
+        all.extend([
+            format!("url = {}", setup.access.location.url()),
+            format!("keep = {}", settings.retention),
+            format!("every_s = {}", settings.every_s),
+            format!("classes = {}", classes.join(",")),
+            format!("paused = {}", settings.is_paused),
+        ]);
+        all.extend(settings.country.map(|it| format!("country = {it}")));
+    }
+    if let TargetChange::Forget { objects, .. } = &command.change {
+        all.extend(objects.iter().map(|it| format!("forget {it}")));
+    }
+    all
+}

@@ -1,0 +1,103 @@
+//! Tests of backup targets: the test of a location, credentials, warnings, and the lookup of backups.
+
+use axum::http::{Method, StatusCode};
+use scp_api::cluster::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
+use scp_model::{
+    Actor, Command, Digest, Kind, NodeId, ResourceKey, Subject,
+    backup_target::{CatalogEntry, ReportTarget, RepositoryReport, TargetProtection, TargetReport},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    city::{City, DEFAULT, name},
+    cluster::TestCluster,
+};
+
+const NAS: &str = "/v1/backup-targets/nas";
+
+/// A target's identity is its URL. The first node has not mounted `/mnt/nas`.
+pub fn findings(
+    cluster: &TestCluster,
+    node: NodeId,
+    test: &TargetTest,
+) -> Option<Result<TargetFindings, String>> {
+    let url = test.location.url();
+    let protection = match url.as_str() {
+        "/mnt/slow" => return None,
+        "/mnt/none" => return Some(Err("no such folder".into())),
+        "/mnt/nas" if node == cluster.node => TargetProtection::OwnDisk { device: "/dev/sda1".into() },
+        _ => TargetProtection::Deletable,
+    };
+    let is_known = cluster.snapshot().backups.targets.values().any(|it| it.access.identity == url);
+    let identity = (is_known || test.step == TargetTestStep::Prepare).then_some(url);
+    Some(Ok(TargetFindings { location: test.location.clone(), identity, protection }))
+}
+
+async fn city() -> City {
+    let city = City::risen().await;
+    city.put("admin", NAS, at("/mnt/nas")).await.problem("wrong_state");
+    crate::disks::allow_exports(&city);
+    city
+}
+
+fn at(url: &str) -> Value {
+    json!({ "address": { "url": url } })
+}
+
+#[tokio::test]
+async fn a_target_is_tested_before_it_is_stored_and_a_real_mount_wins() {
+    let city = city().await;
+    city.put("admin", NAS, at("smb://nas/city")).await.invalid();
+    city.put("admin", NAS, at("/mnt/none")).await.problem("wrong_state");
+    assert_eq!(city.put("admin", NAS, at("/mnt/slow")).await.status, StatusCode::ACCEPTED);
+    city.get("admin", NAS).await.problem("not_found");
+
+    assert_eq!(city.put("admin", NAS, at("/mnt/nas")).await.ok()["password"], "restic-password");
+    assert_eq!(city.put("admin", NAS, at("/mnt/nas/")).await.ok()["password"], Value::Null);
+    assert!(city.get("admin", "/v1/status").await.ok().to_string().contains("backup_target_own_disk"));
+    city.put("admin", NAS, at("/mnt/other")).await.problem("name_taken");
+    city.by("admin", Method::PATCH, NAS).json(at("/mnt/other")).send().await.problem("wrong_state");
+
+    city.delete("admin", NAS).await.ok();
+    city.add_node("second");
+    let added = city.put("admin", NAS, at("/mnt/nas")).await.ok();
+    assert_eq!(added["target"]["servers"][0]["node"]["name"], "second");
+
+    let login = json!({ "address": { "url": "sftp://backup@nas.test/city", "password": "marker" } });
+    city.put("admin", "/v1/backup-targets/far", login).await.ok();
+    for path in ["/v1/backup-targets", "/v1/audit"] {
+        let text = city.get("admin", path).await.ok().to_string();
+        assert!(text.contains("nas.test") && !text.contains("marker"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn namesakes_are_listed_apart_and_neither_is_chosen_silently() {
+    let (city, mut ids) = (city().await, Vec::new());
+    city.put("admin", NAS, at("/mnt/usb")).await.ok();
+    for number in 0..2 {
+        let made = city.post("manager", "/v1/volumes", json!({ "name": "files", "size_mib": 10 })).await.ok();
+        let id = made["id"].as_str().expect("an id").to_owned();
+        let item = Subject::Resource(ResourceKey { kind: Kind::Volume, id: id.parse().expect("an id") });
+        let (state, node) = (city.cluster.snapshot(), city.cluster.node);
+        let backup = state.describe_backup(item, state.time).expect("the volume exists");
+        let entry = CatalogEntry { snapshot: Digest([number; 32]), backup, added_bytes: 0 };
+        let report = TargetReport::Repository(Some(DEFAULT), RepositoryReport::Adopted(vec![entry]));
+        let report = ReportTarget { node, target: name("nas"), identity: "/mnt/usb".into(), report };
+        city.cluster
+            .apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)))
+            .result
+            .expect("a report");
+        city.delete("manager", "/v1/volumes/files").await.ok();
+        ids.push(id);
+    }
+    assert!(city.get("admin", "/v1/where").await.ok().to_string().contains("backed up in the target nas"));
+    assert_eq!(city.get("stranger", "/v1/backups?name=files").await.ok()["items"], json!([]));
+    let forget =
+        |name: &str| city.post("admin", "/v1/backups/forget", json!({ "kind": "volume", "name": name }));
+    let problem = forget("files").await.problem("ambiguous").to_string();
+    assert!(ids.iter().all(|id| problem.contains(id.as_str())), "{problem}");
+    assert_eq!(forget(&ids[1]).await.ok()["snapshots"], 1);
+    let left = city.get("reader", "/v1/backups?name=files").await.ok();
+    assert_eq!((&left["items"][0]["id"], &left["items"][1]), (&json!(ids[0]), &Value::Null));
+}

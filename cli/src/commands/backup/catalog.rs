@@ -1,0 +1,158 @@
+//! `scpctl backup list` and `scpctl backup forget`.
+
+use scp_client::{
+    client::ClientError,
+    v1::{BackupSchedule, BackupsForget, ServiceBackups, ServiceBackupsQuery},
+};
+use serde::Serialize;
+use serde_json::json;
+
+use super::volumes;
+use crate::{
+    app::App,
+    commands::{label, resource, vm_snapshot},
+    error::Result,
+    output::{bytes, duration_ms, table},
+    terminal,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct List {
+    /// An application, VM, database, share, volume or project, also a deleted one; or a schedule
+    name: Option<String>,
+    /// Of every project that you may see
+    #[arg(long, short = 'A')]
+    all_projects: bool,
+    #[command(flatten)]
+    label: label::Filter,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Forget {
+    /// Its kind; an application includes its deleted shares and databases
+    #[arg(value_parser = ["app", "vm", "db", "database", "share", "volume", "project"])]
+    kind: String,
+    /// Its name or id
+    name: String,
+    /// Only in this target [default: in all]
+    #[arg(long, value_name = "TARGET")]
+    from: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub(super) async fn list(order: &List, app: &App) -> Result<()> {
+    let (client, services) = (app.client().await?, services(order, app).await?);
+    if let Some(name) = &order.name {
+        let older = beside(&services, volumes::list(name, app).await, app)?;
+        if older.is_empty() && services.iter().all(|it| it.restore_points.is_empty()) {
+            app.out.talk(format!("There is no backup of {name} yet. Who has some: scpctl backup list"));
+        }
+        return print(&older, volumes::rows, &services, app);
+    }
+    let query = order.label.of(app.list_query(order.all_projects));
+    let page = |query| client.list_resources::<BackupSchedule>(query);
+    let schedules = beside(&services, app.all(query, page, |it| &it.name).await, app)?;
+    if schedules.is_empty() && services.is_empty() && order.label.selector.is_none() {
+        app.out.talk("There is no backup schedule yet, and no service in a target. Start here: scpctl backup target add --help");
+    }
+    print(&schedules, resource::rows::<BackupSchedule>, &services, app)
+}
+
+/// Labels select only schedules.
+async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
+    if order.label.selector.is_some() {
+        return Ok(Vec::new());
+    }
+    let client = app.client().await?;
+    let project = order.name.as_deref().map_or_else(|| app.project(), |name| app.within(name));
+    let project = project.filter(|_| !order.all_projects);
+    match client
+        .service_backups(&ServiceBackupsQuery { project, name: order.name.clone(), consistency: None })
+        .await
+    {
+        Ok(list) => Ok(list.items),
+        // Release 0.3 lacks the route. The list of schedules reports an unknown project.
+        Err(ClientError::Problem(problem)) if problem.status == 404 => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// A lost folder or a deleted project must not hide the backups in targets.
+fn beside<T>(services: &[ServiceBackups], older: Result<Vec<T>>, app: &App) -> Result<Vec<T>> {
+    match older {
+        Err(error) if !services.is_empty() => {
+            app.out.talk(format!("Schedules are not listed: {}", error.what));
+            Ok(Vec::new())
+        }
+        older => older,
+    }
+}
+
+/// JSON is one array: the schedules or their backups, and then the services.
+fn print<T: Serialize>(
+    older: &[T],
+    rows: fn(&[T]) -> String,
+    services: &[ServiceBackups],
+    app: &App,
+) -> Result<()> {
+    if services.is_empty() {
+        return app.out.data(&older, |it| rows(it));
+    }
+    let all: Vec<_> = older.iter().map(|it| json!(it)).chain(services.iter().map(|it| json!(it))).collect();
+    let mut tables = vec![service_rows(services)];
+    tables.extend(services.iter().filter(|it| !it.restore_points.is_empty()).map(point_rows));
+    tables.extend((!older.is_empty()).then(|| rows(older)));
+    app.out.data(&all, |_| tables.join("\n"))
+}
+
+fn service_rows(services: &[ServiceBackups]) -> String {
+    let rows = services.iter().map(|it| {
+        let note = match (&it.failure, &it.proof_failure) {
+            _ if it.deleted => format!("deleted; id {}", it.id),
+            (Some(why), _) => format!("backup failed: {why}"),
+            (None, Some(why)) => format!("test restore failed: {why}"),
+            (None, None) => String::new(),
+        };
+        [
+            it.kind.clone(),
+            it.name.clone(),
+            it.project.name.clone(),
+            it.last_backup.as_ref().map_or_else(|| "never".into(), |it| it.at.to_string()),
+            it.proven_at.map_or_else(|| "never".into(), |at| at.to_string()),
+            it.proof_duration_ms.map(duration_ms).unwrap_or_default(),
+            note,
+        ]
+    });
+    table(["KIND", "NAME", "PROJECT", "LAST BACKUP", "PROVEN RESTORE", "TOOK", "NOTE"], rows)
+}
+
+fn point_rows(service: &ServiceBackups) -> String {
+    let rows = service.restore_points.iter().map(|it| {
+        [
+            it.from.map_or_else(|| it.at.to_string(), |from| format!("{from} to {}", it.at)),
+            it.target.clone(),
+            bytes(it.data_bytes),
+            bytes(it.added_bytes),
+            it.snapshot.chars().take(8).collect(),
+            it.consistency.map(vm_snapshot::consistency).unwrap_or_default().to_owned(),
+        ]
+    });
+    let rows = table(["RESTORE POINT", "TARGET", "DATA", "ADDED", "SNAPSHOT", "CONSISTENCY"], rows);
+    format!("{} {} ({}):\n{rows}", service.kind, service.name, service.id)
+}
+
+pub(super) async fn forget(order: &Forget, app: &App) -> Result<()> {
+    let (client, Forget { kind, name, from, yes }) = (app.client().await?, order);
+    terminal::confirm(&format!("Delete all backups of {kind} {name}? It can then never be restored."), *yes)?;
+    let request = BackupsForget {
+        kind: kind.clone(),
+        name: name.clone(),
+        project: app.within(name),
+        from: from.clone(),
+    };
+    let forgotten = client.forget_backups(&request).await?;
+    app.out.talk("Data that is locked, or in the backup of another object, stays until it expires.");
+    app.out.data(&forgotten, |it| format!("Snapshots that are being deleted: {}\n", it.snapshots))
+}

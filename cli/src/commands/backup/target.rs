@@ -1,0 +1,316 @@
+//! `scpctl backup target`: the places that receive backups of the whole city.
+
+use std::time::Duration;
+
+use scp_client::v1::{
+    BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetResult,
+    BackupTargetRun, BackupTargetSet, Consistency, Time,
+};
+use scp_model::backup_target::{BackupRetention, minute_of_week};
+use scp_workflow::wait::{LOOK, Progress, SLOW_WORK_S};
+use tokio::time::{Instant, sleep};
+
+use super::{address::TargetLogin, vault::duration};
+use crate::{
+    app::App,
+    error::{CliError, Exit, Result},
+    moment::recurring,
+    output::{bytes, fields, table},
+    quantity, terminal, wait,
+};
+
+/// After a request for a run, the servers have this long to reach the target.
+const REACHED_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Back up everything to this place, also future projects; the first run starts now
+    ///
+    /// Without an option, an SFTP password is asked for, and S3's keys come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    Add {
+        /// Its name, for example nas
+        name: String,
+        /// /FOLDER, sftp://USER@HOST/PATH, s3://HOST/BUCKET/PREFIX or partner:CITY; a host may have a :PORT
+        url: String,
+        #[command(flatten)]
+        settings: Settings,
+        #[command(flatten)]
+        login: TargetLogin,
+    },
+    /// List the targets
+    #[command(visible_alias = "ls")]
+    List,
+    /// Show a target's settings, progress and failures
+    #[command(visible_aliases = ["get", "info"])]
+    Show {
+        /// The target
+        name: String,
+    },
+    /// Change a target's settings, credentials or address
+    Change(Change),
+    /// Back up everything now
+    Run {
+        /// The target
+        name: String,
+    },
+    /// Stop using a target; its backups stay where they are
+    #[command(visible_aliases = ["rm", "delete"])]
+    Remove {
+        /// The target
+        name: String,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Print the password with which restic reads the backups; the audit log records this
+    Password {
+        /// The target
+        name: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Change {
+    /// The target
+    name: String,
+    /// A new URL of the same backups
+    #[arg(long)]
+    url: Option<String>,
+    /// Write to a paused target again
+    #[arg(long, conflicts_with = "pause")]
+    resume: bool,
+    /// In a rebuilt city: make backups again, although some objects are not restored
+    #[arg(long)]
+    end_recovery: bool,
+    #[command(flatten)]
+    settings: Settings,
+    #[command(flatten)]
+    login: TargetLogin,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Settings {
+    /// The daily, weekly and monthly backups that stay, for example 14d,8w,12m [a new target: 30d]
+    #[arg(long, value_name = "RETENTION")]
+    keep: Option<BackupRetention>,
+    /// The interval between runs [a new target: 24h]
+    #[arg(long, value_name = "DURATION", value_parser = quantity::seconds)]
+    every: Option<u64>,
+    /// The time of a run, for example 22:30 or "Sat 22:30", in your time zone [a new target: 02:00 UTC]
+    #[arg(long, value_name = "TIME", value_parser = recurring)]
+    at: Option<Time>,
+    /// Where the storage is, for example PT [a folder or a private address: the city's country]
+    #[arg(long, value_name = "CODE")]
+    country: Option<String>,
+    /// Only projects whose most sensitive class is one of these [a new target: all]
+    #[arg(long, value_name = "CLASS", value_delimiter = ',')]
+    classes: Option<Vec<String>>,
+    /// Only read the target: make no backups, and delete none
+    #[arg(long)]
+    pause: bool,
+}
+
+impl Settings {
+    fn request(&self, address: BackupTargetAddress) -> BackupTargetSet {
+        BackupTargetSet {
+            address,
+            keep: self.keep.map(|it| it.to_string()),
+            every_s: self.every,
+            at_minute: self.at.map(|at| minute_of_week(at.0)),
+            country: self.country.clone(),
+            classes: self.classes.clone(),
+            paused: self.pause.then_some(true),
+            test_id: Some(uuid::Uuid::now_v7().to_string()),
+        }
+    }
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    let client = app.client().await?;
+    match command {
+        Command::Add { name, url, settings, login } => {
+            add(name, &settings.request(login.complete(url, app)?), app).await
+        }
+        Command::List => {
+            let list = client.list_backup_targets().await?;
+            if list.items.is_empty() {
+                app.out.talk("There is no backup target. Add one: scpctl backup target add NAME URL");
+            }
+            app.out.data(&list, rows)
+        }
+        Command::Show { name } => app.out.data(&client.get_backup_target(name).await?, show),
+        Command::Change(order) => change(order, app).await,
+        Command::Run { name } => {
+            app.out.data(&finish(client.run_backup_target(name).await?, app).await?, show)
+        }
+        Command::Remove { name, yes } => {
+            let url = client.get_backup_target(name).await?.url;
+            terminal::confirm(&format!("Stop all backups to {url}?"), *yes)?;
+            client.remove_backup_target(name).await?;
+            app.out.talk(format!(
+                "The backups stay in {url}, and no longer expire. They remain listed: scpctl where"
+            ));
+            Ok(())
+        }
+        Command::Password { name } => {
+            app.out.data(&client.backup_password(name).await?, |it| format!("{}\n", it.password))
+        }
+    }
+}
+
+fn tested(result: BackupTargetResult) -> std::result::Result<(BackupTarget, Option<String>), String> {
+    let BackupTargetResult { target, password, .. } = result;
+    target.map(|it| (it, password)).ok_or_else(|| "testing the location".into())
+}
+
+#[derive(serde::Serialize)]
+struct Added {
+    #[serde(flatten)]
+    target: BackupTarget,
+    password: Option<String>,
+}
+
+/// The password is printed before the wait, which may fail.
+async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
+    let client = app.slow_client().await?;
+    let poll = async || client.add_backup_target(name, request).await.map(tested);
+    let (target, password) = wait::until(app, name, "repeat the command", poll).await?;
+    let added = Added { target, password };
+    app.out.data(&added, |it| {
+        fields(details(&it.target).into_iter().chain(it.password.clone().map(|it| ("password", it))))
+    })?;
+    app.out.talk(format!(
+        "Keep the recovery code and the password outside the server room. The code rebuilds the city; with the password, restic \
+         reads all backups. To print it: scpctl backup target password {name}"
+    ));
+    if added.target.paused { Ok(()) } else { finish(added.target, app).await.map(drop) }
+}
+
+async fn change(order: &Change, app: &App) -> Result<()> {
+    let (client, name) = (app.slow_client().await?, &order.name);
+    let mut request = order.settings.request(order.login.given(order.url.as_deref(), app)?);
+    request.paused = request.paused.or(order.resume.then_some(false));
+    let poll = async || client.change_backup_target(name, &request).await.map(tested);
+    let (target, _) = wait::until(app, name, "repeat the command", poll).await?;
+    let target = if order.end_recovery { client.end_recovery(name).await? } else { target };
+    app.out.data(&target, show)
+}
+
+/// With `--wait`, follows a requested run. The time limit applies to a lack of progress.
+async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
+    let name = target.name.clone();
+    let remedy = format!("scpctl backup target show {name}");
+    if !app.global.wait {
+        app.out.talk(format!("A run is requested. See its progress: {remedy}"));
+        return Ok(target);
+    }
+    app.extend_wait(SLOW_WORK_S);
+    let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
+    let (mut progress, mut advanced_at) = (Progress::new(app, name.clone()), Instant::now());
+    while target.run.requested > 0 {
+        if target.run.blocked == target.run.requested && advanced_at.elapsed() >= REACHED_WITHIN {
+            let errors = target.servers.iter().find_map(|it| it.error.clone());
+            let why = errors.unwrap_or_else(|| "no server that may see their data reaches the target".into());
+            let what = format!("{} of {} items cannot be backed up", target.run.blocked, target.run.items);
+            return Err(CliError::failed(what).because(why).remedy(remedy));
+        }
+        if advanced_at.elapsed() >= app.wait_limit() {
+            return Err(wait::timeout(app, &format!("the backup to {name} makes no progress")).remedy(remedy));
+        }
+        progress.say(&activity(&target.run));
+        sleep(LOOK).await;
+        match client.get_backup_target(&name).await.map_err(CliError::from) {
+            Ok(next) if next.run == target.run => target = next,
+            Ok(next) => (target, advanced_at) = (next, Instant::now()),
+            Err(CliError { exit: Exit::Unavailable, .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    progress.done();
+    if let Some(hold) = target.hold.clone() {
+        return Err(CliError::failed(format!("no backups are made in {name}")).because(hold).remedy(remedy));
+    }
+    let BackupTargetRun { items, failed, failures, .. } = &target.run;
+    if *failed > 0 {
+        return Err(CliError::failed(format!("the backup is incomplete: {failed} of {items} items failed"))
+            .because(failures.join("; "))
+            .remedy(format!("fix that, then: scpctl backup target run {name} --wait")));
+    }
+    app.out.talk(format!("The backup to {name} is complete. See it: scpctl backup list"));
+    Ok(target)
+}
+
+fn activity(run: &BackupTargetRun) -> String {
+    let items = run.progress.iter().map(|it| match it.total_bytes {
+        0 => format!("; {}", it.item),
+        total => format!("; {}: {} of {}", it.item, bytes(it.done_bytes), bytes(total)),
+    });
+    format!("{} of {} items are due{}", run.pending, run.items, items.collect::<String>())
+}
+
+fn state(target: &BackupTarget) -> String {
+    match &target.run {
+        _ if target.paused => "paused".into(),
+        _ if target.hold.is_some() => "stopped".into(),
+        run if run.failed > 0 => format!("{} of {} items failed", run.failed, run.items),
+        run if run.pending > 0 => activity(run),
+        _ if !target.warnings.is_empty() => "has warnings".into(),
+        _ => "good".into(),
+    }
+}
+
+fn last_run(target: &BackupTarget) -> String {
+    target.city_saved_at.map_or_else(|| "never".into(), |at| at.to_string())
+}
+
+fn rows(list: &BackupTargetList) -> String {
+    let rows = list.items.iter().map(|it| {
+        let protection = match it.protection {
+            BackupProtection::OwnDisk => "none",
+            BackupProtection::Deletable => "deletable",
+            BackupProtection::Locked => "locked",
+        };
+        [
+            it.name.clone(),
+            it.url.clone(),
+            duration(it.every_s),
+            it.keep.clone(),
+            protection.into(),
+            last_run(it),
+            state(it),
+        ]
+    });
+    table(["NAME", "URL", "EVERY", "KEEPS", "PROTECTION", "LAST RUN", "STATE"], rows)
+}
+
+fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
+    let mut rows = vec![
+        ("name", target.name.clone()),
+        ("url", target.url.clone()),
+        ("country", target.country.clone().unwrap_or_else(|| "unknown".into())),
+        ("classes", target.classes.join(", ")),
+        ("every", format!("{}, next at {}", duration(target.every_s), target.next_run_at)),
+        ("keeps", target.keep.clone()),
+        ("protection", target.caveat.clone()),
+        ("last run", last_run(target)),
+        ("state", target.hold.clone().unwrap_or_else(|| state(target))),
+    ];
+    rows.extend(target.host_keys.iter().map(|it| ("host key", it.clone())));
+    for server in &target.servers {
+        rows.push((
+            "server",
+            format!("{}: {}", server.node.name, server.error.as_deref().unwrap_or("reaches it")),
+        ));
+    }
+    rows.extend(target.left_out.iter().map(|it| ("left out", format!("{}: {}", it.project.name, it.why))));
+    if !target.saves_audit_log {
+        rows.push(("left out", "the audit log, as far as it may name a project that is left out".into()));
+    }
+    rows.extend(target.run.failures.iter().map(|it| ("failed", it.clone())));
+    rows.extend(target.warnings.iter().map(|it| ("warning", it.clone())));
+    rows
+}
+
+fn show(target: &BackupTarget) -> String {
+    fields(details(target))
+}

@@ -1,0 +1,137 @@
+//! Tests the decisions about backup targets, with a worker that only executes them.
+
+use scp_model::{
+    Timestamp,
+    backup_target::{
+        DAY_MS, HOUR_MS, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain, SavedKind, TargetReport,
+    },
+};
+use scp_state::{
+    State,
+    backup_targets::{RestorePoint, RestoreQuery, Unresolved},
+};
+
+use crate::support::{
+    World,
+    backup_targets::{entry, nas, reported},
+};
+
+#[track_caller]
+fn must(world: &mut World, script: &str) {
+    let output = world.run(script);
+    assert!(!output.contains("rejected"), "{output}");
+}
+
+/// A city with a volume, whose target keeps three days.
+fn city() -> World {
+    let mut world = World::new();
+    must(&mut world, "wait ms=900000000\n init protocol=4\n raise-level\n recovery-key x\n deal 1 holders=a");
+    must(&mut world, "create volume scans\n copy scans a\n target-add");
+    world
+}
+
+fn report(world: &mut World, key: &RepositoryKey, report: RepositoryReport) {
+    let (command, actor) = reported(world, TargetReport::Repository(key.project, report));
+    assert_eq!(world.apply(command, actor), (Ok(()), Vec::new()));
+}
+
+/// Does all that is due, and returns the kinds that were saved. Each backup of a database is a chain of one hour.
+fn work(world: &mut World) -> Vec<SavedKind> {
+    let mut saved = Vec::new();
+    for key in world.state.repositories_of(&nas()) {
+        for due in world.state.backups_due_in(&key, world.now()) {
+            report(world, &key, RepositoryReport::Claim);
+            let mut entry = entry(world, due.item);
+            let (kind, from) = (entry.backup.item.kind, Timestamp(world.now().0 - HOUR_MS));
+            entry.backup.chain =
+                (kind == SavedKind::Database).then(|| SavedChain { id: from.0.to_string(), from });
+            report(world, &key, RepositoryReport::Saved { ticket: Some(due.ticket), entry });
+            saved.push(kind);
+        }
+        report(world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
+        let expiring = world.state.expiring_backups(&key, world.now());
+        if !expiring.is_empty() {
+            report(world, &key, RepositoryReport::Expired(expiring.clone()));
+            report(world, &key, RepositoryReport::Gone(expiring));
+        }
+    }
+    saved
+}
+
+fn nights(world: &mut World, count: usize) {
+    for _ in 0..count {
+        world.run(&format!("wait ms={DAY_MS}"));
+        work(world);
+    }
+}
+
+fn find<'a>(world: &'a World, kind: SavedKind, name: &str) -> Result<RestorePoint<'a>, Unresolved<'a>> {
+    let projects: Vec<_> = world.state.tenancy.projects.keys().copied().collect();
+    world.state.restore_point(&RestoreQuery { kind, name, projects: &projects, to: None, from: None })
+}
+
+fn backups_of_scans(world: &World) -> usize {
+    let entries = world.state.backups.repositories.values().flat_map(|it| it.catalog.values());
+    entries.filter(|it| it.backup.item.name.as_str() == "scans").count()
+}
+
+#[test]
+fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
+    use SavedKind::{App, City, Database, Project, Share, Volume};
+    let mut world = city();
+    must(
+        &mut world,
+        "report a engines\n report a runtimes\n upload v1\n create database shop members=1\n member shop a
+        report a member shop serving full=yes\n create volume files share=yes\n copy files a
+        create app shop share=files database=shop\n target-run",
+    );
+    let own = RepositoryKey { target: nas(), project: None };
+    assert!(world.state.backups_due_in(&own, world.now()).is_empty(), "the city is the last");
+    assert_eq!(work(&mut world), [Share, Database, Volume, Project, City]);
+    assert!(work(&mut world).is_empty());
+    must(&mut world, "delete app shop");
+    nights(&mut world, 3);
+    let point = find(&world, App, "shop").expect("a deleted application is found");
+    assert_eq!(
+        point.entries().iter().map(|it| it.backup.item.kind).collect::<Vec<_>>(),
+        [Database, Share, Project]
+    );
+    assert!(point.entries().iter().all(|it| it.backup.at.since_ms(point.at) < HOUR_MS));
+    assert!(State::from_bytes(&world.state.to_bytes()).expect("it is read") == world.state);
+}
+
+#[test]
+fn retention_starts_at_a_deletion_and_neither_a_pause_nor_damage_shortens_it() {
+    let mut world = city();
+    nights(&mut world, 6);
+    must(&mut world, &format!("delete volume scans\n wait ms={}", 400 * DAY_MS));
+    nights(&mut world, 3);
+    assert_eq!(backups_of_scans(&world), 4);
+    must(&mut world, "target-damage default why=pack");
+    nights(&mut world, 3);
+    assert_eq!(backups_of_scans(&world), 4);
+    must(&mut world, "target-damage default");
+    work(&mut world);
+    assert_eq!(backups_of_scans(&world), 0);
+}
+
+#[test]
+fn the_backups_of_a_lost_volume_stay_after_its_deletion_until_they_are_forgotten() {
+    let mut world = city();
+    nights(&mut world, 2);
+    let access = world.state.backups.targets[&nas()].access.clone();
+    world.state.expect_recovery(&nas(), access, None).expect("the target exists");
+    let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
+    world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
+    must(&mut world, &format!("wait ms={}\n target-reach", 40 * DAY_MS));
+    assert!(work(&mut world).is_empty(), "the recovery is pending");
+    must(&mut world, "target-recovered");
+    assert_eq!(work(&mut world), [SavedKind::Project, SavedKind::City]);
+    must(&mut world, "delete volume scans");
+    nights(&mut world, 8);
+    let point = find(&world, SavedKind::Volume, "scans").expect("the backup stays");
+    assert!(point.settings.is_some_and(|it| it.backup.at.since_ms(point.at) < HOUR_MS));
+    assert_eq!(backups_of_scans(&world), 2);
+    must(&mut world, "target-forget scans");
+    assert_eq!(find(&world, SavedKind::Volume, "scans"), Err(Unresolved::NoBackup));
+}

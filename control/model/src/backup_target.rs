@@ -34,8 +34,16 @@ pub struct BackupTarget {
     pub requested_at: Timestamp,
     /// The index at which a project that the target leaves out was last deleted.
     pub audit_withheld_through: u64,
+    pub locks: TargetLocks,
     /// A node without an entry has not tried the target yet.
     pub reach: BTreeMap<NodeId, TargetReach>,
+}
+
+/// In a bucket with object lock: all objects that existed at `listed_at` are locked until `until`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TargetLocks {
+    pub listed_at: Timestamp,
+    pub until: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

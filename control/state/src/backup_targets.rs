@@ -31,7 +31,7 @@ use scp_model::{
 
 pub(crate) use self::rows::BackupRow;
 pub use self::{
-    due::{DueBackup, ItemStanding},
+    due::{DueItem, ItemStanding},
     points::{BackupHistory, RestorePoint, RestoreQuery, Unresolved},
 };
 use crate::{State, residency::Part};

@@ -55,7 +55,7 @@ impl State {
         let known = self.spec_of::<Database>(id).zip(self.storage.databases.get(&id));
         known.is_some_and(|(spec, status)| {
             let has_served = status.generation > 0 || status.backup.full_at.0 > 0;
-            status.is_lost() || spec.from.is_some() && !has_served
+            status.is_lost() || status.is_restoring || spec.from.is_some() && !has_served
         })
     }
 }

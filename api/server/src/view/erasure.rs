@@ -63,7 +63,10 @@ pub(crate) fn erasure(
         approved_by: record.approved_by.iter().map(ToString::to_string).collect(),
         started_at: record.started_at.into(),
         removed_at: record.removed_at.map(Into::into),
-        key_destroyed_at: record.removed_at.filter(|_| record.had_key).map(Into::into),
+        key_destroyed_at: record
+            .removed_at
+            .filter(|_| record.had_key && !state.keys.projects.contains_key(&id))
+            .map(Into::into),
         answered_at: now.into(),
         known_from: state.residency.holdings_known_from.into(),
         erased: erased(state, id, record),
@@ -255,7 +258,7 @@ fn outside(
         CopyPlace::Target { .. } if state.repository_of_copy(number).is_some() => {
             let key = state.repository_of_copy(number)?;
             let is_writable = state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused);
-            let until = "until a server that can write to the target has removed the repository";
+            let until = "until a server that can write to the target has removed it; the project's key stays until then";
             Some(RemainingData {
                 in_progress: is_writable && state.backup_worker(key, state.time).is_some(),
                 ..remaining(kind, &copy.name, place(copy), until)

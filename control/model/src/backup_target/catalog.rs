@@ -50,10 +50,12 @@ pub struct BackupDescription {
 /// One full backup of a database, and the logs since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedChain {
-    /// A later snapshot with the same id contains all of an earlier one.
-    pub id: String,
+    /// A later snapshot with the same start contains all of an earlier one.
+    pub started_at: Timestamp,
     /// The start of the PITR range.
     pub from: Timestamp,
+    /// The end of the log, in the engine's numbering.
+    pub position: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

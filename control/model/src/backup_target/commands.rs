@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BackupTicket, CatalogEntry, RepositoryTask, TargetAccess, TargetFault, TargetProtection, TargetSettings,
+    BackupTicket, CatalogEntry, RepositoryTask, TargetAccess, TargetFault, TargetLocks, TargetProtection,
+    TargetSettings,
 };
 use crate::{Digest, Name, NodeId, ProjectId, Subject, Timestamp};
 
@@ -54,6 +55,7 @@ pub enum TargetReport {
     /// None: the node can use the target.
     Reach(Option<TargetFault>),
     Protection(TargetProtection),
+    Locks(TargetLocks),
     /// About a project's repository, or the city's.
     Repository(Option<ProjectId>, RepositoryReport),
 }

@@ -25,6 +25,7 @@ pub struct RepositoryStatus {
 pub enum RepositoryTask {
     /// Compares the catalog with the snapshots.
     Index,
+    /// Covers the whole target, and is due only in the city's repository.
     ExtendLocks,
     Check,
     Prune,

@@ -44,6 +44,7 @@ impl Effect for ReportTarget {
                 target.reach.insert(self.node, TargetReach { since, fault });
             }
             TargetReport::Protection(protection) => target.access.protection = protection.clone(),
+            TargetReport::Locks(locks) => target.locks = *locks,
             TargetReport::Repository(project, report) => {
                 let key = RepositoryKey { target: self.target.clone(), project: *project };
                 change.state.accepts_report(&key, self.node, report)?;
@@ -244,6 +245,9 @@ impl Change<'_> {
             }
         }
         state.backups.repositories.insert(key.clone(), repository);
+        if let Some(project) = key.project {
+            state.release_project_key(project);
+        }
     }
 }
 

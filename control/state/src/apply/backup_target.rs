@@ -108,6 +108,7 @@ impl State {
             added_at: now,
             requested_at: Timestamp(0),
             audit_withheld_through: 0,
+            locks: Default::default(),
             reach: Default::default(),
         });
         let keeps_less = !settings.retention.includes(target.settings.retention);
@@ -115,6 +116,7 @@ impl State {
         if let Some(node) = tested_by {
             if target.access.location != access.location {
                 target.reach.clear();
+                target.locks = Default::default();
             }
             target.access = access.clone();
             target.reach.insert(*node, TargetReach { since: now, fault: None });
@@ -203,13 +205,16 @@ impl State {
         }
     }
 
-    /// Removes the key of a deleted project, unless its backups need it. An erasure does not wait for them.
+    /// Removes the key of a deleted project, unless a repository needs it to be read or removed.
     pub(super) fn release_project_key(&mut self, project: ProjectId) {
-        let has_backups = self.backups.of_project(project).next().is_some();
         let is_needed = self.tenancy.projects.contains_key(&project)
-            || (has_backups && !self.residency.erasures.contains_key(&project));
-        if !is_needed && self.keys.projects.contains_key(&project) {
-            Arc::make_mut(&mut self.keys).projects.remove(&project);
+            || self.backups.of_project(project).any(|(_, it)| it.status.locked_until.is_none());
+        if is_needed || !self.keys.projects.contains_key(&project) {
+            return;
+        }
+        Arc::make_mut(&mut self.keys).projects.remove(&project);
+        if let Some(at) = self.residency.erasures.get_mut(&project).and_then(|it| it.removed_at.as_mut()) {
+            *at = self.time;
         }
     }
 
@@ -238,6 +243,7 @@ impl State {
         }
         each(&mut self.backups.targets, |target| {
             target.reach.clear();
+            target.locks = Default::default();
             (target.added_at, target.requested_at) = (now, now);
         });
         each(&mut self.backups.repositories, |repository| {
@@ -269,6 +275,7 @@ impl BackupTables {
         let back = |at: &mut Timestamp| *at = (*at).min(to);
         each(&mut self.targets, |target| {
             [&mut target.added_at, &mut target.requested_at].into_iter().for_each(back);
+            target.locks = Default::default();
             target.reach.values_mut().for_each(|it| back(&mut it.since));
         });
         each(&mut self.repositories, |repository| {

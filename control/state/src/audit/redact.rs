@@ -18,7 +18,7 @@ use scp_model::{
         App, CronJob, Program,
         settings::{AppSettings, without_login},
     },
-    backup_target::{ReportTarget, RepositoryReport, TargetChange, TargetReport},
+    backup_target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
     command::{Amend, ChangeDirectory, ChangeOperation, SealSecrets, SetTotp},
     keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
@@ -90,14 +90,7 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
             add.key.wrapped = Wrapped::default();
             Some(Command::AddProjectKey(add))
         }
-        Command::ChangeTarget(it) => {
-            let mut it = it.clone();
-            let (TargetChange::Add(setup) | TargetChange::Change(setup)) = &mut it.change else {
-                return None;
-            };
-            setup.access.credentials.clear();
-            Some(Command::ChangeTarget(it))
-        }
+        Command::ChangeTarget(it) => emptied_target(it.clone()).map(Command::ChangeTarget),
         Command::ReportTarget(it) => emptied_backup_report(it.clone()).map(Command::ReportTarget),
         Command::ChangeOperation(it) => emptied_operation(it.clone()).map(Command::ChangeOperation),
         Command::Amend(amend) => {
@@ -119,6 +112,12 @@ fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOper
         | OperationChange::Fail { error: OperationError::Step(text), .. } => text.clear(),
         _ => return None,
     }
+    Some(command)
+}
+
+fn emptied_target(mut command: Box<ChangeTarget>) -> Option<Box<ChangeTarget>> {
+    let (TargetChange::Add(setup) | TargetChange::Change(setup)) = &mut command.change else { return None };
+    setup.access.credentials.clear();
     Some(command)
 }
 

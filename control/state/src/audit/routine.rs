@@ -21,7 +21,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
             matches!(it.change, OperationChange::Claim { .. } | OperationChange::Update { .. })
         }
         (Actor::Node(_), Command::ReportTarget(it)) => match &it.report {
-            TargetReport::Reach(_) => true,
+            TargetReport::Reach(_) | TargetReport::Locks(_) => true,
             TargetReport::Protection(_) => false,
             TargetReport::Repository(_, report) => !matches!(
                 report,

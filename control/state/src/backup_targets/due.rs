@@ -29,7 +29,7 @@ const REREAD_MS: u64 = 30 * DAY_MS;
 const SHIPMENTS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DueBackup {
+pub struct DueItem {
     pub item: Subject,
     pub ticket: BackupTicket,
 }
@@ -160,14 +160,14 @@ impl State {
     }
 
     /// The backups that a repository's worker has to make, in this order.
-    pub fn backups_due_in(&self, key: &RepositoryKey, now: Timestamp) -> Vec<DueBackup> {
+    pub fn backups_due_in(&self, key: &RepositoryKey, now: Timestamp) -> Vec<DueItem> {
         let standings = match key.project {
             Some(_) => self.project_standings(key, now),
             None => Vec::from_iter(
                 self.backup_standings(&key.target, now).pop().filter(|it| it.item == Subject::City),
             ),
         };
-        standings.iter().filter_map(|it| Some(DueBackup { item: it.item, ticket: it.ticket? })).collect()
+        standings.iter().filter_map(|it| Some(DueItem { item: it.item, ticket: it.ticket? })).collect()
     }
 
     /// Whether a node has claimed a repository, and may still send to it.
@@ -186,7 +186,7 @@ impl State {
             let Subject::Resource(database) = item else { return None };
             let entries = history.entries(item);
             let last = &entries.iter().rfind(|it| it.backup.at <= now)?.backup;
-            let count = entries.iter().filter(|it| it.backup.chain == last.chain).count();
+            let count = entries.iter().filter(|it| it.backup.earliest() == last.earliest()).count();
             (last.item.kind == SavedKind::Database && count < SHIPMENTS_MAX).then_some((database.id, last.at))
         };
         saved.filter_map(|it| shipment(it.item)).collect()
@@ -215,7 +215,7 @@ impl State {
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
         let tasks = [
             (RepositoryTask::Index, DAY_MS, true),
-            (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked),
+            (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked && key.project.is_none()),
             (RepositoryTask::Check, DAY_MS, has_backups && self.deletion_hold(&key.target).is_none()),
             (
                 RepositoryTask::Prune,

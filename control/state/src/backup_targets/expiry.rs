@@ -25,7 +25,12 @@ fn retained<'a>(
 ) -> Vec<&'a CatalogEntry> {
     let (mut chains, mut own) = (BTreeSet::new(), Vec::new());
     for entry in history.entries(item).iter().rev().copied().filter(|it| it.backup.item.subject == item) {
-        if entry.backup.chain.as_ref().is_none_or(|it| chains.insert((entry.backup.city, &it.id, it.from))) {
+        if entry
+            .backup
+            .chain
+            .as_ref()
+            .is_none_or(|it| chains.insert((entry.backup.city, it.started_at, it.from)))
+        {
             own.push(entry);
         }
     }

@@ -9,6 +9,7 @@
 //! | `listeners/` | Serves the API on HTTPS and on the local socket, and gives the API access to the city. |
 //! | `workloads/` | Runs what is placed on this node: VMs, images, networks, volumes, databases and applications. |
 //! | `federation/` | Treaties and links with other cities, and backups there. |
+//! | `backups/` | Saves the city to its backup targets, maintains them, and reads them for restores. |
 //! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
 //! | `audit/` | Writes and verifies this node's audit log. |
 //! | `server_health/` | Checks the server's disks and hardware. |
@@ -19,6 +20,7 @@
 
 pub mod alerts;
 pub mod audit;
+pub mod backups;
 mod consensus;
 mod federation;
 pub mod history;

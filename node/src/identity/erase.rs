@@ -13,12 +13,13 @@ use anyhow::{Context, Result, bail};
 use scp_client::local::LocalRemnant;
 
 /// The folders of the data directory that have tenants' data. A name that ends with `-` is a prefix.
-const FOLDERS: [(&str, &str); 15] = [
+const FOLDERS: [(&str, &str); 16] = [
     ("raft", "the city's log, with names, settings and the user data of VMs"),
     ("raft-before-", "the city's log from before a recovery"),
     ("audit", "the audit log"),
     ("audit-before-", "the audit log of an earlier city"),
     ("backups", "backups of the city's state and of databases"),
+    (crate::backups::WORKSPACE, "encrypted indexes of backup targets"),
     ("vaults", "encrypted backups of partner cities"),
     ("images", "images, snapshots and packages"),
     ("volumes", "replicas of volumes"),

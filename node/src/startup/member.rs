@@ -26,6 +26,7 @@ use crate::{
         services::{AuditVerifier, Countersigner},
     },
     backup::CityBackups,
+    backups::Backups,
     birthplace::{self, DirectoryMark},
     cities::Cities,
     city_clock::CityClock,
@@ -122,6 +123,7 @@ impl Member {
         });
         let https = serve::Certificate::new(&start.identity)?
             .with_console(proposer.published.clone(), proposer.keyring());
+        let backups = start_backups(&start, &core, &cluster, &cities, audit.clone());
         let options = Options {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
@@ -130,7 +132,7 @@ impl Member {
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
         core.open_to_clients(Native::new(cluster.clone()));
-        let vaults = start_vaults(&start, &core, &cluster, &cities);
+        let vaults = start_vaults(&start, &core, &cluster, &backups.vaults);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
         core.open_to_cities(cities.clone());
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
@@ -306,9 +308,26 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     }
 }
 
+fn start_backups(
+    start: &Start,
+    core: &Core,
+    cluster: &Arc<dyn Cluster>,
+    cities: &Arc<Cities>,
+    audit: Option<Arc<Archive>>,
+) -> Backups {
+    Backups {
+        proposer: core.proposer.clone(),
+        cluster: cluster.clone(),
+        engines: start.server.engines.clone(),
+        vaults: Vaults::new(core.proposer.clone(), cities.clone(), &start.config.data_dir),
+        audit,
+        data_dir: start.config.data_dir.clone(),
+        workspace: Arc::default(),
+    }
+}
+
 /// Starts the backups in partner cities, and returns the route for theirs.
-fn start_vaults(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, cities: &Arc<Cities>) -> Router {
-    let vaults = Vaults::new(core.proposer.clone(), cities.clone(), &start.config.data_dir);
+fn start_vaults(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, vaults: &Arc<Vaults>) -> Router {
     core.service.open_to_vaults(vaults.clone());
     core.start_service(VaultExpiry(vaults.clone()));
     let (custody, databases) = (start.server.custody.clone(), start.server.engines.databases.clone());

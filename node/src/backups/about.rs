@@ -1,0 +1,80 @@
+//! How a snapshot describes itself. The tags, the paths and the JSON are stored formats.
+//!
+//! | item | files beside `manifest.json` |
+//! |---|---|
+//! | VM | `settings.json`, `volumes/ID/…`, `firmware/NAME` |
+//! | volume, share | `settings.json`, `volumes/ID/…` |
+//! | database | `settings.json`, `databases/ID/NAME` |
+//! | project | `settings.json`, `images/DIGEST` |
+//! | city | `state.backup`, `passwords.json`, `audit/NAME`, `images/DIGEST` |
+//!
+//! A VM's disk that was never placed is not among the manifest's volumes: it equals its image, or is empty.
+
+use anyhow::{Context, Result};
+use scp_backup::engine::{Manifest, Snapshot};
+use scp_database::Chain;
+use scp_model::{
+    CityId, Digest, Name, ProjectId, ResourceId, backup_target::BackupDescription,
+    database::fetched::DatabaseDescription,
+};
+use serde::{Deserialize, Serialize};
+
+pub const SETTINGS: &str = "settings.json";
+/// As [`crate::backup::write`] writes it.
+pub const STATE: &str = "state.backup";
+/// An array of [`ProjectPassword`].
+pub const PASSWORDS: &str = "passwords.json";
+pub const AUDIT: &str = "audit";
+pub const FIRMWARE: &str = "firmware";
+
+pub fn image_path(digest: Digest) -> String {
+    format!("images/{digest}")
+}
+
+pub fn database_path(database: ResourceId, file: &str) -> String {
+    format!("databases/{database}/{file}")
+}
+
+/// The manifest's `about`. It can contain secrets.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct About {
+    pub backup: BackupDescription,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<SavedDatabase>,
+    /// The names of the files below [`AUDIT`], in the order of their installation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub audit: Vec<String>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedDatabase {
+    pub chain: Chain,
+    pub description: DatabaseDescription,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ProjectPassword {
+    pub id: ProjectId,
+    pub name: Name,
+    pub password: String,
+}
+
+impl About {
+    pub fn of(manifest: &Manifest) -> Result<Self> {
+        Self::deserialize(&manifest.about).context("the backup's manifest has no valid description")
+    }
+
+    /// The snapshot's tags. Its time is `backup.at`.
+    pub fn tags(&self) -> Vec<String> {
+        let BackupDescription { city, item, .. } = &self.backup;
+        let mut tags =
+            vec![format!("city:{city}"), format!("kind:{}", item.kind.word()), format!("name:{}", item.name)];
+        tags.extend(self.backup.project.is_some().then(|| format!("id:{}", item.subject.id())));
+        tags
+    }
+}
+
+/// The city that saved a snapshot. None: the platform did not save it.
+pub fn city_of(snapshot: &Snapshot) -> Option<CityId> {
+    snapshot.tag("city")?.parse().ok()
+}

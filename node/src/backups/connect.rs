@@ -1,0 +1,164 @@
+//! Opens targets and their repositories at all kinds of location. Nothing here contacts the target.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow};
+use futures::{FutureExt, future::BoxFuture};
+use scp_backup::{
+    engine::{self, Access, Error, Repository, Target, Workspace},
+    partner::PartnerStorage,
+    rest::{Relay, RepositoryName, Storage, View},
+    s3::Bucket,
+};
+use scp_model::{
+    Digest, Name, ProjectId,
+    backup_target::{RepositoryKey, TargetCredentials, TargetLocation},
+    message, secret,
+};
+
+use super::Backups;
+use crate::{encryption::await_project_key, secrets};
+
+/// The way to a location. Jobs that run concurrently need one each, because a relay records only one error.
+#[derive(Clone)]
+pub struct Connection {
+    pub access: Access,
+    pub remote: Remote,
+    relay: Option<Arc<Relay>>,
+}
+
+/// What a location offers besides restic's commands.
+#[derive(Clone)]
+pub enum Remote {
+    None,
+    Bucket(Bucket),
+    Partner(PartnerStorage),
+}
+
+#[derive(Clone)]
+pub struct OpenRepository {
+    pub connection: Connection,
+    pub target: Target,
+    pub repository: Repository,
+}
+
+pub fn repository_name(project: Option<ProjectId>) -> RepositoryName {
+    project.map_or(RepositoryName::City, RepositoryName::Project)
+}
+
+impl Connection {
+    /// To a folder, an SFTP server or a bucket. The server need not belong to a city.
+    pub fn direct(
+        location: &TargetLocation,
+        credentials: &TargetCredentials,
+        workspace: &Workspace,
+    ) -> Result<Self> {
+        let access = Access::new(location, credentials, workspace)?;
+        let remote = match location {
+            TargetLocation::S3 { .. } => Remote::Bucket(Bucket::new(location, credentials)?),
+            TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } | TargetLocation::Partner { .. } => {
+                Remote::None
+            }
+        };
+        Ok(Self { access, remote, relay: None })
+    }
+
+    /// To a partner's storage, or to the history of a bucket.
+    pub async fn relayed(storage: Arc<dyn Storage>, workspace: &Workspace) -> Result<Self> {
+        let relay = Arc::new(Relay::start(storage).await.context("the backup relay cannot listen")?);
+        let access = Access::rest(relay.url(), relay.clone(), workspace);
+        Ok(Self { access, remote: Remote::None, relay: Some(relay) })
+    }
+
+    /// Awaits a call of the engine. Behind a relay, a refusal ends the call early, and is returned instead of restic's error.
+    pub fn run<'a, T: Send + 'a>(
+        &'a self,
+        work: impl Future<Output = engine::Result<T>> + Send + 'a,
+    ) -> BoxFuture<'a, engine::Result<T>> {
+        let work = work.boxed();
+        let Some(relay) = &self.relay else { return work };
+        Box::pin(async move {
+            relay.supervise(work).await?.map_err(|error| match relay.last_error() {
+                Some(cause) if !matches!(error, Error::Source { .. } | Error::Busy(_)) => Error::from(cause),
+                Some(_) | None => error,
+            })
+        })
+    }
+}
+
+impl Backups {
+    /// Opens a repository for reading or maintenance. Pass each call of the engine to [`Connection::run`].
+    pub async fn open(&self, key: &RepositoryKey) -> Result<OpenRepository> {
+        self.open_repository(key, None).await
+    }
+
+    /// Opens a repository for new backups: each part for a partner city is checked against the residency rules.
+    pub async fn open_to_send(&self, key: &RepositoryKey) -> Result<OpenRepository> {
+        self.open_repository(key, Some(key.clone())).await
+    }
+
+    pub async fn connect(&self, target: &Name) -> Result<(Connection, Target)> {
+        self.connect_target(target, None).await
+    }
+
+    /// The password of a project's repositories, or of the city's. An existing project without a key gets one.
+    pub async fn password(&self, project: Option<ProjectId>) -> Result<String> {
+        let exists = project.is_none_or(|id| self.state().tenancy.projects.contains_key(&id));
+        if let Some(custody) = self.proposer.custody.as_ref().filter(|_| exists) {
+            Box::pin(await_project_key(&self.proposer, custody, secret::key_of(project).project)).await;
+        }
+        Ok(self.keyring().repository_password(project).map_err(secrets::Unreadable::from)?)
+    }
+
+    async fn open_repository(
+        &self,
+        key: &RepositoryKey,
+        sends_to: Option<RepositoryKey>,
+    ) -> Result<OpenRepository> {
+        let password = self.password(key.project).await?;
+        let (connection, target) = self.connect_target(&key.target, sends_to).await?;
+        let repository = match key.project {
+            Some(project) => target.project(project, &password),
+            None => target.city(&password),
+        };
+        Ok(OpenRepository { connection, target, repository })
+    }
+
+    /// The identity of a target is the text of [`Target::id`].
+    async fn connect_target(
+        &self,
+        name: &Name,
+        sends_to: Option<RepositoryKey>,
+    ) -> Result<(Connection, Target)> {
+        let access = self.state().backups.targets.get(name).map(|it| it.access.clone());
+        let access = access.with_context(|| message::unknown_target(name).english())?;
+        let id = access.identity.parse::<Digest>().ok().context("the target's identity is invalid")?;
+        let connection = self.connect_location(&access.location, &access.credentials, sends_to).await?;
+        let target = Target::new(connection.access.clone(), id);
+        Ok((connection, target))
+    }
+
+    /// `sealed`: the credentials as the state stores them.
+    pub(super) async fn connect_location(
+        &self,
+        location: &TargetLocation,
+        sealed: &str,
+        sends_to: Option<RepositoryKey>,
+    ) -> Result<Connection> {
+        // Waits a moment for the city's key.
+        self.password(None).await?;
+        let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
+        if let TargetLocation::Partner { city } = location {
+            let storage = self.vaults.partner_storage(city.clone(), View::Current, move |state, _, now| {
+                Some(state.bars_from_target(sends_to.as_ref()?, now)?.english())
+            });
+            let connection = Connection::relayed(Arc::new(storage.clone()), workspace).await?;
+            return Ok(Connection { remote: Remote::Partner(storage), ..connection });
+        }
+        let json = secrets::open(&self.state(), &self.keyring(), secret::key_of(None), sealed.as_bytes())?;
+        // The parser's error could quote the secret.
+        let credentials: TargetCredentials =
+            serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))?;
+        Connection::direct(location, &credentials, workspace)
+    }
+}

@@ -1,0 +1,59 @@
+//! A node's part in [backup targets](scp_model::backup_target). The state decides what is due, and [`scp_backup::engine`] runs restic.
+
+pub mod about;
+pub mod connect;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use scp_backup::engine::Workspace;
+use scp_cluster::Cluster;
+use scp_host::keys::Keyring;
+use scp_model::Timestamp;
+use scp_state::State;
+use tokio::sync::OnceCell;
+
+use crate::{audit::Archive, chunks::Engines, proposer::Proposer, vault::Vaults};
+
+/// In the data directory.
+pub const WORKSPACE: &str = "backup-cache";
+
+/// The parts of a node that backups and restores use. Cheap to clone.
+#[derive(Clone)]
+pub struct Backups {
+    pub proposer: Proposer,
+    pub cluster: Arc<dyn Cluster>,
+    pub engines: Engines,
+    pub vaults: Arc<Vaults>,
+    pub audit: Option<Arc<Archive>>,
+    pub data_dir: PathBuf,
+    /// Empty until a target is used.
+    pub(crate) workspace: Arc<OnceCell<Workspace>>,
+}
+
+impl Backups {
+    pub fn state(&self) -> Arc<State> {
+        self.proposer.published.state()
+    }
+
+    pub fn now(&self) -> Timestamp {
+        self.proposer.clock.now()
+    }
+
+    pub fn keyring(&self) -> Keyring {
+        self.proposer.keyring()
+    }
+
+    pub async fn workspace(&self) -> io::Result<&Workspace> {
+        self.workspace.get_or_try_init(|| open_workspace(&self.data_dir)).await
+    }
+}
+
+/// Removes restic's temporary files, so a member of a city must use [`Backups::workspace`] instead.
+pub async fn open_workspace(data_dir: &Path) -> io::Result<Workspace> {
+    let directory = data_dir.join(WORKSPACE);
+    tokio::task::spawn_blocking(move || Workspace::open(&directory, &directory)).await?
+}

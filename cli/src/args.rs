@@ -37,6 +37,7 @@ The city:
   shutdown     Shut the whole city down, for example when a UPS runs low
   token        API tokens for programs; join tokens for further servers
   storage      Disks of servers that hold volumes
+  restore      Restore applications, VMs, databases and files from a backup target
   encryption   Encryption at rest, and the recovery code
   overcommit   Overcommit ratios for processors, memory and disk
   settings     Delays before failover, the rate of background work, and the shutdown timeout
@@ -177,6 +178,8 @@ pub enum Command {
     Recover(recover::Args),
     #[command(subcommand, visible_alias = "backups")]
     Backup(backup::Command),
+    #[command(subcommand)]
+    Restore(crate::commands::restore::Command),
     Status(status::Args),
     Shutdown(crate::commands::shutdown::Args),
     #[command(subcommand, visible_alias = "nodes", alias = "host")]

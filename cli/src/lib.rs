@@ -103,6 +103,7 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Leave(args) => leave::run(&args, app).await,
         Command::Recover(args) => recover::run(&args, app).await,
         Command::Backup(command) => backup::run(&command, app).await,
+        Command::Restore(command) => commands::restore::run(&command, app).await,
         Command::Status(args) => status::run(&args, app).await,
         Command::Shutdown(args) => commands::shutdown::run(&args, app).await,
         Command::Node(command) => node::run(&command, app).await,

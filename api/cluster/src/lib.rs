@@ -12,6 +12,7 @@ pub mod password;
 pub mod probe;
 mod problems;
 pub mod requests;
+pub mod restore;
 pub mod server_health;
 mod subjects;
 

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use scp_cluster::{Cluster, Jobs};
+use scp_cluster::{Cluster, Jobs, restore::Restores};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -44,6 +44,8 @@ pub struct Options {
     pub reader: Option<reader::Program>,
     /// None: this node runs no imports and exports of dumps.
     pub jobs: Option<Arc<dyn Jobs>>,
+    /// None: this node reads no backup targets.
+    pub restores: Option<Arc<dyn Restores>>,
 }
 
 impl Default for Options {
@@ -60,6 +62,7 @@ impl Default for Options {
             staging_dir: std::env::temp_dir(),
             reader: None,
             jobs: None,
+            restores: None,
         }
     }
 }

@@ -40,6 +40,7 @@ pub mod project;
 pub mod recover;
 pub mod resource;
 pub mod restart;
+pub mod restore;
 pub mod screen;
 pub mod settings;
 pub mod shutdown;

@@ -4,8 +4,8 @@ use reqwest::Method;
 
 use super::{Client, Result, send::Call};
 use crate::v1::{
-    BackupPassword, BackupTarget, BackupTargetList, BackupTargetResult, BackupTargetSet, BackupsForget,
-    BackupsForgotten, ServiceBackupsList, ServiceBackupsQuery,
+    BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList, BackupTargetResult,
+    BackupTargetSet, BackupsForget, BackupsForgotten, Operation, ServiceBackupsList, ServiceBackupsQuery,
 };
 
 const TARGETS: &str = "backup-targets";
@@ -49,6 +49,16 @@ impl Client {
 
     pub async fn service_backups(&self, query: &ServiceBackupsQuery) -> Result<ServiceBackupsList> {
         self.json(Call::new(Method::GET, &["v1", "backups"]).query(query)).await
+    }
+
+    /// Does not wait for the operation.
+    pub async fn restore_backup(&self, request: &BackupRestore) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "backups", "restore"]).body(request)).await
+    }
+
+    /// Does not wait for the operation.
+    pub async fn prove_backup(&self, request: &BackupProve) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "backups", "prove"]).body(request)).await
     }
 
     pub async fn forget_backups(&self, request: &BackupsForget) -> Result<BackupsForgotten> {

@@ -41,6 +41,7 @@ pub mod processing;
 pub mod project_export;
 pub mod residency;
 pub mod resource;
+pub mod restore;
 pub mod router;
 pub mod service;
 pub mod session;
@@ -72,7 +73,7 @@ pub use self::{
     capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*, erasure::*,
     event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*,
     message::*, network::*, node::*, operation::*, overcommit::*, package::*, problem::*, processing::*,
-    project_export::*, residency::*, resource::*, router::*, service::*, session::*, settings::*,
+    project_export::*, residency::*, resource::*, restore::*, router::*, service::*, session::*, settings::*,
     shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*,
     upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };

@@ -21,6 +21,7 @@ mod host;
 mod job;
 mod project;
 mod restart;
+pub mod restore;
 pub mod restore_database;
 mod restore_image;
 mod run;

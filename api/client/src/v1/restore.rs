@@ -1,0 +1,49 @@
+//! Restores from backup targets, and test restores.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Reference, Time};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRestore {
+    /// `app`, `vm`, `database`, `share`, `volume` or `project`.
+    pub kind: String,
+    /// Its id, its name, or its name in a backup.
+    pub name: String,
+    pub project: Option<String>,
+    /// The target. Default: the one with the newest backup.
+    pub from: Option<String>,
+    /// The last restore point up to this time is used. Default: the newest.
+    pub to: Option<Time>,
+    /// Creates a copy with this name. Default: a lost or deleted object returns.
+    #[serde(rename = "as")]
+    pub new_name: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupProve {
+    /// `app`, `vm`, `database`, `share` or `volume`.
+    pub kind: String,
+    /// Or its id.
+    pub name: String,
+    pub project: Option<String>,
+    /// The target. Default: the one with the newest backup.
+    pub from: Option<String>,
+}
+
+/// The result of a restore's or a proof's operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupRestored {
+    pub kind: String,
+    /// The restored object. For a proof: the original.
+    pub id: String,
+    pub name: String,
+    pub project: Reference,
+    /// The instant of the data.
+    pub at: Time,
+    pub target: String,
+    pub duration_ms: u64,
+}

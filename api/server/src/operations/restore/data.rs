@@ -1,0 +1,336 @@
+//! Steps that fill one volume, VM, database or image from a backup.
+//!
+//! A step does nothing for an object that has data, so a later attempt repeats all of them. A failed step leaves its object lost,
+//! and another backup can be tried; after a [temporary](is_temporary) failure a volume keeps its cursor. Steps count progress, and
+//! the caller sets the total. The caller also authorises the reading of the backup.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use futures::TryStreamExt;
+use scp_cluster::{
+    ByteStream, Consistency, LiveNode,
+    restore::{BackupReader, OpenBackup, Restores, VolumeSize},
+};
+use scp_model::{
+    Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Timestamp, VmId,
+    backup_target::{CatalogEntry, RepositoryKey},
+    command::ControlVm,
+    database::Database,
+    fill::FillStep,
+    keys::KeyName,
+    operation::OperationUpdate,
+    vm_control::VmAction,
+    volume::Volume,
+};
+use scp_state::State;
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    Code,
+    call::Call,
+    operations::{
+        Run,
+        restore_database::{abandon, await_start, register_files, restore_in_place},
+        run::persist,
+        runner::DEBOUNCE,
+    },
+    v1::Problem,
+};
+
+/// An interruption repeats at most this much work.
+const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
+/// Outlasts the failover of a replica's server.
+const HEAD_WITHIN: Duration = Duration::from_secs(600);
+/// A fill fails when this many heads in a row have not advanced its cursor.
+const HEADS_MAX: u32 = 5;
+
+/// A repository that is open on this node. All its backups share one process of restic.
+pub struct Repository(Arc<dyn BackupReader>);
+
+/// A backup that is open on this node.
+#[derive(Clone)]
+pub struct Source {
+    pub entry: CatalogEntry,
+    pub backup: Arc<dyn OpenBackup>,
+}
+
+impl Repository {
+    pub async fn connect(call: &Call, key: &RepositoryKey) -> Result<Self, Problem> {
+        restores(call)?.connect(key).await.map(Self).map_err(unreadable)
+    }
+
+    pub async fn open(&self, entry: &CatalogEntry) -> Result<Source, Problem> {
+        Ok(Source { entry: entry.clone(), backup: self.0.open(entry.snapshot).await.map_err(unreadable)? })
+    }
+}
+
+impl Source {
+    pub fn has_image(&self, digest: Digest) -> bool {
+        self.backup.file_bytes(&image_path(digest)).is_some()
+    }
+
+    pub fn image(&self, digest: Digest) -> Result<ByteStream, Problem> {
+        self.backup.file(&image_path(digest)).map_err(unreadable)
+    }
+}
+
+fn image_path(digest: Digest) -> String {
+    format!("images/{digest}")
+}
+
+fn restores(call: &Call) -> Result<Arc<dyn Restores>, Problem> {
+    let restores = call.server.shared.options.restores.clone();
+    restores.ok_or_else(|| Problem::new(Code::WrongState, "this server cannot read backup targets"))
+}
+
+/// Whether the runner starts another attempt after this error.
+pub fn is_temporary(problem: &Problem) -> bool {
+    matches!(problem.status, 502 | 503)
+}
+
+/// The problem for an error of [`OpenBackup`].
+pub fn unreadable(error: io::Error) -> Problem {
+    let (code, remedy) = match error.kind() {
+        io::ErrorKind::StorageFull => return unwritable(error),
+        io::ErrorKind::HostUnreachable => {
+            (Code::NodeUnreachable, "Check the target: scpctl backup target list")
+        }
+        _ => (Code::Failed, "Choose another backup with --to or --from: scpctl backup list"),
+    };
+    Problem::new(code, "the backup cannot be read").reason(error.to_string()).remedy(remedy)
+}
+
+fn unwritable(error: io::Error) -> Problem {
+    let code = match error.kind() {
+        io::ErrorKind::StorageFull => Code::NoRoom,
+        io::ErrorKind::ConnectionAborted | io::ErrorKind::TimedOut => Code::Stale,
+        _ => Code::Failed,
+    };
+    Problem::new(code, "the restored data cannot be stored")
+        .reason(error.to_string())
+        .remedy("Check the disks, and repeat the restore: scpctl storage list")
+}
+
+/// Continues with a state that has all commits so far.
+pub async fn renew(run: &mut Run) -> Result<(), Problem> {
+    let cluster = run.call.cluster();
+    let read = || async { Ok(cluster.read(Consistency::Linearizable).await?) };
+    let state = persist(&run.live, read).await?.state;
+    run.call.state = state;
+    Ok(())
+}
+
+/// Whether a volume is lost, or is being filled.
+pub fn volume_lacks_data(state: &State, id: ResourceId) -> bool {
+    state.storage.volumes.get(&id).is_some_and(|it| it.is_lost() || it.fill.is_some())
+}
+
+/// Checks that a volume of the call's state can take a backup, and that a disk has the space.
+pub fn check_space(call: &Call, id: ResourceId, saved: VolumeSize) -> Result<(), Problem> {
+    let name = &call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
+    let size_mib = call.made(call.state.spec_of::<Volume>(id))?.size_mib;
+    let saved_mib = saved.size_bytes.div_ceil(1 << 20);
+    if size_mib < saved_mib {
+        let why = format!("volume {name} has {size_mib} MiB, and had {saved_mib} MiB in its backup");
+        return Err(Problem::new(Code::WrongState, why).remedy("Restore it under another name, with --as."));
+    }
+    let live = call.cluster().live_nodes();
+    let measured = |node: NodeId, disk: Option<DiskId>| match disk {
+        Some(disk) => live.get(&node)?.disks_mib_free.get(&LiveNode::short(disk)).copied(),
+        None => live.get(&node)?.disk_mib_free,
+    };
+    let checked = call.state.check_space_for_fill(id, name, size_mib, saved.data_bytes, measured);
+    checked.map_err(|why| {
+        Problem::new(Code::NoRoom, why.to_string()).remedy("Free space, or add a disk: scpctl storage list")
+    })
+}
+
+/// Writes the backup's volume `saved` into the new or lost volume `id`.
+pub async fn fill_volume(
+    run: &mut Run,
+    source: &Source,
+    saved: ResourceId,
+    id: ResourceId,
+) -> Result<(), Problem> {
+    let size = source.backup.volumes().get(&saved).copied();
+    let size = size.ok_or_else(|| unreadable(io::Error::other(format!("it lacks volume {saved}"))))?;
+    let counted_before = run.live.borrow().progress.done_bytes;
+    let fill = VolumeFill { source, saved, id, size, counted_before };
+    let outcome = fill.complete(run).await;
+    if outcome.as_ref().is_err_and(|it| !is_temporary(it)) {
+        // The end of the operation also abandons the fill.
+        let _ = fill.step(run, FillStep::Abandon).await;
+    }
+    fill.count(run, size.data_bytes);
+    outcome
+}
+
+struct VolumeFill<'a> {
+    source: &'a Source,
+    saved: ResourceId,
+    id: ResourceId,
+    size: VolumeSize,
+    /// The operation's progress without this volume.
+    counted_before: u64,
+}
+
+impl VolumeFill<'_> {
+    async fn step(&self, run: &Run, step: FillStep) -> Result<(), Problem> {
+        run.update(OperationUpdate::Fill { volume: self.id, step }).await
+    }
+
+    fn count(&self, run: &Run, done_bytes: u64) {
+        run.live.send_modify(|it| it.progress.done_bytes = self.counted_before + done_bytes);
+    }
+
+    async fn complete(&self, run: &mut Run) -> Result<(), Problem> {
+        let (mut furthest, mut heads) = (0, 0);
+        loop {
+            renew(run).await?;
+            run.call.find_resource(Kind::Volume, &self.id.to_string(), None)?;
+            if !volume_lacks_data(&run.call.state, self.id) {
+                return Ok(());
+            }
+            let cursor = run.call.state.fill_of(self.id).map_or(0, |it| it.cursor);
+            (furthest, heads) = if cursor > furthest { (cursor, 1) } else { (furthest, heads + 1) };
+            if cursor == 0 {
+                check_space(&run.call, self.id, self.size)?;
+            }
+            match self.write(run).await {
+                Err(problem) if problem.code == Code::Stale.text() && heads < HEADS_MAX => {}
+                outcome => outcome?,
+            }
+        }
+    }
+
+    /// Writes the rest of the data through a new head.
+    async fn write(&self, run: &mut Run) -> Result<(), Problem> {
+        let hash =
+            Sha256::new_with_prefix(self.source.entry.snapshot.0).chain_update(self.saved.0.as_bytes());
+        let (source, data_bytes) = (Digest(hash.finalize().into()), self.size.data_bytes);
+        self.step(run, FillStep::Begin { source, data_bytes }).await?;
+        let (head, cursor) = self.await_head(run).await?;
+        let mut sink = restores(&run.call)?.write_volume(self.id, head).await.map_err(unwritable)?;
+        let (mut done_bytes, mut extents) =
+            self.source.backup.volume(self.saved, cursor).map_err(unreadable)?;
+        let mut advanced_at = Instant::now();
+        while let Some((offset, bytes)) = extents.try_next().await.map_err(unreadable)? {
+            sink.write(offset, &bytes).await.map_err(unwritable)?;
+            done_bytes += bytes.len() as u64;
+            self.count(run, done_bytes);
+            if advanced_at.elapsed() >= CURSOR_INTERVAL {
+                sink.flush().await.map_err(unwritable)?;
+                self.step(run, FillStep::Advance { head, cursor: offset + bytes.len() as u64 }).await?;
+                advanced_at = Instant::now();
+            }
+        }
+        sink.flush().await.map_err(unwritable)?;
+        self.step(run, FillStep::Finish { head }).await
+    }
+
+    /// Returns the head's epoch and the cursor.
+    async fn await_head(&self, run: &mut Run) -> Result<(Epoch, u64), Problem> {
+        renew(run).await?;
+        let (id, deadline) = (self.id, Instant::now() + HEAD_WITHIN);
+        loop {
+            let name = &run.call.find_resource(Kind::Volume, &id.to_string(), None)?.name;
+            if let Some((head, fill)) =
+                run.call.state.storage.volumes.get(&id).and_then(|it| it.head.zip(it.fill))
+            {
+                return Ok((head.epoch, fill.cursor));
+            }
+            if Instant::now() > deadline {
+                return Err(Problem::new(Code::NoRoom, format!("no server has taken volume {name}"))
+                    .remedy("Check the servers and their disks: scpctl storage list"));
+            }
+            sleep(DEBOUNCE).await;
+            run.call.renew(Consistency::Stale).await?;
+        }
+    }
+}
+
+/// Fills a VM's disks, and restores its firmware together with its root disk. `disks` maps ids in the backup to present ones.
+pub async fn fill_vm(
+    run: &mut Run,
+    source: &Source,
+    vm: VmId,
+    disks: &BTreeMap<ResourceId, ResourceId>,
+) -> Result<(), Problem> {
+    renew(run).await?;
+    let state = run.call.state.clone();
+    let found = state.compute.vms.get(&vm).ok_or_else(|| Problem::not_found("vm", &vm.to_string()))?;
+    if state.root_of(vm).is_some_and(|root| volume_lacks_data(&state, root)) {
+        let stores = source.backup.firmware(found.key_name()).await.map_err(unreadable)?;
+        if !(stores.variables.contents.0.is_empty() && stores.tpm.contents.0.is_empty()) {
+            let action = VmAction::RestoreFirmware(Box::new(stores));
+            run.commit(Command::ControlVm(ControlVm { vm, action })).await?;
+        }
+    }
+    for (saved, id) in disks {
+        fill_volume(run, source, *saved, *id).await?;
+    }
+    Ok(())
+}
+
+/// Starts a lost database from a chain, and returns when its primary serves. It is recovered to `at`, or to the end of the chain
+/// if that is earlier.
+pub async fn fill_database(
+    run: &mut Run,
+    source: &Source,
+    id: ResourceId,
+    at: Timestamp,
+) -> Result<(), Problem> {
+    let done_bytes = run.live.borrow().progress.done_bytes + source.entry.backup.data_bytes;
+    // The files of an earlier attempt may be on a lost runner.
+    abandon_own(run, id).await?;
+    let outcome = start_database(run, source, id, at).await;
+    if outcome.is_err() {
+        abandon_own(run, id).await?;
+    }
+    run.live.send_modify(|it| it.progress.done_bytes = done_bytes);
+    outcome
+}
+
+async fn start_database(
+    run: &mut Run,
+    source: &Source,
+    id: ResourceId,
+    at: Timestamp,
+) -> Result<(), Problem> {
+    let database = run.call.find_resource(Kind::Database, &id.to_string(), None)?;
+    let (name, project) = (database.name.clone(), run.call.made(database.project)?);
+    if run.call.state.storage.databases.get(&id).is_some_and(|it| it.is_lost()) {
+        let (original, saved) = (source.backup.database().map_err(unreadable)?, &source.entry.backup);
+        let chain = saved.chain.as_ref().map_or(saved.at, |it| it.started_at);
+        let key = KeyName { project, resource: register_files(run, project, id, name, chain).await? };
+        let counted = |bytes: ByteStream| run.counted(bytes);
+        let files = source.backup.fetch_database(key, Some(at.min(saved.at)), &counted).await;
+        restore_in_place(run, id, &original, files.map_err(unreadable)?).await?;
+    }
+    await_start(run, id).await
+}
+
+/// Abandons a restore of this operation, unless the database starts first.
+async fn abandon_own(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
+    renew(run).await?;
+    if !is_restoring(run, id) {
+        return Ok(());
+    }
+    let outcome = abandon(run, id).await;
+    renew(run).await?;
+    if is_restoring(run, id) { outcome } else { Ok(()) }
+}
+
+fn is_restoring(run: &Run, id: ResourceId) -> bool {
+    let state = &run.call.state;
+    let source = state.spec_of::<Database>(id).and_then(|it| it.from.as_ref());
+    source.zip(run.record()).is_some_and(|(source, operation)| operation.fetched.contains(&source.of))
+        && state.storage.databases.get(&id).is_some_and(|it| it.is_restoring)
+}
+
+/// Gives a lost image its file. `source` is a backup of its project, or of the city, that [has it](Source::has_image).
+pub async fn fill_image(run: &Run, source: &Source, id: ImageId) -> Result<(), Problem> {
+    let Some(image) = run.call.state.compute.images.get(&id) else { return Ok(()) };
+    run.restore_image(id, source.image(image.content.digest)?).await
+}

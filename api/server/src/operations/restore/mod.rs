@@ -1,0 +1,3 @@
+//! Restores from backup targets.
+
+pub mod data;

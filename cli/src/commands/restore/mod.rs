@@ -1,0 +1,38 @@
+//! `scpctl restore`: restores from backup targets.
+
+pub(crate) mod object;
+
+use self::object::Restore;
+use crate::{app::App, error::Result};
+
+/// Restore from a backup target
+///
+/// A lost object gets its data back, and a deleted one returns with its settings. Existing data is never overwritten: --as creates
+/// a copy beside the original.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// An application with its release, settings, files and databases, from one instant
+    App(Restore),
+    /// A VM with all its disks, its UEFI variables and its TPM state
+    Vm(Restore),
+    /// A database, to any moment that its backups cover
+    #[command(visible_alias = "database")]
+    Db(Restore),
+    /// A volume, or one disk of a VM
+    Volume(Restore),
+    /// A share with all its files
+    Share(Restore),
+    /// All lost and deleted objects of a project; with --as, a copy of the project
+    Project(Restore),
+}
+
+pub async fn run(command: &Command, app: &App) -> Result<()> {
+    match command {
+        Command::App(args) => object::restore("app", args, app).await,
+        Command::Vm(args) => object::restore("vm", args, app).await,
+        Command::Db(args) => object::restore("database", args, app).await,
+        Command::Volume(args) => object::restore("volume", args, app).await,
+        Command::Share(args) => object::restore("share", args, app).await,
+        Command::Project(args) => object::restore("project", args, app).await,
+    }
+}

@@ -1,0 +1,78 @@
+//! Restores one object, or proves that it can be restored.
+
+use scp_client::v1::{BackupProve, BackupRestore, BackupRestored, Operation, Time};
+
+use crate::{
+    app::App,
+    commands::{operation, workflow},
+    error::Result,
+    moment::{moment, shown},
+    output::duration_ms,
+};
+
+#[derive(Debug, clap::Args)]
+pub struct Restore {
+    #[command(flatten)]
+    saved: Saved,
+    /// The last restore point up to this time, such as "yesterday 14:00" [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    to: Option<Time>,
+    /// Create a copy with this name
+    #[arg(long = "as", value_name = "NEW")]
+    new_name: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Prove {
+    /// The kind of service
+    #[arg(value_parser = ["app", "vm", "db", "database", "share", "volume"])]
+    kind: String,
+    #[command(flatten)]
+    saved: Saved,
+}
+
+#[derive(Debug, clap::Args)]
+struct Saved {
+    /// Its name or id
+    name: String,
+    /// The backup target [default: the one with the newest backup]
+    #[arg(long, value_name = "TARGET")]
+    from: Option<String>,
+    /// Print the operation, and do not wait for it
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(super) async fn restore(kind: &str, args: &Restore, app: &App) -> Result<()> {
+    let Restore { saved, to, new_name } = args;
+    let request = BackupRestore {
+        kind: kind.into(),
+        name: saved.name.clone(),
+        project: app.within(&saved.name),
+        from: saved.from.clone(),
+        to: *to,
+        new_name: new_name.clone(),
+    };
+    saved.follow(app.client().await?.restore_backup(&request).await?, "Restored", app).await
+}
+
+pub(crate) async fn prove(args: &Prove, app: &App) -> Result<()> {
+    let Prove { kind, saved } = args;
+    let (name, from) = (saved.name.clone(), saved.from.clone());
+    let request = BackupProve { kind: kind.clone(), project: app.within(&name), name, from };
+    saved.follow(app.client().await?.prove_backup(&request).await?, "Proved the backup of", app).await
+}
+
+impl Saved {
+    async fn follow(&self, started: Operation, done: &str, app: &App) -> Result<()> {
+        if self.no_wait {
+            return app.out.data(&started, operation::show);
+        }
+        let ended = operation::follow_through_outages(started, app).await?;
+        let restored: BackupRestored = workflow::result(ended.report.result)?;
+        app.out.data(&restored, |it| {
+            let (at, took) = (shown(it.at), duration_ms(it.duration_ms));
+            format!("{done} {} {} as of {at} from {}, in {took}.\n", it.kind, it.name, it.target)
+        })
+    }
+}

@@ -264,7 +264,7 @@ pub async fn fill_vm(
         let stores = source.backup.firmware(found.key_name()).await.map_err(unreadable)?;
         if !(stores.variables.contents.0.is_empty() && stores.tpm.contents.0.is_empty()) {
             let action = VmAction::RestoreFirmware(Box::new(stores));
-            run.commit(Command::ControlVm(ControlVm { vm, action })).await?;
+            run.commit(Command::ControlVm(Box::new(ControlVm { vm, action }))).await?;
         }
     }
     for (saved, id) in disks {

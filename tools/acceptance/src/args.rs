@@ -82,6 +82,8 @@ pub enum Part {
     Legacy,
     /// A dump and an OVA are imported although the upload is cut, the client is killed and a server loses power
     Operations,
+    /// All servers are destroyed, and new ones restore WordPress, PostgreSQL, a VM and a volume of 2 TiB from a backup target
+    Disaster,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

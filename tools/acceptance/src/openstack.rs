@@ -171,11 +171,19 @@ pub fn install_tofu() -> Result<PathBuf> {
 }
 
 /// Installs packages of conda-forge once, and returns their prefix.
-pub fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let dir = cached(name, packages, |dir| {
         let mut create = Command::new("micromamba");
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
         run(create.arg(dir.join("prefix")).args(packages))
     })?;
     Ok(dir.join("prefix"))
+}
+
+/// The path of MinIO's server: `SCP_MINIO`, or that of conda-forge.
+pub fn install_minio() -> Result<PathBuf> {
+    match std::env::var_os("SCP_MINIO") {
+        Some(path) => Ok(path.into()),
+        None => Ok(install_from_conda("minio", &["minio-server=2025.01.20.14.49.07"])?.join("bin/minio")),
+    }
 }

@@ -32,6 +32,8 @@ pub enum Step {
     Runtimes,
     /// Running Debian as servers have it.
     Debian,
+    /// Destroying and rebuilding a city, and measuring its backups.
+    Disaster,
     /// Compiling the fuzz targets.
     Fuzz,
     /// Checking what is not Rust.
@@ -92,6 +94,10 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Debian, "e2fsprogs", "makes the disks of a Debian server without mounting them"),
     (Step::Debian, "mmdebstrap", "installs Debian into a directory"),
     (Step::Debian, "wireguard-tools", "configures encrypted tunnels, on Debian's kernel"),
+    (Step::Disaster, "jq", "reads scpctl's JSON in the steps"),
+    (Step::Disaster, "libwrap0", "a library of sshd, which is only unpacked"),
+    (Step::Disaster, "openssl", "makes a certificate, and the password hash of the SFTP account"),
+    (Step::Disaster, "python3", "writes and compares volumes"),
     (Step::Fuzz, "g++", "compiles libFuzzer"),
     (Step::Guest, "busybox-static", "the guest's shell and tools"),
     (Step::Guest, "cpio", "packs the guest's initramfs"),

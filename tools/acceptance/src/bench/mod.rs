@@ -1,6 +1,7 @@
 //! The benchmarks of whole cities.
 
 mod app;
+mod backup;
 mod db;
 mod db_proxy;
 mod idle;
@@ -14,8 +15,8 @@ use crate::cargo;
 type Measure = fn() -> Result<Vec<Value>>;
 
 /// The benchmarks that run whole servers, as the demo does.
-pub const WITH_SERVERS: [(&str, Measure); 3] =
-    [("app", app::measure), ("db", db::measure), ("idle", idle::measure)];
+pub const WITH_SERVERS: [(&str, Measure); 4] =
+    [("app", app::measure), ("backup", backup::measure), ("db", db::measure), ("idle", idle::measure)];
 
 /// The binaries of `cargo xtask release`, or those in `SCP_BINARIES`.
 fn release_binaries() -> Result<cargo::Binaries> {

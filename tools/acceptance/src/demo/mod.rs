@@ -21,6 +21,7 @@ mod clients;
 pub(crate) mod common;
 pub mod database;
 mod debian13;
+pub mod disaster;
 mod figures;
 pub mod forward;
 mod hardship;
@@ -98,6 +99,7 @@ fn scenario(part: Part) -> Play {
         Part::Hardship => Play::Separate(hardship::play),
         Part::Operations => Play::Separate(operations::play),
         Part::Legacy => Play::Separate(legacy::play),
+        Part::Disaster => Play::Separate(disaster::play),
     }
 }
 
@@ -107,6 +109,8 @@ fn servers(part: Part) -> Options {
         // These have a partner city.
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
+        // The lost servers, the new ones, and the target.
+        Part::Disaster => 7,
         _ => SERVERS.len(),
     };
     Options { count, libvirt: part != Part::Cities }

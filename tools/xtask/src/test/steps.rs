@@ -85,6 +85,9 @@ pub const NIGHTLY: &[TestStep] = &[
     ("hardship", || demo_part(Part::Hardship)),
     ("legacy", || demo_part(Part::Legacy)),
     ("operations", || demo_part(Part::Operations)),
+    ("disaster", || demo::disaster::check("sftp").map(|()| ONE_PASSED)),
+    ("disaster-s3", || demo::disaster::check("s3").map(|()| ONE_PASSED)),
+    ("disaster-partner", || demo::disaster::check("partner").map(|()| ONE_PASSED)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

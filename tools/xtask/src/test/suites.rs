@@ -66,9 +66,8 @@ pub fn slow_drivers() -> Result<Counts> {
 /// Backups in S3 with object lock, against MinIO.
 pub fn object_lock() -> Result<Counts> {
     packages::install(&[Step::Servers])?;
-    let prefix = openstack::install_from_conda("minio", &["minio-server=2025.01.20.14.49.07"])?;
     let mut command = cargo(&["test", "--locked", "--workspace", "--lib", "--", "--ignored", "s3::tests"]);
-    run_counted(command.env("SCP_MINIO", prefix.join("bin/minio")))
+    run_counted(command.env("SCP_MINIO", openstack::install_minio()?))
 }
 
 pub fn doc_tests() -> Result<Counts> {

@@ -1,0 +1,109 @@
+# `steps.sh measure MIB` runs on the city's only server, and prints one JSON object for each measure.
+
+PATIENCE_S=300
+. "$(dirname "$0")/../../demo/prelude.sh"
+. "$REPOSITORY/tools/acceptance/src/demo/disaster/volume.sh"
+
+note() { echo "{\"$1\": $2}" >>raw; }
+
+# timed NAME COMMAND…: until its writes are durable.
+timed() {
+    sync
+    find . /var/lib/scp/volumes -type f -size +1M -exec dd if={} iflag=nocache count=0 status=none \; || true
+    local start=${EPOCHREALTIME/[.,]/}
+    "${@:2}"
+    sync
+    note "$1" "$((${EPOCHREALTIME/[.,]/} - start))e-6"
+}
+
+plain_restic() { RESTIC_PASSWORD=plain restic --quiet --repo plain/repository --cache-dir plain/cache "$@"; }
+# The city's first run creates the project's repository too.
+first_plain_backup() {
+    plain_restic init --repository-version 2
+    plain_restic backup plain/disk
+}
+measure_restic() {
+    mkdir plain
+    truncate -s "${MIB}M" plain/disk
+    python3 "$VOLUME_PY" write plain/disk "$MIB"
+    timed first_s_restic first_plain_backup
+    python3 "$VOLUME_PY" change plain/disk "$MIB"
+    timed changed_s_restic plain_restic backup plain/disk
+    rm plain/disk
+    timed restore_s_restic plain_restic restore latest --target plain/restored
+    rm -r plain
+}
+
+# of_scpd FILE FIELD. `rchar` includes the children that have ended, and so all that restic has read.
+of_scpd() { awk -v field="$2:" '$1 == field { print $2 }' "/proc/$SCPD/$1"; }
+# observed NAME COMMAND…
+observed() {
+    local before && before=$(of_scpd io rchar)
+    timed "$1_s" "${@:2}"
+    note "$1_read" $(($(of_scpd io rchar) - before))
+}
+
+# The target is prepared while it is paused. Its first run is due already, so `run --wait` could add a second one.
+first_backup() {
+    scpctl backup target change nas --resume
+    local end=$((SECONDS + PATIENCE_S + MIB))
+    until json backup target show nas >target && grep -q '"city_saved_at": "' target && grep -q '"pending": 0' target; do
+        ((SECONDS < end)) && grep -q '"failed": 0' target || { cat target && return 1; }
+        sleep 0.25
+    done
+}
+
+measure_city() {
+    SCPD=$(pgrep --oldest --ns $$ --nslist net -x scpd)
+    scpctl settings set --background-rate 100000
+    scpctl volume create data --size "${MIB}MiB" --replicas 1
+    in_volume write data "$MIB"
+    mkdir nas
+    echo 5 >"/proc/$SCPD/clear_refs"
+    note rss_kib "$(of_scpd status VmRSS)"
+    scpctl backup target add nas "$PWD/nas" --pause >/dev/null
+    observed first first_backup
+    settle
+    observed unchanged scpctl backup target run nas --wait
+    in_volume change data "$MIB"
+    settle
+    observed changed scpctl backup target run nas --wait
+    settle
+    timed restore_s scpctl restore volume data --as restored
+    note peak_kib "$(of_scpd status VmHWM)"
+    [ "$(in_volume compare restored "$MIB")" = true ]
+}
+
+# The daily check and the weekly prune follow the first run, and are not measured.
+settle() {
+    local quiet_since=$SECONDS end=$((SECONDS + PATIENCE_S + MIB))
+    while ((SECONDS < quiet_since + 8)); do
+        ((SECONDS < end))
+        if pgrep --ns $$ --nslist net -x restic >/dev/null; then quiet_since=$SECONDS; fi
+        sleep 0.2
+    done
+}
+
+report() {
+    jq -sc --argjson mib "$MIB" 'add
+        | def measure($name; $value; $unit): {name: "\($name)_\($mib)mib", value: (($value * 1000 | round) / 1000), unit: $unit};
+          def at_least($goal): . + {goal: $goal, met: (.value >= $goal)};
+          def at_most($goal): . + {goal: $goal, met: (.value <= $goal)};
+        if .first_read < $mib * 1048576 then error("the count of bytes read misses the first backup") else . end
+        | (measure("first_backup"; .first_s_restic / .first_s; "times restic") | at_least(0.8)),
+          (measure("changed_backup"; .changed_s_restic / .changed_s; "times restic") | at_least(10)),
+          (measure("restore"; .restore_s_restic / .restore_s; "times restic") | at_least(0.8)),
+          (measure("changed_read"; .changed_read / $mib / 1048576 * 100; "%") | at_most(3)),
+          (measure("scpd_growth"; (.peak_kib - .rss_kib) / 1024; "MiB") | at_most(64)),
+          (to_entries[] | select(.key | test("_s(_restic)?$")) | measure(.key; .value; "s"))' raw
+}
+
+measure() {
+    MIB=$1
+    (($(df --output=avail -m . | tail -n 1) > 3 * MIB + 2048)) || { echo "$PWD needs $((3 * MIB + 2048)) MiB of free space" >&2 && return 1; }
+    measure_restic >&2
+    measure_city >&2
+    report
+}
+
+"$@"

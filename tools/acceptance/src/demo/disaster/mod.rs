@@ -1,0 +1,105 @@
+//! The disaster demo: all servers are destroyed, and new ones rebuild the city from its backup target 40 days later.
+//!
+//! ```text
+//!   n1, n2, n3 ── two backups ──▶ n7: sshd, MinIO or a partner city ── init, join, restore ──▶ n4, n5, n6
+//! ```
+//! This file only switches the servers. `steps.sh` has everything else, and appends its results to the file `figures`.
+//! `SCP_DISASTER_TARGET` is `sftp`, `s3` or `partner`, and `SCP_DISASTER_MIB` sets the data in the volume of 2 TiB.
+//!
+//! # Caveats
+//! - The 40 days pass only for the platform's own programs (`clock.c`), and not with S3: MinIO checks the time of a signature.
+//! - With less data, the system disks are no longer smaller than the data.
+
+use std::{env, fs, process::Stdio};
+
+use anyhow::{Context, Result, bail};
+use scp_servers::{City, output_of};
+use serde_json::Value;
+
+use super::{
+    SERVERS,
+    app::{third_party, wordpress},
+    figures::{Figures, Goal, Goals, ZERO},
+};
+use crate::{
+    args::{Demo, Part},
+    cargo, guest, openstack,
+    packages::{self, Step},
+    progress,
+};
+
+const GOALS: Goals = &[
+    // Without the joins, and without `disaster_partner_commands`: the export, the new treaty and the vault.
+    ("disaster_commands", Goal::AtMost(2.0)),
+    ("disaster_lost_records", ZERO),
+    ("disaster_changed_settings", ZERO),
+    ("disaster_plaintext_hits", ZERO),
+    // Packages are not encrypted on the servers, so the search must find that marker.
+    ("disaster_control_hits", Goal::AtLeast(1)),
+    ("large_volume_equal", Goal::True),
+    // Services whose last backup of the lost city is gone after the first backup of the new one.
+    ("disaster_lost_backups", ZERO),
+];
+
+const NEW_SERVERS: [&str; 3] = ["n4", "n5", "n6"];
+const TARGET_SERVER: &str = "n7";
+const DATA_MIB: u64 = 2048;
+/// For one step, with debug builds on a busy machine.
+const TIMEOUT_S: &str = "3600";
+
+pub(super) fn play(city: &mut City, options: Demo) -> Result<()> {
+    play_with(city, &env::var("SCP_DISASTER_TARGET").unwrap_or_else(|_| "sftp".into()), options)
+}
+
+/// The demo with that kind of target, as a step of the nightly run.
+pub fn check(target: &str) -> Result<()> {
+    packages::install(&[Step::Build, Step::Servers])?;
+    let city = guest::city(&cargo::build_binaries()?, &super::servers(Part::Disaster))?;
+    city.run(|city| play_with(city, target, Demo::default()))
+}
+
+fn play_with(city: &mut City, target: &str, options: Demo) -> Result<()> {
+    prepare(city, target)?;
+    let (played, mut figures) = (scenes(city), Figures::new(GOALS));
+    let measured = fs::read_to_string(city.share().join("figures")).unwrap_or_default();
+    for (name, value) in measured.lines().filter_map(|line| line.split_once(' ')) {
+        figures.set(name, serde_json::from_str::<Value>(value).unwrap_or(Value::Null));
+    }
+    figures.report(played, options)
+}
+
+/// Fetches what the servers cannot download, and writes the options of `steps.sh`.
+fn prepare(city: &City, target: &str) -> Result<()> {
+    let size = env::var("SCP_DISASTER_MIB").map_or(Ok(DATA_MIB), |text| text.parse());
+    let data_mib = size.context("SCP_DISASTER_MIB must be a whole number")?;
+    packages::install(&[Step::Disaster])?;
+    match target {
+        // An installed sshd would start with this machine.
+        "sftp" => packages::unpack("openssh-server", &city.share().join("openssh"))?,
+        "s3" => std::os::unix::fs::symlink(openstack::install_minio()?, city.bin().join("minio"))?,
+        "partner" => {}
+        _ => bail!("SCP_DISASTER_TARGET is {target:?}; use sftp, s3 or partner"),
+    }
+    city.write("options.env", format!("TARGET={target} DATA_MIB={data_mib}\n"))?;
+    third_party::fetch(city, wordpress::NAME)
+}
+
+fn scenes(city: &mut City) -> Result<()> {
+    switch_on(city, SERVERS)?;
+    step(city, SERVERS[0], "before_disaster")?;
+    SERVERS.into_iter().chain([TARGET_SERVER]).try_for_each(|server| city.power_off(server))?;
+    progress!("n1, n2 and n3 are destroyed; the new servers are n4, n5 and n6");
+    switch_on(city, NEW_SERVERS)?;
+    step(city, NEW_SERVERS[0], "after_disaster")
+}
+
+fn switch_on(city: &mut City, servers: [&str; 3]) -> Result<()> {
+    servers.into_iter().chain([TARGET_SERVER]).try_for_each(|server| city.servers.get(server)?.start())
+}
+
+/// Unlike [`City::step`], it shows the script's messages as they come.
+fn step(city: &City, server: &str, name: &str) -> Result<()> {
+    let mut command = city.command(server, &["timeout", TIMEOUT_S, "bash"])?;
+    command.arg(cargo::root().join("tools/acceptance/src/demo/disaster/steps.sh")).arg(name);
+    output_of(name, command.stderr(Stdio::inherit())).map(drop)
+}

@@ -186,7 +186,7 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
         let Some(disk) = disks.into_iter().find(|disk| disk.id.as_deref() == Some(id)) else {
             return Ok(Ok(()));
         };
-        let first = disk.waits_for.first().cloned().unwrap_or_else(|| "its server is releasing it".into());
+        let first = disk.waits_for.first().cloned().unwrap_or_else(|| "its server is releasing it, after moving any database backups; failures appear in scpctl status".into());
         Ok(Err(format!("{} left on it; {first}", disk.copies + disk.database_members)))
     })
     .await

@@ -37,6 +37,7 @@ pub(crate) use archive::request_archive;
 pub(crate) use catch_up::catch_up;
 pub use chain::{Chain, ChainFile, ChainRange, OutOfRange};
 pub use folders::BackupFolders;
+pub(crate) use folders::evacuate;
 pub(crate) use keep::{BackupSpec, Keeper};
 pub use listing::ArchiveListing;
 pub(crate) use rehearsal::Rehearsal;

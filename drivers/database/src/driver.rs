@@ -407,6 +407,12 @@ impl Driver for Databases {
         match op {
             Op::EnsureMember(order) => self.ensure(order).await,
             Op::RemoveUnit { unit: Unit::Member(id), epoch } => self.remove(*id, *epoch).await,
+            Op::RemoveDisk { disk } => {
+                let (vault, disk) = (self.config.paths.vault(), *disk);
+                let moved = tokio::task::spawn_blocking(move || crate::backup::evacuate(&vault, disk)).await;
+                let moved = moved.unwrap_or_else(|error| Err(error.into())).map(|()| Vec::new());
+                moved.map_err(|error| DriverError::retryable("moving database backups off a disk", error))
+            }
             _ => {
                 Err(DriverError::terminal("carrying out an op on a database", "this op is about no database"))
             }

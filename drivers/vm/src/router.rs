@@ -49,7 +49,10 @@ impl Driver for Drivers {
         match op.subject() {
             OpSubject::Image(_) => self.images.carry_out(op).await,
             OpSubject::Unit(Unit::Vm(_)) => self.hypervisor.carry_out(op).await,
-            OpSubject::Unit(Unit::Replica(_) | Unit::Head(_)) | OpSubject::Disk(_) => {
+            OpSubject::Unit(Unit::Replica(_) | Unit::Head(_)) => self.volumes.carry_out(op).await,
+            OpSubject::Disk(_) => {
+                // Backups are not units, so the scheduler has not moved them.
+                self.databases.carry_out(op).await?;
                 self.volumes.carry_out(op).await
             }
             OpSubject::Unit(Unit::Member(_)) => self.databases.carry_out(op).await,

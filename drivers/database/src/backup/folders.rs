@@ -4,6 +4,7 @@
 //! VAULT/NAME                             on the system disk
 //! DISKS/DISK/mount/copies/backups-NAME   on an added disk
 //! VAULT/NAME.DISK                        empty: that directory exists, even while its disk is missing
+//! VAULT/DISK.leaving                     empty: that disk takes no new files
 //! ```
 //! Backups prefer the system disk, which does not fail together with the members' disks. Once they would leave less than a quarter
 //! of it free, each new file goes to the disk with the most space. All functions block.
@@ -14,9 +15,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_host::file::{ignore_missing, make_private_dir, names, parsed_names, sync_dir, write_private};
-use scp_model::DiskId;
+use rustix::io::Errno;
+use scp_host::file::{
+    found, ignore_missing, make_dir, make_private_dir, names, parsed_names, sync_dir, write_private,
+};
+use scp_model::{DiskId, ResourceId};
 
+use super::vault::HALF;
 use crate::added_disk;
 
 /// The node needs room for more important things.
@@ -110,7 +115,8 @@ impl BackupFolders {
         if system.spare_bytes().saturating_sub(bytes) > system.size_bytes / 4 && self.on_added().is_empty() {
             return Ok(None);
         }
-        let present = self.disk_ids().into_iter().filter(|disk| self.copies(*disk).is_dir());
+        let staying = self.disk_ids().into_iter().filter(|disk| !leaving_marker(&self.vault, *disk).exists());
+        let present = staying.filter(|disk| self.copies(*disk).is_dir());
         let best = present.filter_map(|disk| Some((space(&self.copies(disk)).ok()?.free_bytes, disk))).max();
         let Some((_, disk)) = best.filter(|(free, _)| *free > system.free_bytes) else { return Ok(None) };
         let dir = self.copies(disk).join(self.name_on_added());
@@ -125,6 +131,48 @@ impl BackupFolders {
             sync_dir(&self.vault)?;
         }
         Ok(Some(dir))
+    }
+
+    /// Moves the files of a leaving disk to the other disks, and then stops using its directory.
+    fn evacuate(&self, disk: DiskId, space: impl Fn(&Path) -> io::Result<Space> + Copy) -> io::Result<()> {
+        let dir = self.copies(disk).join(self.name_on_added());
+        let complete = || {
+            let all = unless_lost(names(&dir))?.unwrap_or_default();
+            io::Result::Ok(all.into_iter().filter(|name| !name.ends_with(HALF)).collect::<Vec<_>>())
+        };
+        let files = complete()?;
+        for name in &files {
+            let from = dir.join(name);
+            let Some(bytes) = unless_lost(fs::metadata(&from))?.map(|it| it.len()) else { continue };
+            let to = self.choose_by(bytes, space)?.unwrap_or_else(|| self.on_system());
+            if space(&to)?.spare_bytes() < bytes {
+                return Err(io::Error::other(
+                    "no other disk of the server has room. Add one: scpctl storage add",
+                ));
+            }
+            make_dir(&self.on_system())?;
+            let half = to.join(format!("{name}.moved{HALF}"));
+            let copied = fs::copy(&from, &half).and_then(|_| fs::File::open(&half)?.sync_all());
+            if let Err(error) = copied.and_then(|()| fs::rename(&half, to.join(name))) {
+                ignore_missing(fs::remove_file(&half))?;
+                let read = fs::File::open(&from).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
+                match unless_lost(read)? {
+                    Some(_) => return Err(error),
+                    None => continue,
+                }
+            }
+            sync_dir(&to)?;
+            unless_lost(fs::remove_file(&from))?;
+        }
+        // An upload that began earlier must not be acknowledged afterwards.
+        let uploads = unless_lost(names(&dir))?.unwrap_or_default();
+        for name in uploads.iter().filter(|name| name.ends_with(HALF)) {
+            unless_lost(fs::remove_file(dir.join(name)))?;
+        }
+        if complete()?.iter().any(|name| !files.contains(name)) {
+            return Err(io::Error::other("a backup was stored there meanwhile"));
+        }
+        ignore_missing(fs::remove_file(self.marker(disk)))
     }
 
     /// Whether no file is left. False while a disk with one of the directories is missing.
@@ -147,9 +195,58 @@ impl BackupFolders {
     }
 }
 
+fn leaving_marker(vault: &Path, disk: DiskId) -> PathBuf {
+    vault.join(format!("{disk}.leaving"))
+}
+
+/// None: the file is gone, or its disk has failed. That must not prevent the removal of the disk.
+fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error)
+            if matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::UCLEAN | Errno::ROFS)) =>
+        {
+            tracing::warn!(%error, "a failed disk may take database backups with it");
+            Ok(None)
+        }
+        result => found(result),
+    }
+}
+
+/// Moves all backups off a disk that is about to be released.
+pub(crate) fn evacuate(vault: &Path, disk: DiskId) -> io::Result<()> {
+    make_private_dir(vault)?;
+    write_private(leaving_marker(vault, disk), "")?;
+    let (markers, suffix) = (names(vault)?, format!(".{disk}"));
+    let mut databases = markers.iter().filter_map(|it| it.strip_suffix(&suffix)?.parse::<ResourceId>().ok());
+    let moved = databases.try_for_each(|id| BackupFolders::new(vault, id).evacuate(disk, Space::of));
+    // The administrator may keep the disk after all.
+    moved.inspect_err(|_| drop(fs::remove_file(leaving_marker(vault, disk))))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backups_leave_a_disk_before_it_is_released_or_the_release_fails() {
+        let (data, disk) = (tempfile::tempdir().unwrap(), DiskId::from_u128(1));
+        let folders = BackupFolders::new(&data.path().join("backups"), "shop");
+        fs::create_dir_all(folders.copies(disk)).unwrap();
+        let system_gib = |gib: u64| {
+            move |path: &Path| -> io::Result<Space> {
+                let bytes = (if path.ends_with("copies") { 900 } else { gib }) << 30;
+                Ok(Space { free_bytes: bytes, size_bytes: bytes })
+            }
+        };
+        let dir = folders.choose_by(0, system_gib(1)).unwrap().unwrap();
+        fs::write(dir.join("log-1"), "rows").unwrap();
+        fs::write(leaving_marker(&folders.vault, disk), "").unwrap();
+        assert!(folders.evacuate(disk, system_gib(1)).is_err());
+        assert_eq!(folders.find("log-1"), [dir.join("log-1")]);
+        folders.evacuate(disk, system_gib(20)).unwrap();
+        assert_eq!(fs::read(folders.on_system().join("log-1")).unwrap(), b"rows");
+        assert!(folders.on_added().is_empty());
+    }
 
     #[test]
     fn backups_that_would_crowd_the_system_disk_go_to_an_added_disk_and_are_erased_there() {

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use bytes::Bytes;
 use scp_client::local::{
     LocalBackup, LocalBeginAgain, LocalBegunAgain, LocalInit, LocalInitialised, LocalJoin, LocalJoined,
-    LocalLeft, LocalLocate, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
+    LocalLeft, LocalLocate, LocalRebuilt, LocalRecovered, LocalRecovery, LocalStatus, LocalUnlock,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -50,6 +50,15 @@ impl Local {
 
     pub async fn begin_again(&self, order: &LocalBeginAgain, backup: &[u8]) -> Result<LocalBegunAgain> {
         self.send(self.http.post("http://localhost/local/begin-again").body(order.followed_by(backup))).await
+    }
+
+    /// It has no deadline: `scpd` ends a step that makes no progress.
+    pub async fn rebuild(&self, body: reqwest::Body) -> Result<LocalRebuilt> {
+        self.send(self.http.post("http://localhost/local/rebuild").body(body)).await
+    }
+
+    pub async fn rebuild_step(&self) -> Result<String> {
+        self.send(self.http.get("http://localhost/local/rebuild")).await
     }
 
     pub async fn join(&self, order: &LocalJoin) -> Result<LocalJoined> {

@@ -6,6 +6,8 @@
 //! POST /local/init     LocalInit  -> LocalInitialised
 //! POST /local/backup   LocalBackup -> the encrypted file
 //! POST /local/begin-again  LocalBeginAgain in the first line, then a backup -> LocalBegunAgain
+//! POST /local/rebuild  LocalRebuild in the first line, then a partner's export, if any -> LocalRebuilt
+//! GET  /local/rebuild  the current step of that request, as a string
 //! POST /local/join     LocalJoin  -> LocalJoined
 //! POST /local/leave    {}         -> LocalLeft
 //! POST /local/erase    {}         -> LocalLeft
@@ -18,6 +20,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::v1::{BackupTargetAddress, Time};
 
 /// Where `scpd` listens for its server's root, unless configured otherwise.
 pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
@@ -106,6 +110,30 @@ pub struct LocalBegunAgain {
     /// What was changed later is not in it.
     pub backup_of: String,
     pub lost: Vec<LocalLost>,
+}
+
+/// Restores a city from a backup target.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LocalRebuild {
+    /// None: a partner city's export follows.
+    pub address: Option<BackupTargetAddress>,
+    pub recovery_code: String,
+    pub to: Option<Time>,
+    pub is_rehearsal: bool,
+    pub node_name: Option<String>,
+    pub zone: Option<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalRebuilt {
+    #[serde(flatten)]
+    pub begun: LocalBegunAgain,
+    /// The name of the backup target.
+    pub target: String,
+    /// The city that hosts the target.
+    pub partner: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Something that is known to the city, and was on its old servers.

@@ -1,12 +1,18 @@
 //! Tests of backup targets: the test of a location, credentials, warnings, and the lookup of backups.
 
+use std::time::Duration;
+
 use axum::http::{Method, StatusCode};
 use scp_api::cluster::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
 use scp_model::{
-    Actor, Command, Digest, Kind, NodeId, ResourceKey, Subject,
-    backup_target::{CatalogEntry, ReportTarget, RepositoryReport, TargetProtection, TargetReport},
+    Actor, Command, Digest, Kind, NodeId, ResourceId, ResourceKey, Subject,
+    backup_target::{
+        CatalogEntry, ReportTarget, RepositoryReport, RepositoryTask, TargetProtection, TargetReport,
+    },
+    volume::Contents,
 };
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use crate::{
     city::{City, DEFAULT, name},
@@ -100,4 +106,45 @@ async fn namesakes_are_listed_apart_and_neither_is_chosen_silently() {
     assert_eq!(forget(&ids[1]).await.ok()["snapshots"], 1);
     let left = city.get("reader", "/v1/backups?name=files").await.ok();
     assert_eq!((&left["items"][0]["id"], &left["items"][1]), (&json!(ids[0]), &Value::Null));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_recovery_starts_with_its_last_server_names_what_stays_lost_and_lets_backups_resume() {
+    let (city, nas) = (city().await, name("nas"));
+    city.put("admin", NAS, at("/mnt/usb")).await.ok();
+    let volume = |name: &str| city.post("manager", "/v1/volumes", json!({ "name": name, "size_mib": 10 }));
+    volume("blank").await.ok();
+    let written: ResourceId =
+        volume("files").await.ok()["id"].as_str().expect("an id").parse().expect("an id");
+    let (mut state, node) = (city.cluster.snapshot(), city.cluster.node);
+    state.storage.volumes.get_mut(&written).expect("it exists").contents = Contents::Equal;
+    let mut state = state.without_projects(&[], node).expect("it is consistent");
+    let access = state.backups.targets[&nas].access.clone();
+    state.expect_recovery(&nas, access, None).expect("the target exists");
+    city.cluster.reset(state);
+
+    let ready = city.by("admin", Method::POST, "/v1/recovery/ready").send().await.ok();
+    let id = ready["operation"]["id"].as_str().expect("it has started");
+    let path = format!("/v1/operations/{id}");
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(city.get("admin", &path).await.ok()["report"]["waiting_for"], "connecting to nas");
+    assert_eq!(city.post("admin", "/v1/recovery", json!({})).await.expect(202)["id"], id);
+    city.post("admin", "/v1/recovery", json!({ "from": "nas" })).await.problem("wrong_state");
+
+    for key in city.cluster.snapshot().repositories_of(&nas) {
+        let listed = RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None };
+        let report = TargetReport::Repository(key.project, listed);
+        let report = ReportTarget { node, target: key.target, identity: "/mnt/usb".into(), report };
+        city.cluster
+            .apply_as(Actor::Node(node), Command::ReportTarget(Box::new(report)))
+            .result
+            .expect("a report");
+    }
+    sleep(Duration::from_secs(5)).await;
+    let reason = city.get("admin", &path).await.ok()["error"]["reason"].to_string();
+    assert!(
+        reason.contains("volume files of project default is lost") && !reason.contains("blank"),
+        "{reason}"
+    );
+    assert_eq!(city.cluster.snapshot().backup_hold(&nas), None);
 }

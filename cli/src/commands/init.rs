@@ -1,5 +1,7 @@
 //! `scpctl init`: creates a city on this server.
 
+mod rebuild;
+
 use std::{
     net::IpAddr,
     path::{Path, PathBuf},
@@ -16,7 +18,7 @@ use scp_client::{
 use crate::{
     app::App,
     commands::{
-        backup,
+        backup::{self, address::TargetLogin},
         encryption::{self, WithCode},
         status,
         storage::first::FirstDisks,
@@ -25,6 +27,7 @@ use crate::{
     daemon::{self, Daemon},
     error::{CliError, Exit, Result},
     local::Local,
+    moment::moment,
     output::{fields, table},
     terminal,
 };
@@ -36,7 +39,7 @@ use crate::{
 ///
 /// Example:
 ///   scpctl init --city lisboa --country PT --zone rack-1
-///   scpctl init --from-backup lisboa.age                    all servers are lost: go on with a backup
+///   scpctl init --from-backup sftp://backup@nas/city        all servers are lost: restore everything
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -46,9 +49,17 @@ pub struct Args {
     /// Its country: two letters (ISO 3166-1)
     #[arg(long, value_name = "CC", required_unless_present = "from_backup")]
     country: Option<String>,
-    /// Restore a city whose servers are all lost from this backup
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["city", "country", "admin_password_file"])]
+    /// Restore a city whose servers are all lost from a backup target, a partner city's export or a backup of the state
+    #[arg(long, value_name = "URL|FOLDER|FILE", conflicts_with_all = ["city", "country", "admin_password_file"])]
     from_backup: Option<PathBuf>,
+    /// Restore the last backups up to this time, such as "yesterday 14:00" [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = moment, requires = "from_backup")]
+    to: Option<v1::Time>,
+    /// Test the recovery while the original city runs: the copy never writes to a backup target, and sends no alerts
+    #[arg(long, requires = "from_backup")]
+    rehearsal: bool,
+    #[command(flatten)]
+    login: TargetLogin,
     /// The passphrase of the backup, from this file (- for stdin); asked for when absent
     #[arg(long, value_name = "FILE", requires = "from_backup")]
     passphrase_file: Option<PathBuf>,
@@ -63,6 +74,18 @@ pub struct Args {
     /// The password of the user admin, from this file (- for stdin); generated and shown once when absent
     #[arg(long, value_name = "FILE")]
     admin_password_file: Option<PathBuf>,
+}
+
+impl Args {
+    fn has_no_target_options(&self) -> Result<()> {
+        if self.to.is_none() && !self.rehearsal && self.login == TargetLogin::default() {
+            return Ok(());
+        }
+        Err(CliError::usage(
+            "--to, --rehearsal and the login options need --from-backup with a backup target",
+        )
+        .remedy("leave them out; the password of a new city's administrator is --admin-password-file"))
+    }
 }
 
 /// About this server; the same for `join`.
@@ -144,8 +167,12 @@ const LOGIN_DEADLINE: Duration = Duration::from_secs(5);
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
     if let Some(backup) = &args.from_backup {
-        return begin_again(backup, args, app).await;
+        return match rebuild::Source::of(backup)? {
+            Some(source) => rebuild::run(source, args, app).await,
+            None => begin_again(backup, args, app).await,
+        };
     }
+    args.has_no_target_options()?;
     let given = args.admin_password_file.as_deref();
     let admin_password =
         given.map(|file| terminal::password("Password of admin", Some(file), app.out)).transpose()?;
@@ -179,6 +206,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
 }
 
 async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
+    args.has_no_target_options()?;
     let local = args.server.ready(app).await?;
     let disks = args.server.disks.confirm(&local).await?;
     let (backup, passphrase) = backup::read(file, args.passphrase_file.as_deref(), app)?;
@@ -212,7 +240,9 @@ async fn begin_again(file: &Path, args: &Args, app: &App) -> Result<()> {
             true => {
                 "Sign a new treaty with the partner city, and restore their data: scpctl backup vault restore CITY --wait"
             }
-            false => "Delete them, and recreate them from what you have, images first.",
+            false => {
+                "See their backups: scpctl backup list. To restore all of them from a backup target: scpctl restore city"
+            }
         };
         app.out.talk(format!(
             "What was on its old servers is lost. The city knows that there were:\n{}{remedy}",

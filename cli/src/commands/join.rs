@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::{
     app::{App, MESH_PORT},
-    commands::{init, node, status},
+    commands::{init, node, restore, status},
     contexts::Context,
     error::{CliError, Exit, Result},
     output::fields,
@@ -86,6 +86,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     disks.add(app, &joined.node_name).await?;
     app.out.data(&joined, show)?;
     status::say(app).await;
+    restore::city::report_ready(app).await;
     Ok(())
 }
 

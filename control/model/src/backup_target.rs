@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::{catalog::*, commands::*, location::*, retention::*, status::*};
-use crate::{CityId, Country, Name, NodeId, Timestamp, residency::DataClass};
+use crate::{CityId, Country, Name, NodeId, ResourceKey, Timestamp, residency::DataClass};
 
 pub const MINUTE_MS: u64 = 60_000;
 pub const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -154,13 +154,35 @@ pub struct CityLineage {
     pub ancestors: Vec<AncestorCity>,
     /// The target from which the lost objects have yet to be restored.
     pub recovery: Option<Name>,
+    /// The recovery starts when this many servers are ready.
+    pub servers_needed: u8,
+    /// The servers that have joined and added their disks.
+    pub servers_ready: BTreeSet<NodeId>,
+    /// Lost volumes and databases that had no data in the restored state.
+    pub unwritten: BTreeSet<ResourceKey>,
+    /// The original city may be alive, so this one writes no backups, sends no alerts and orders no certificates.
+    pub is_rehearsal: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The kind of the operation that restores all lost objects.
+pub const RECOVERY_KIND: &str = "city_recovery";
+
+/// The parameters of that operation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryChoice {
+    /// None: the time that was chosen at the rebuild, or else the newest backups.
+    pub to: Option<Timestamp>,
+    /// None: any target.
+    pub from: Option<Name>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AncestorCity {
     pub city: CityId,
     /// The time of the state that was restored.
     pub state_at: Timestamp,
+    /// The target that had the state. None: it came from a file.
+    pub target: Option<Name>,
     /// The time that the administrator chose. Later backups of that city are restored only on request.
     pub restored_to: Option<Timestamp>,
     pub rebuilt_at: Timestamp,

@@ -157,6 +157,11 @@ impl Work {
         }
     }
 
+    /// Whether it restores all lost objects of the city.
+    pub fn is_recovery(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
+    }
+
     /// Whether the two must not run at the same time.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         match (self, other) {
@@ -195,9 +200,8 @@ impl Work {
             }
             Self::CopyImage(CopyImage { source: CopySource::City(_), .. }) => None,
             Self::SnapshotVm(it) => Some(Subject::Vm(it.vm)),
-            Self::Workflow(it) => {
-                Some(it.subject).filter(|it| !matches!(it, Subject::Project(_) | Subject::Node(_)))
-            }
+            Self::Workflow(it) => Some(it.subject)
+                .filter(|it| !matches!(it, Subject::City | Subject::Project(_) | Subject::Node(_))),
         }
     }
 
@@ -285,6 +289,8 @@ pub enum OperationUpdate {
         project: ProjectId,
         name: Name,
     },
+    /// A lost volume or database had never been written, and starts as a new one does.
+    RestartEmpty(ResourceKey),
 }
 
 impl Operation {

@@ -1,6 +1,7 @@
 //! Decides which approvals a command needs under the [two-person rule](scp_model::approval).
 //!
-//! A project's own rule applies to it; without one, the city's does. Nodes and the leader need no approval.
+//! A project's own rule applies to it; without one, the city's does. Nodes and the leader need no approval. Nor does the city's
+//! recovery: it returns lost objects their own data, and so discloses and overwrites nothing.
 //!
 //! # Guarantees
 //! - Whoever is not a member of a project needs access for every command about it, except those in [`is_upkeep`]. A new command
@@ -88,6 +89,10 @@ impl State {
         now: Timestamp,
     ) -> Result<Vec<u64>, Box<ApprovalNeed>> {
         if self.tenancy.approvers.is_empty() || matches!(actor, Actor::Node(_) | Actor::Leader(_)) {
+            return Ok(Vec::new());
+        }
+        let fence = if let Command::Amend(it) = command { it.fence } else { None };
+        if fence.zip(self.running_recovery()).is_some_and(|(fence, it)| fence.operation == it.id) {
             return Ok(Vec::new());
         }
         let covering = |need: ApprovalNeed| match self.approval_for(actor, &need, now) {

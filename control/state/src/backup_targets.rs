@@ -8,12 +8,14 @@
 //! | `expiry` | which backups expire |
 //! | `points` | which backups a restore uses |
 //! | `proofs` | which services get a test restore |
+//! | `recovery` | which backup each lost object returns to |
 
 mod due;
 mod expiry;
 mod items;
 mod points;
 mod proofs;
+mod recovery;
 mod rows;
 
 use std::sync::Arc;
@@ -33,6 +35,7 @@ pub(crate) use self::rows::BackupRow;
 pub use self::{
     due::{DueItem, ItemStanding},
     points::{BackupHistory, RestorePoint, RestoreQuery, Unresolved},
+    recovery::{ChosenBackup, LostObject, RecoverySource},
 };
 use crate::{State, residency::Part};
 
@@ -175,6 +178,7 @@ impl State {
     pub fn backup_hold(&self, target: &Name) -> Option<Message> {
         match self.backups.targets.get(target) {
             None => Some(message::unknown_target(target)),
+            Some(_) if self.backups.lineage.is_rehearsal => Some(message::city_is_rehearsal()),
             Some(known) if known.settings.is_paused => Some(message::target_paused(target)),
             Some(_) => self.backups.lineage.recovery.as_ref().map(message::recovery_pending),
         }
@@ -189,6 +193,6 @@ impl State {
         let mut running = self.operations.running.values();
         let reader =
             running.find(|it| matches!(&it.work, Work::Workflow(it) if it.target.as_ref() == Some(target)));
-        reader.map(|it| message::target_in_use(it.id))
+        reader.or(self.running_recovery()).map(|it| message::target_in_use(it.id))
     }
 }

@@ -138,6 +138,11 @@ pub fn new_sealed_key(recovery_key: PublicKey) -> Option<(Digest, Wrapped)> {
     Some((Digest(key.0), key.seal(recovery_key)?))
 }
 
+/// Seals an existing key. None: no code has this public key.
+pub fn seal_key(key: Digest, recovery_key: PublicKey) -> Option<Wrapped> {
+    Secret(key.0).seal(recovery_key)
+}
+
 /// None: it was sealed to another recovery code, or is damaged.
 pub fn unseal_key(sealed: &Wrapped, seed: &[u8; 32]) -> Option<Digest> {
     Secret::unseal(sealed, seed).map(|key| Digest(key.0))

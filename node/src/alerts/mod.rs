@@ -145,7 +145,7 @@ impl Alerts {
         let state = self.proposer.published.state();
         let alerts: Vec<(&Resource, &Alert)> = state.each::<Alert>().collect();
         memory.keep_only(&alerts);
-        if alerts.is_empty() {
+        if alerts.is_empty() || state.backups.lineage.is_rehearsal {
             return;
         }
         let is_current = self.contacts.own().current_ms_ago.is_some_and(|ms| ms <= CURRENT_MS_MAX);

@@ -115,7 +115,17 @@ impl Backups {
         key: &RepositoryKey,
         sends_to: Option<RepositoryKey>,
     ) -> Result<OpenRepository> {
-        let password = self.password(key.project).await?;
+        let state = self.state();
+        let password =
+            match state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref()) {
+                Some(sealed) => String::from_utf8(secrets::open(
+                    &state,
+                    &self.keyring(),
+                    secret::key_of(None),
+                    sealed.as_bytes(),
+                )?)?,
+                None => self.password(key.project).await?,
+            };
         let (connection, target) = self.connect_target(&key.target, sends_to).await?;
         let repository = match key.project {
             Some(project) => target.project(project, &password),
@@ -148,8 +158,11 @@ impl Backups {
         // Waits a moment for the city's key.
         self.password(None).await?;
         let workspace = self.workspace().await.context("the server cannot create its backup cache")?;
+        // A rehearsal revives nothing, so it reads the history, which has the deleted files too.
+        let is_rehearsal = self.state().backups.lineage.is_rehearsal;
         if let TargetLocation::Partner { city } = location {
-            let storage = self.vaults.partner_storage(city.clone(), View::Current, move |state, _, now| {
+            let view = if is_rehearsal { View::History { to: None } } else { View::Current };
+            let storage = self.vaults.partner_storage(city.clone(), view, move |state, _, now| {
                 Some(state.bars_from_target(sends_to.as_ref()?, now)?.english())
             });
             let connection = Connection::relayed(Arc::new(storage.clone()), workspace).await?;
@@ -159,6 +172,10 @@ impl Backups {
         // The parser's error could quote the secret.
         let credentials: TargetCredentials =
             serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))?;
+        if is_rehearsal && matches!(location, TargetLocation::S3 { .. }) {
+            let history = Bucket::new(location, &credentials)?.history(None);
+            return Connection::relayed(history, workspace).await;
+        }
         Connection::direct(location, &credentials, workspace)
     }
 }

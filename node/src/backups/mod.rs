@@ -2,6 +2,8 @@
 
 pub mod about;
 pub mod connect;
+pub mod rebuild;
+pub mod rebuild_state;
 
 use std::{
     io,

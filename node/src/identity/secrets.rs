@@ -53,7 +53,7 @@ impl From<Unreadable> for ClusterError {
     }
 }
 
-fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<String, Locked> {
+pub(crate) fn seal(keyring: &Keyring, key: KeyName, plain: &[u8]) -> Result<String, Locked> {
     Ok(format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&keyring.wrap(key, plain)?.0)))
 }
 

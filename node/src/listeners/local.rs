@@ -2,6 +2,7 @@
 
 mod backups;
 mod keys;
+mod rebuild;
 
 use std::{
     net::{SocketAddr, ToSocketAddrs},
@@ -58,6 +59,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
             "/local/begin-again",
             post(backups::begin_again).layer(DefaultBodyLimit::max(backups::BACKUP_BYTES_MAX)),
         )
+        .route("/local/rebuild", get(rebuild::step).post(rebuild::rebuild))
         .route("/local/join", post(join))
         .route("/local/leave", post(leave))
         .route("/local/erase", post(erase))

@@ -82,6 +82,8 @@ pub struct Joined {
 pub struct Daemon {
     pub config: Arc<Config>,
     pub clock: Arc<dyn Clock>,
+    /// The current step of `scpctl init --from-backup`.
+    pub rebuild_step: watch::Sender<String>,
     directory: IdentityDirectory,
     server: Arc<Server>,
     member: ArcSwapOption<Member>,
@@ -118,6 +120,7 @@ impl Daemon {
         let daemon = Self {
             config: Arc::new(config),
             clock,
+            rebuild_step: watch::Sender::default(),
             directory,
             server: Arc::new(server),
             member: ArcSwapOption::empty(),
@@ -198,7 +201,7 @@ impl Daemon {
     }
 
     /// Fails unless this server can become a member.
-    async fn ready_for_a_city(&self, names: &Names) -> Result<MutexGuard<'_, ()>, LifeError> {
+    pub(crate) async fn ready_for_a_city(&self, names: &Names) -> Result<MutexGuard<'_, ()>, LifeError> {
         let guard = self.alone().await?;
         if self.is_erased.load(Ordering::Relaxed) {
             return Err(anyhow::anyhow!("this server was erased. First: systemctl restart scpd").into());

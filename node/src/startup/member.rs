@@ -81,7 +81,7 @@ pub struct Member {
     core: Core,
     mesh: Mesh,
     server: Arc<Server>,
-    audit: Option<Arc<Archive>>,
+    pub(crate) audit: Option<Arc<Archive>>,
 }
 
 impl Member {

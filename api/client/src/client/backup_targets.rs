@@ -5,7 +5,8 @@ use reqwest::Method;
 use super::{Client, Result, send::Call};
 use crate::v1::{
     BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList, BackupTargetResult,
-    BackupTargetSet, BackupsForget, BackupsForgotten, Operation, ServiceBackupsList, ServiceBackupsQuery,
+    BackupTargetSet, BackupsForget, BackupsForgotten, Operation, RecoveryReadiness, RecoveryStart,
+    ServiceBackupsList, ServiceBackupsQuery,
 };
 
 const TARGETS: &str = "backup-targets";
@@ -37,6 +38,16 @@ impl Client {
 
     pub async fn run_backup_target(&self, name: &str) -> Result<BackupTarget> {
         self.json(Call::new(Method::POST, &["v1", TARGETS, name, "run"])).await
+    }
+
+    /// Starts the recovery, or returns the running one.
+    pub async fn start_recovery(&self, start: &RecoveryStart) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "recovery"]).body(start)).await
+    }
+
+    /// Reports that the answering server has added its disks.
+    pub async fn report_ready(&self) -> Result<RecoveryReadiness> {
+        self.json(Call::new(Method::POST, &["v1", "recovery", "ready"])).await
     }
 
     pub async fn end_recovery(&self, target: &str) -> Result<BackupTarget> {

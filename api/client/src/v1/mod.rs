@@ -39,6 +39,7 @@ pub mod package;
 pub mod problem;
 pub mod processing;
 pub mod project_export;
+pub mod recovery;
 pub mod residency;
 pub mod resource;
 pub mod restore;
@@ -73,9 +74,9 @@ pub use self::{
     capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*, erasure::*,
     event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*,
     message::*, network::*, node::*, operation::*, overcommit::*, package::*, problem::*, processing::*,
-    project_export::*, residency::*, resource::*, restore::*, router::*, service::*, session::*, settings::*,
-    shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*,
-    upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
+    project_export::*, recovery::*, residency::*, resource::*, restore::*, router::*, service::*, session::*,
+    settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
+    tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

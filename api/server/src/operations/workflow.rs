@@ -105,6 +105,9 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
         let v1 = routers::V1.0.clone().with_state(server.clone());
         return server.shared.translation.execute(run, work, v1).await.map(|()| Value::Null);
     }
+    if work.kind == scp_model::backup_target::RECOVERY_KIND {
+        return Box::pin(super::restore::city::steps(run, work)).await;
+    }
     if work.kind == "db_upgrade" {
         return super::upgrade::steps(run, work).await;
     }

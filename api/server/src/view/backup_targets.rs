@@ -272,6 +272,7 @@ pub(super) fn change_verb(change: &TargetChange) -> &'static str {
         TargetChange::Remove => "remove a backup target of",
         TargetChange::Forget { .. } => "delete backups in",
         TargetChange::RevealPassword => "read the backup password of",
+        TargetChange::ServerReady(_) => "report a server ready for the recovery of",
         TargetChange::EndRecovery => "end the recovery of",
     }
 }

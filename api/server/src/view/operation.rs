@@ -24,6 +24,9 @@ pub(crate) fn is_own(call: &Call, operation: &Operation) -> bool {
 
 /// Whether the caller sees the texts that can quote a database's rows. A read-only token of the same user does not.
 fn sees_data(call: &Call, operation: &Operation) -> bool {
+    if operation.work.is_recovery() {
+        return call.allowed(Action::BackupManage, Scope::City);
+    }
     let project = operation.work.project().filter(|_| matches!(operation.work, Work::Workflow(_)));
     is_own(call, operation)
         && project.is_none_or(|it| call.allowed(Action::ResourceManage, Scope::Project(it)))

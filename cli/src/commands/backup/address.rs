@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: usize = 32 << 10;
 const ACCESS_KEY: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct TargetLogin {
     /// SFTP: the user's password, from this file (- for stdin)
     #[arg(long, value_name = "FILE", conflicts_with = "ssh_key")]

@@ -1,5 +1,6 @@
 //! `scpctl restore`: restores from backup targets.
 
+pub(crate) mod city;
 pub(crate) mod object;
 
 use self::object::Restore;
@@ -24,6 +25,8 @@ pub enum Command {
     Share(Restore),
     /// All lost and deleted objects of a project; with --as, a copy of the project
     Project(Restore),
+    /// All lost objects of the city; joins a running recovery, and succeeds when the services answer
+    City(city::Args),
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -33,6 +36,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Db(args) => object::restore("database", args, app).await,
         Command::Volume(args) => object::restore("volume", args, app).await,
         Command::Share(args) => object::restore("share", args, app).await,
+        Command::City(args) => city::run(args, app).await,
         Command::Project(args) => object::restore("project", args, app).await,
     }
 }

@@ -31,6 +31,8 @@ pub enum TargetChange {
     RevealPassword,
     /// Backups and expiry resume after a rebuild.
     EndRecovery,
+    /// A new server has added its disks, and counts for the start of the recovery.
+    ServerReady(NodeId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,5 +96,9 @@ pub enum RepositoryReport {
         objects: Vec<Subject>,
         duration_ms: u64,
         failure: Option<String>,
+    },
+    /// The target has this project, and the restored state lacks it.
+    Discovered {
+        sealed_password: String,
     },
 }

@@ -19,6 +19,8 @@ pub struct RepositoryStatus {
     pub vanished: Option<(Timestamp, u64)>,
     /// The repository was removed, and locks keep its files until then.
     pub locked_until: Option<Timestamp>,
+    /// For a project whose key the restored state lacks. It is sealed with the city's key.
+    pub sealed_password: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,6 +63,8 @@ pub struct SavedStatus {
     pub deleted_at: Option<Timestamp>,
     /// An administrator has given up its backups.
     pub is_forgotten: bool,
+    /// The instant of the newest backup that disappeared from the repository while the catalog listed it.
+    pub vanished_at: Option<Timestamp>,
     pub proof: Option<RestoreProof>,
     pub proof_failure: Option<AttemptFailure>,
 }

@@ -89,6 +89,7 @@ catalogue! {
     target_added_already(target) = "this location is already the target {target}";
     target_paused(target) = "{target} is paused: scpctl backup target change {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
+    city_is_rehearsal() = "this city is the rehearsal of a recovery, and only reads its backup targets";
     target_in_use(operation) = "a restore is reading the target: scpctl operation wait {operation}";
     still_backed_up(name) = "{name} still exists, and only the backups of deleted objects can be forgotten";
     repository_changed() = "the repository has another worker or another status";

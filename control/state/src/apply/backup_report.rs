@@ -90,6 +90,7 @@ impl State {
                 self.backups.repositories.contains_key(key) && self.may_adopt(key, entry)
             }
             RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(fits),
+            RepositoryReport::Discovered { .. } => self.may_discover(key),
             RepositoryReport::Expired(_) => self.may_expire(key),
             RepositoryReport::Failed { .. }
             | RepositoryReport::Gone(_)
@@ -170,6 +171,7 @@ impl State {
                 u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
             let status = repository.objects.entry(entry.backup.item.subject).or_default();
             (status.turn, status.saved_at) = (Timestamp(0), None);
+            status.vanished_at = status.vanished_at.max(Some(entry.backup.at));
         }
         if vanished > 0 {
             repository.status.vanished = Some((self.time, vanished));
@@ -211,6 +213,9 @@ impl Change<'_> {
                     return;
                 }
                 state.list_repository(key, None);
+            }
+            RepositoryReport::Discovered { sealed_password } => {
+                repository.status.sealed_password = Some(sealed_password.clone())
             }
             RepositoryReport::Expired(snapshots) => repository.expire(snapshots),
             RepositoryReport::Gone(snapshots) => state.record_gone(key, &mut repository, snapshots),

@@ -56,6 +56,11 @@ impl Effect for ChangeTarget {
             }
             TargetChange::RevealPassword => return Ok(()),
             TargetChange::EndRecovery => state.backups.end_recovery(name),
+            TargetChange::ServerReady(node) => {
+                state.known_node(*node)?;
+                Arc::make_mut(&mut state.backups.lineage).servers_ready.insert(*node);
+                return Ok(());
+            }
         }
         change.event(Subject::City, None, EventKind::SettingsChanged);
         Ok(())
@@ -83,6 +88,7 @@ impl State {
 
     /// The checks of a target that need no test of its location.
     pub fn accepts_target(&self, name: &Name, setup: &TargetSetup) -> Result<(), Rejection> {
+        refuse(self.backups.lineage.is_rehearsal.then(message::city_is_rehearsal))?;
         settings_are_acceptable(&setup.settings)?;
         let size = scp_codec::to_payload(&setup.access).map_or(usize::MAX, |it| it.len());
         coded_bytes_within("address", size, ACCESS_BYTES_MAX)?;
@@ -228,7 +234,8 @@ impl State {
     ) -> Result<(), Rejection> {
         let city = self.city.as_ref().ok_or(Rejection::NotInitialised)?.id;
         self.target_mut(name)?.access = access;
-        self.backups.ancestor_mut(city, self.time).restored_to = to;
+        let ancestor = self.backups.ancestor_mut(city, self.time);
+        (ancestor.target, ancestor.restored_to) = (Some(name.clone()), to);
         Arc::make_mut(&mut self.backups.lineage).recovery = Some(name.clone());
         Ok(())
     }
@@ -241,6 +248,7 @@ impl State {
         {
             self.backups.ancestor_mut(city.id, former.time).rebuilt_at = now;
         }
+        self.note_loss(former);
         each(&mut self.backups.targets, |target| {
             target.reach.clear();
             target.locks = Default::default();
@@ -259,13 +267,22 @@ impl State {
 
 impl BackupTables {
     fn end_recovery(&mut self, target: &Name) {
-        Arc::make_mut(&mut self.lineage).recovery.take_if(|from| *from == *target);
+        let lineage = Arc::make_mut(&mut self.lineage);
+        if lineage.recovery.take_if(|from| *from == *target).is_some() {
+            lineage.servers_needed = 0;
+        }
     }
 
     fn ancestor_mut(&mut self, city: CityId, state_at: Timestamp) -> &mut AncestorCity {
         let ancestors = &mut Arc::make_mut(&mut self.lineage).ancestors;
         if ancestors.last().is_none_or(|it| it.city != city) {
-            ancestors.push(AncestorCity { city, state_at, restored_to: None, rebuilt_at: state_at });
+            ancestors.push(AncestorCity {
+                city,
+                state_at,
+                target: None,
+                restored_to: None,
+                rebuilt_at: state_at,
+            });
         }
         ancestors.last_mut().expect("the list has this city")
     }

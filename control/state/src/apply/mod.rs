@@ -86,6 +86,7 @@ mod outside;
 mod permit;
 mod placement;
 mod project;
+mod recovery;
 mod remove_node;
 mod report;
 mod residency;

@@ -101,6 +101,7 @@ fn updated(
                 operation.fetched.push(files);
             }
         }
+        OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
         OperationUpdate::Publish => operation.is_published = true,
         OperationUpdate::Succeed(report) => {
             (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
@@ -152,6 +153,9 @@ impl Change<'_> {
         let running = operations.running.values().filter(|it| it.work.project() == work.project()).count();
         if running >= OPERATIONS_OF_PROJECT_MAX {
             return Err(message::too_many_operations(OPERATIONS_OF_PROJECT_MAX).limit_reached());
+        }
+        if work.is_recovery() {
+            self.state.retry_listings();
         }
         self.store_operation(Operation {
             id,

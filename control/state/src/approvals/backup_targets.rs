@@ -33,7 +33,7 @@ impl State {
                     messages.collect(),
                 ));
             }
-            TargetChange::Run | TargetChange::EndRecovery => None,
+            TargetChange::Run | TargetChange::EndRecovery | TargetChange::ServerReady(_) => None,
         };
         let Some((action, messages)) = guarded else { return Vec::new() };
         let rules = self.tenancy.approvers.keys();

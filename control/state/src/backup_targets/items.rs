@@ -139,7 +139,7 @@ impl State {
     }
 
     /// Whether a volume or database is lost, or not completely restored.
-    fn awaits_restore(&self, store: Subject) -> bool {
+    pub(super) fn awaits_restore(&self, store: Subject) -> bool {
         let Subject::Resource(ResourceKey { id, .. }) = store else { return false };
         self.volume_awaits_data(id) || self.database_awaits_data(id)
     }

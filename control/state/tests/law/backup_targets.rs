@@ -3,12 +3,13 @@
 use scp_model::{
     Timestamp,
     backup_target::{
-        DAY_MS, HOUR_MS, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain, SavedKind, TargetReport,
+        DAY_MS, HOUR_MS, RecoveryChoice, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain,
+        SavedKind, TargetReport,
     },
 };
 use scp_state::{
     State,
-    backup_targets::{RestorePoint, RestoreQuery, Unresolved},
+    backup_targets::{RecoverySource, RestorePoint, RestoreQuery, Unresolved},
 };
 
 use crate::support::{
@@ -27,6 +28,18 @@ fn city() -> World {
     let mut world = World::new();
     must(&mut world, "wait ms=900000000\n init protocol=4\n raise-level\n recovery-key x\n deal 1 holders=a");
     must(&mut world, "create volume scans\n copy scans a\n target-add");
+    world
+}
+
+/// Also an application with a share and a database.
+fn city_with_shop() -> World {
+    let mut world = city();
+    must(
+        &mut world,
+        "report a engines\n report a runtimes\n upload v1\n create database shop members=1\n member shop a
+        report a member shop serving full=yes\n create volume files share=yes\n copy files a
+        create app shop share=files database=shop\n target-run",
+    );
     world
 }
 
@@ -78,13 +91,7 @@ fn backups_of_scans(world: &World) -> usize {
 #[test]
 fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
     use SavedKind::{App, City, Database, Project, Share, Volume};
-    let mut world = city();
-    must(
-        &mut world,
-        "report a engines\n report a runtimes\n upload v1\n create database shop members=1\n member shop a
-        report a member shop serving full=yes\n create volume files share=yes\n copy files a
-        create app shop share=files database=shop\n target-run",
-    );
+    let mut world = city_with_shop();
     let own = RepositoryKey { target: nas(), project: None };
     assert!(world.state.backups_due_in(&own, world.now()).is_empty(), "the city is the last");
     assert_eq!(work(&mut world), [Share, Database, Volume, Project, City]);
@@ -134,4 +141,38 @@ fn the_backups_of_a_lost_volume_stay_after_its_deletion_until_they_are_forgotten
     assert_eq!(backups_of_scans(&world), 2);
     must(&mut world, "target-forget scans");
     assert_eq!(find(&world, SavedKind::Volume, "scans"), Err(Unresolved::NoBackup));
+}
+
+#[test]
+fn a_recovery_waits_for_the_listing_and_returns_a_database_to_the_instant_of_its_files() {
+    let mut world = city_with_shop();
+    work(&mut world);
+    let files_at = find(&world, SavedKind::Share, "files").expect("it is saved").at;
+    let saved = find(&world, SavedKind::Database, "shop").expect("it is saved");
+    let (key, mut shipped) = (saved.repository.clone(), saved.entry.clone());
+    (shipped.snapshot.0, shipped.backup.at) = ([0xee; 32], files_at.plus_ms(HOUR_MS));
+    must(&mut world, &format!("create volume blank\n wait ms={DAY_MS}"));
+
+    // A target that leaves a project out gets a state that has lost its servers already.
+    let node = world.state.find_node("a").expect("the city has this node").id;
+    let mut state = world.state.without_projects(&[], node).expect("it is consistent");
+    let access = state.backups.targets[&nas()].access.clone();
+    state.expect_recovery(&nas(), access, None).expect("the target exists");
+    let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
+    world.state = state.begin_again(&beginning).expect("it is rebuilt");
+    let source = |world: &World, title: &str| {
+        let mut plan = world.state.recovery_plan(&RecoveryChoice::default()).into_iter();
+        plan.find(|it| world.state.title(it.subject) == title).expect("it is lost").source
+    };
+    assert_eq!(source(&world, "volume blank"), RecoverySource::Unlisted(key.clone()));
+    assert!(world.state.is_inherited(&key) && world.state.servers_awaited() == 1);
+
+    must(&mut world, "target-reach");
+    report(&mut world, &key, RepositoryReport::Adopted(vec![shipped]));
+    work(&mut world);
+    assert!(matches!(source(&world, "volume blank"), RecoverySource::Empty(_)));
+    let RecoverySource::Backup(chosen) = source(&world, "database shop") else { panic!("no backup") };
+    assert_eq!((chosen.at, chosen.later), (files_at, Some(files_at.plus_ms(HOUR_MS))));
+    let RecoverySource::Backup(chosen) = source(&world, "volume files") else { panic!("no backup") };
+    assert_eq!((chosen.at, chosen.later), (files_at, None));
 }

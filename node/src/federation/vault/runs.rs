@@ -76,7 +76,7 @@ impl Service for VaultRuns {
         let (state, now) = (proposer.published.state(), proposer.clock.now());
         let is_unused =
             state.residency.vaults.is_empty() && state.resources_of(scp_model::Kind::Treaty).next().is_none();
-        if is_unused || state.vault_runner(now) != Some(proposer.me()) {
+        if is_unused || state.backups.lineage.is_rehearsal || state.vault_runner(now) != Some(proposer.me()) {
             return Ok(());
         }
         for (partner, vault) in &state.residency.vaults {

@@ -83,7 +83,7 @@ fn remedy(bad: &BadBackup) -> String {
 }
 
 /// Everything whose contents no server has.
-fn lost(state: &scp_state::State) -> Vec<LocalLost> {
+pub(super) fn lost(state: &scp_state::State) -> Vec<LocalLost> {
     let lost = |kind: &str, name: &dyn ToString, project: Option<ProjectId>| LocalLost {
         kind: kind.into(),
         name: name.to_string(),

@@ -129,7 +129,8 @@ impl Service for AcmeOrders {
     async fn reconcile(&mut self) -> Result<()> {
         let (state, is_leader) =
             (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));
-        let acme = state.app_settings().acme.as_ref().filter(|_| is_leader);
+        let acme =
+            state.app_settings().acme.as_ref().filter(|_| is_leader && !state.backups.lineage.is_rehearsal);
         let Some((acme, (id, host))) = acme.and_then(|acme| Some((acme, due(&state, self.0.clock.now())?)))
         else {
             return Ok(());

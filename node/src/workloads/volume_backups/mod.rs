@@ -106,6 +106,9 @@ impl VolumeBackups {
     /// Schedules that have something to do, by repository. Each run checks whether its folder is here.
     fn startable(&self, running: &BTreeSet<Digest>) -> BTreeMap<Digest, Vec<ResourceId>> {
         let state = self.proposer.published.state();
+        if state.backups.lineage.is_rehearsal {
+            return BTreeMap::new();
+        }
         let now = self.proposer.clock.now();
         let all = state.schedules_to_run(self.me(), now).filter(|(_, it)| !running.contains(&it.repository));
         let mut by_repository = BTreeMap::<Digest, Vec<ResourceId>>::new();

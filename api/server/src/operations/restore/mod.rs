@@ -1,3 +1,4 @@
 //! Restores from backup targets.
 
+pub(super) mod city;
 pub mod data;

@@ -1,0 +1,242 @@
+//! The recovery: one operation that restores all lost objects in place.
+//!
+//! Each round takes the [plan](scp_state::State::recovery_plan) from the state, so a later attempt or a repeat continues with what
+//! is still lost. If only another node may read a repository, the runner hands the operation over to that node.
+//!
+//! # Failure paths
+//! - An object fails: it stays lost, the others continue, and the operation fails at its end. No older backup is tried.
+//! - An object lacks room, or its target does not answer: it waits, and the others continue.
+
+mod object;
+mod report;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use scp_model::{
+    Actor, Command, NodeId, Proposal, RequestId, Subject,
+    backup_target::{ChangeTarget, RecoveryChoice, RepositoryKey, TargetChange},
+    operation::{OperationChange, OperationProgress, OperationUpdate, Workflow},
+};
+use scp_state::{
+    State,
+    backup_targets::{ChosenBackup, LostObject, RecoverySource},
+};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use self::object::Reader;
+use super::data::{is_temporary, renew};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    operations::{POLL_INTERVAL, Run, workflow},
+    v1::Problem,
+};
+
+/// A treaty or a disk needs people. After this long without progress, the waiting objects fail.
+const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Each try starts restic.
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// Later attempts finish their own objects before they hand over, because the number of attempts is limited.
+const EAGER_ATTEMPTS: u32 = 4;
+/// Further failures are only named, so that the record stays small.
+const REASONS_MAX: usize = 10;
+const REASON_CHARS_MAX: usize = 500;
+const FAILED: &str = "failed";
+
+enum Outcome {
+    Done,
+    Failed(String),
+    Waits(String),
+    Elsewhere(NodeId),
+}
+
+#[derive(Default)]
+struct Round {
+    has_progress: bool,
+    waiting: Vec<(Subject, String)>,
+    elsewhere: Option<NodeId>,
+}
+
+struct Recovery<'a> {
+    run: &'a mut Run,
+    choice: RecoveryChoice,
+    reader: Reader,
+    /// With the reasons.
+    failed: BTreeMap<Subject, String>,
+    /// The objects that this attempt has finished with. None is tried twice.
+    done: BTreeSet<Subject>,
+    /// The time and the error of the last try.
+    postponed: BTreeMap<Subject, (Instant, String)>,
+}
+
+pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    run.call.may(Action::BackupManage, Scope::City)?;
+    let choice: RecoveryChoice = workflow::open(run.call.cluster(), None, &work.parameters)?;
+    let saved = run.record().and_then(|it| it.checkpoints.get(FAILED));
+    let failed: Vec<(Subject, String)> =
+        saved.and_then(|it| serde_json::from_str(it).ok()).unwrap_or_default();
+    let mut recovery = Recovery {
+        run,
+        choice,
+        reader: Reader::default(),
+        failed: failed.into_iter().collect(),
+        done: BTreeSet::new(),
+        postponed: BTreeMap::new(),
+    };
+    recovery.restore_all().await?;
+    let Recovery { run, choice, failed, .. } = recovery;
+    report::conclude(run, &choice, &failed).await.map(|()| Value::Null)
+}
+
+/// Shows why the operation waits, instead of its progress.
+fn show_wait(run: &Run, reason: String) {
+    run.live.send_modify(|it| {
+        (it.report.waiting_for, it.progress) = (Some(reason), OperationProgress::default())
+    });
+}
+
+/// The disks of a VM share one backup.
+fn total_bytes(state: &State, plan: &[LostObject]) -> u64 {
+    let mut counted = BTreeSet::new();
+    let bytes = plan.iter().filter_map(|object| match (&object.source, object.subject) {
+        (RecoverySource::Backup(_), Subject::Image(id)) => {
+            Some(state.compute.images.get(&id)?.content.size_bytes)
+        }
+        (RecoverySource::Backup(it), _) => {
+            counted.insert(it.entry.snapshot).then_some(it.entry.backup.data_bytes)
+        }
+        _ => None,
+    });
+    bytes.sum()
+}
+
+impl Recovery<'_> {
+    async fn restore_all(&mut self) -> Result<(), Problem> {
+        let mut idle = Duration::ZERO;
+        loop {
+            renew(self.run).await?;
+            let mut plan = self.run.call.state.recovery_plan(&self.choice);
+            plan.retain(|it| !self.failed.contains_key(&it.subject) && !self.done.contains(&it.subject));
+            let round = self.round(&plan).await;
+            if round.has_progress {
+                idle = Duration::ZERO;
+                continue;
+            }
+            let is_eager = self.run.record().is_some_and(|it| it.attempts <= EAGER_ATTEMPTS);
+            if let Some(node) = round.elsewhere.filter(|_| is_eager || self.postponed.is_empty()) {
+                return self.hand_over(node).await;
+            }
+            // The restored services need backups, also while other objects wait.
+            let pending = self.run.call.state.backups.lineage.recovery.clone();
+            let is_unlisted = |key: &RepositoryKey| Some(&key.target) == pending.as_ref();
+            let is_early =
+                plan.iter().any(|it| matches!(&it.source, RecoverySource::Unlisted(key) if is_unlisted(key)));
+            if let Some(target) = pending.filter(|_| !is_early) {
+                let end = ChangeTarget { target, change: TargetChange::EndRecovery };
+                self.run.commit(Command::ChangeTarget(Box::new(end))).await?;
+            }
+            let Some((_, why)) = round.waiting.first().filter(|_| idle < IDLE_MAX) else {
+                round.waiting.iter().for_each(|(subject, why)| self.fail(*subject, why));
+                return Ok(());
+            };
+            show_wait(self.run, why.clone());
+            sleep(POLL_INTERVAL).await;
+            idle += POLL_INTERVAL;
+        }
+    }
+
+    async fn round(&mut self, plan: &[LostObject]) -> Round {
+        self.postponed.retain(|subject, _| plan.iter().any(|it| it.subject == *subject));
+        let mut round = Round::default();
+        let total = self.run.live.borrow().progress.done_bytes + total_bytes(&self.run.call.state, plan);
+        for object in plan {
+            let outcome = self.advance(object, total).await;
+            round.has_progress |= matches!(outcome, Outcome::Done | Outcome::Failed(_));
+            match outcome {
+                Outcome::Done => drop(self.done.insert(object.subject)),
+                Outcome::Failed(why) => self.fail(object.subject, &why),
+                Outcome::Waits(why) => round.waiting.push((object.subject, why)),
+                Outcome::Elsewhere(node) => round.elsewhere = round.elsewhere.or(Some(node)),
+            }
+        }
+        self.reader = Reader::default();
+        round
+    }
+
+    async fn advance(&mut self, object: &LostObject, total_bytes: u64) -> Outcome {
+        let (state, now) = (self.run.call.state.clone(), self.run.call.cluster().now());
+        match &object.source {
+            RecoverySource::Missing => {
+                Outcome::Failed("it has no backup for the chosen time and target".into())
+            }
+            RecoverySource::Empty(key) => match object::restart_empty(self.run, *key).await {
+                Ok(()) => Outcome::Done,
+                Err(problem) => Outcome::Failed(report::text(&problem)),
+            },
+            RecoverySource::Unlisted(key) => {
+                match (state.backup_worker(key, now), state.listing_failure(key)) {
+                    (None, _) => Outcome::Waits(report::unreachable(&state, key, now)),
+                    (Some(_), None) => Outcome::Waits(format!("listing the backups in {}", key.target)),
+                    (Some(_), Some(failure)) => Outcome::Failed(format!(
+                        "the newest backups in {} cannot be listed, and --to accepts older ones: {}",
+                        key.target, failure.why
+                    )),
+                }
+            }
+            RecoverySource::Backup(backup) => {
+                let (key, here) = (&backup.repository, self.run.call.cluster().node());
+                let may_read = state.backup_nodes(key, now).iter().any(|it| it.id == here);
+                if may_read {
+                    return self.restore(object.subject, backup, total_bytes).await;
+                }
+                self.postponed.remove(&object.subject);
+                let waits = || Outcome::Waits(report::unreachable(&state, key, now));
+                state.backup_worker(key, now).map_or_else(waits, Outcome::Elsewhere)
+            }
+        }
+    }
+
+    async fn restore(&mut self, subject: Subject, backup: &ChosenBackup, total_bytes: u64) -> Outcome {
+        if let Some((_, why)) = self.postponed.get(&subject).filter(|it| it.0.elapsed() < RETRY_INTERVAL) {
+            return Outcome::Waits(why.clone());
+        }
+        self.run
+            .live
+            .send_modify(|it| (it.report.waiting_for, it.progress.total_bytes) = (None, total_bytes));
+        let restored = Box::pin(self.reader.restore(self.run, subject, backup, &self.choice)).await;
+        let Err(problem) = restored else { return Outcome::Done };
+        self.reader = Reader::default();
+        if !is_temporary(&problem) && problem.code != Code::NoRoom.text() {
+            return Outcome::Failed(report::text(&problem));
+        }
+        let (title, remedy) = (report::title(&self.run.call.state, subject), problem.remedy.as_deref());
+        let why = format!("{title} waits: {}. {}", report::text(&problem), remedy.unwrap_or_default());
+        self.postponed.insert(subject, (Instant::now(), why.clone()));
+        Outcome::Waits(why)
+    }
+
+    fn fail(&mut self, subject: Subject, why: &str) {
+        self.run.say(format!("warning: {} stays lost: {why}", report::title(&self.run.call.state, subject)));
+        let chars = if self.failed.len() < REASONS_MAX { REASON_CHARS_MAX } else { 0 };
+        self.failed.insert(subject, why.chars().take(chars).collect());
+    }
+
+    /// Never succeeds: the new epoch ends this attempt.
+    async fn hand_over(&self, runner: NodeId) -> Result<(), Problem> {
+        let (run, cluster) = (&*self.run, self.run.call.cluster());
+        let value = json!(Vec::from_iter(&self.failed)).to_string();
+        run.update(OperationUpdate::Checkpoint { name: FAILED.into(), value }).await?;
+        let report = run.live.borrow().report.clone();
+        run.update(OperationUpdate::Report(workflow::seal(cluster, None, &report).await?)).await?;
+        let record = run.call.made(run.record().filter(|_| !run.step().is_fenced_off()))?;
+        let command = record.command(OperationChange::Assign { epoch: record.epoch, runner });
+        let (request, actor) = (RequestId(Uuid::new_v4()), Actor::Leader(cluster.node()));
+        cluster.propose(Proposal { request, actor, time: cluster.now(), command }).await?.result?;
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,194 @@
+//! The recovery's notes, and its result.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use scp_cluster::probe::Recency;
+use scp_model::{
+    Subject, Timestamp,
+    backup_target::{RecoveryChoice, RepositoryKey, TargetLocation},
+    operation::OperationPhase,
+    sandbox::Power,
+};
+use scp_state::{State, backup_targets::ChosenBackup};
+use tokio::time::{Instant, sleep};
+
+use super::show_wait;
+use crate::{
+    Code,
+    operations::{POLL_INTERVAL, Run, restore::data::renew, workflow},
+    probes::{Prober, Service, plan},
+    v1::{OperationReport, Problem, ServiceState, Time},
+};
+
+/// The wait for the services ends when none has come up for this long.
+const SILENT_MAX: Duration = Duration::from_secs(600);
+/// The rest of an operation's error is for its other fields and for JSON's escapes.
+const REASON_BYTES_MAX: usize = 6 << 10;
+/// Once there are this many notes, a success gets none, which leaves room for the warnings.
+const NOTES_MAX: usize = 60;
+
+/// For example `share files of project shop`.
+pub(super) fn title(state: &State, subject: Subject) -> String {
+    let own = state.saved_object(subject).map(|it| format!("{} {}", it.kind.word(), it.name));
+    let project = state.project_of(subject).map(|it| format!(" of {}", state.title(Subject::Project(it))));
+    own.unwrap_or_else(|| state.title(subject)) + &project.unwrap_or_default()
+}
+
+pub(super) fn text(problem: &Problem) -> String {
+    problem.reason.as_ref().map_or_else(|| problem.to_string(), |reason| format!("{problem}: {reason}"))
+}
+
+/// Why no node can read a repository.
+pub(super) fn unreachable(state: &State, key: &RepositoryKey, now: Timestamp) -> String {
+    let name = &key.target;
+    let Some(target) = state.backups.targets.get(name) else { return format!("{name} was removed") };
+    if let TargetLocation::Partner { city } = &target.access.location
+        && state.vault_treaty(city, now).is_err()
+    {
+        return format!("waiting for a new treaty with {city} that allows backups: scpctl federate list");
+    }
+    if state.nodes_up().any(|it| target.is_reached_by(it.id)) {
+        let project = state.title(key.owner());
+        return format!(
+            "waiting for a server that reaches {name}, and that the residency rules of {project} allow"
+        );
+    }
+    match target.reach.values().filter_map(|it| it.fault.as_ref()).max_by_key(|it| it.kind) {
+        Some(fault) => format!("waiting for {name}, which no server reaches: {}", fault.why),
+        None => format!("connecting to {name}"),
+    }
+}
+
+pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
+    let (state, target) = (&run.call.state, &backup.repository.target);
+    let title = title(state, subject);
+    let files = backup.app.map(|app| format!(", the instant of the files of {}", state.title(app)));
+    let mut note =
+        format!("Restored {title} from {target} as of {}{}.", Time(backup.at), files.unwrap_or_default());
+    if let Some((later, object)) = backup.later.zip(state.saved_object(subject)) {
+        let (command, kind, id) = ("scpctl restore", object.kind.word(), subject.id());
+        note += &format!(
+            " For a copy with its later changes: {command} {kind} {id} --to {} --as NEW",
+            Time(later)
+        );
+    }
+    let has_room = run.live.borrow().report.notes.len() < NOTES_MAX;
+    if has_room || backup.later.is_some() {
+        run.say(note);
+    }
+    if let Some(at) = backup.vanished {
+        run.say(format!(
+            "warning: a newer backup of {title}, of {}, has disappeared from {target}",
+            Time(at)
+        ));
+    }
+}
+
+/// Fails unless nothing is lost, and the restored services answer.
+pub(super) async fn conclude(
+    run: &mut Run,
+    choice: &RecoveryChoice,
+    failed: &BTreeMap<Subject, String>,
+) -> Result<(), Problem> {
+    renew(run).await?;
+    let state = run.call.state.clone();
+    let mut lines = Vec::new();
+    for object in state.recovery_plan(choice) {
+        // The city builds a runtime again when a service needs it.
+        let image =
+            if let Subject::Image(id) = object.subject { state.compute.images.get(&id) } else { None };
+        if !image.is_some_and(|it| it.is_built_root()) {
+            let why = failed.get(&object.subject).filter(|it| !it.is_empty()).map(|it| format!(": {it}"));
+            lines.push(format!("{} is lost{}", title(&state, object.subject), why.unwrap_or_default()));
+        }
+    }
+    let (lost, mut services) = (lines.len(), state.recovered_services());
+    services.retain(|it| lost == 0 || !state.lacks_data(*it));
+    let silent = await_services(run, services).await?;
+    note_the_rest(run);
+    if lost == 0 && silent.is_empty() {
+        return Ok(());
+    }
+    let detail = format!(
+        "the recovery is incomplete; lost objects: {lost}, services that do not answer: {}",
+        silent.len()
+    );
+    let mut reason = String::new();
+    for line in lines.iter().chain(&silent) {
+        if reason.len() + line.len() < REASON_BYTES_MAX {
+            reason = reason + line + "\n";
+        }
+    }
+    let remedy = match lost {
+        0 => "See why: scpctl status. Then check again: scpctl restore city",
+        _ => {
+            "What is restored stays. Remove the cause, or choose other backups with --to or --from, and repeat: scpctl restore city"
+        }
+    };
+    Err(Problem::new(Code::Failed, detail).reason(reason.trim_end()).remedy(remedy))
+}
+
+/// Names what no recovery restores. One that had nothing to do repeats the notes of its predecessor, which nobody may have seen.
+fn note_the_rest(run: &Run) {
+    let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
+    let earlier =
+        state.operations.ended.values().filter(|it| it.work.is_recovery()).max_by_key(|it| it.ended_at);
+    if let Some(earlier) = earlier.filter(|it| is_silent && it.phase == OperationPhase::Succeeded) {
+        let report: OperationReport =
+            workflow::open(run.call.cluster(), None, &earlier.report).unwrap_or_default();
+        return report.notes.into_iter().for_each(|note| run.say(note));
+    }
+    if let Some(earlier) = earlier {
+        run.say(format!("For what the previous recovery has restored: scpctl operation show {}", earlier.id));
+    }
+    let rebuilt_at = state.backups.lineage.ancestors.last().map(|it| it.rebuilt_at);
+    for vm in state.compute.vms.values().filter(|it| Some(it.created_at) <= rebuilt_at) {
+        if state.root_of(vm.id).is_none() && vm.spec.power == Power::Stopped {
+            let title = title(state, Subject::Vm(vm.id));
+            run.say(format!("warning: {title} is stopped: its disk was ephemeral, and has no backup"));
+        }
+    }
+    for (id, name) in state.deleted_projects_with_backups() {
+        if state.backups.of_project(id).any(|(_, it)| it.status.sealed_password.is_some()) {
+            run.say(format!(
+                "warning: the restored state lacks project {name}, which has backups: scpctl restore project {name}"
+            ));
+        }
+    }
+}
+
+/// None: it is not meant to be running.
+fn service(state: &State, subject: Subject, now: Timestamp) -> Option<(Subject, Service)> {
+    let service = match subject {
+        Subject::Vm(id) => plan::vm(state, state.compute.vms.get(&id)?, now),
+        Subject::Resource(key) => plan::resource(state, key, now),
+        _ => None,
+    };
+    Some((subject, service?))
+}
+
+/// Returns a line for each service that has not answered.
+async fn await_services(run: &mut Run, mut awaited: Vec<Subject>) -> Result<Vec<String>, Problem> {
+    let mut answered_at = Instant::now();
+    loop {
+        renew(run).await?;
+        let (state, cluster) = (&run.call.state, run.call.cluster());
+        let (subjects, services): (Vec<_>, Vec<_>) =
+            awaited.drain(..).filter_map(|it| service(state, it, cluster.now())).unzip();
+        let checked = Prober::new(cluster, state, Recency::Now).check(services).await;
+        let mut silent = Vec::new();
+        for (subject, checked) in subjects.into_iter().zip(checked) {
+            if checked.result.state == ServiceState::Working {
+                answered_at = Instant::now();
+            } else {
+                awaited.push(subject);
+                silent.push(format!("{} does not answer: {}", title(state, subject), checked.result.reason));
+            }
+        }
+        if silent.is_empty() || answered_at.elapsed() > SILENT_MAX {
+            return Ok(silent);
+        }
+        show_wait(run, format!("waiting for the services; {}", silent[0]));
+        sleep(POLL_INTERVAL).await;
+    }
+}

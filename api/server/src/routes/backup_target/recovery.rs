@@ -1,0 +1,91 @@
+//! Routes that start the recovery of all lost objects.
+
+use axum::http::StatusCode;
+use scp_cluster::Consistency;
+use scp_model::{
+    Subject,
+    backup_target::{RECOVERY_KIND, RecoveryChoice, TargetChange},
+    operation::{Work, Workflow},
+};
+
+use super::{command, find};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    operations::{Prefer, workflow},
+    v1::{self, Problem},
+    view::operation as view,
+};
+
+/// Restore all lost objects in place, and check that their services answer. Returns the running recovery, if there is one.
+#[utoipa::path(post, path = "/v1/recovery", tag = "resources", request_body = v1::RecoveryStart,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn start_recovery(mut call: Call, Body(body): Body<v1::RecoveryStart>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let from = body.from.as_deref().map(|it| find(&call, it)).transpose()?;
+    if call.state.backups.targets.is_empty() {
+        return Err(Problem::new(Code::WrongState, "the city has no backup target to restore from")
+            .remedy("Add the one that has its backups: scpctl backup target add NAME URL"));
+    }
+    let operation = start(&mut call, RecoveryChoice { to: body.to.map(|it| it.0), from }).await?;
+    call.answer(StatusCode::ACCEPTED, &operation)
+}
+
+/// Report that the answering server has added its disks. In a rebuilt city, the last server that is needed starts the recovery.
+#[utoipa::path(post, path = "/v1/recovery/ready", tag = "resources",
+    responses(
+        (status = 200, body = v1::RecoveryReadiness),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn report_ready(mut call: Call) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let operation = call.state.running_recovery().map(|it| view::operation(&call, it));
+    let mut readiness = v1::RecoveryReadiness { servers_awaited: None, operation };
+    // A recovery that was cancelled starts again only on request.
+    let has_started = call.state.operations.all().any(|it| it.work.is_recovery());
+    let pending = call.state.backups.lineage.recovery.clone().filter(|_| !has_started);
+    if let Some(target) = pending {
+        let (mut step, node) = (call.step(), call.cluster().node());
+        step.commit(command(&target, TargetChange::ServerReady(node))).await?;
+        call.state = step.state;
+        match call.state.servers_awaited() {
+            0 => readiness.operation = Some(start(&mut call, RecoveryChoice::default()).await?),
+            count => readiness.servers_awaited = Some(count as u64),
+        }
+    }
+    call.ok(&readiness)
+}
+
+async fn start(call: &mut Call, choice: RecoveryChoice) -> Result<v1::Operation, Problem> {
+    let name = call.made(call.state.name_of(Subject::City))?.clone();
+    let work = Workflow {
+        lock: Some(RECOVERY_KIND.into()),
+        ..workflow::new(call, RECOVERY_KIND, Subject::City, name)
+    };
+    let refusal = workflow::perform(call, work, &choice, Prefer::RespondAsync).await.err();
+    if let Some(own) = call.state.operations.get(workflow::id(call)) {
+        return Ok(view::operation(call, own));
+    }
+    if call.state.running_recovery().is_none() {
+        // Another server may have started one a moment earlier.
+        call.renew(Consistency::Linearizable).await?;
+    }
+    let running = match (call.state.running_recovery(), refusal) {
+        (None, Some(refusal)) => return Err(refusal),
+        (running, _) => call.made(running)?,
+    };
+    if let Work::Workflow(work) = &running.work
+        && choice != RecoveryChoice::default()
+        && choice != workflow::open::<RecoveryChoice>(call.cluster(), None, &work.parameters)?
+    {
+        return Err(Problem::new(Code::WrongState, "a recovery with another time or target is running")
+            .remedy(format!(
+                "Cancel it first; what it has restored stays: scpctl operation cancel {}",
+                running.id
+            )));
+    }
+    Ok(view::operation(call, running))
+}

@@ -1,0 +1,51 @@
+//! `scpctl restore city`, and the start of the recovery by the last new server.
+
+use scp_client::{
+    client::{Client, ClientError},
+    v1::{RecoveryReadiness, RecoveryStart, Time},
+};
+
+use crate::{app::App, commands::operation, error::Result, moment::moment};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The last backups up to this time [default: the time that the city was rebuilt to, or the newest]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
+    to: Option<Time>,
+    /// Only this backup target [default: the one that the city was rebuilt from, then the others]
+    #[arg(long, value_name = "TARGET")]
+    from: Option<String>,
+    /// Print the operation, and do not wait for it
+    #[arg(long)]
+    no_wait: bool,
+}
+
+pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
+    let request = RecoveryStart { to: args.to, from: args.from.clone() };
+    let started = app.client().await?.start_recovery(&request).await?;
+    if args.no_wait {
+        return app.out.data(&started, operation::show);
+    }
+    let ended = operation::follow_through_outages(started, app).await?;
+    app.out.data(&ended, |it| {
+        format!("The recovery of {} is complete, and the restored services answer.\n", it.name)
+    })
+}
+
+/// Reports that this server has its disks. In a rebuilt city, prints what happens next.
+pub(crate) async fn report_ready(app: &App) {
+    let readiness = async { Client::unix(app.socket())?.report_ready().await };
+    app.out.talk(match readiness.await {
+        Ok(RecoveryReadiness { operation: Some(_), .. }) => {
+            "The recovery of the data has started. Follow it: scpctl restore city".to_owned()
+        }
+        Ok(RecoveryReadiness { servers_awaited: Some(count), .. }) => {
+            let servers = if count == 1 { "server has" } else { "servers have" };
+            format!("The recovery of the data starts when {count} more {servers} joined. To start it now: scpctl restore city")
+        }
+        Ok(_) => return,
+        // Release 0.3 lacks the route.
+        Err(ClientError::Problem(problem)) if matches!(problem.status, 404 | 405) => return,
+        Err(error) => format!("warning: {error}. If the city awaits its recovery, start it: scpctl restore city"),
+    });
+}

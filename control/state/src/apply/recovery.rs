@@ -1,0 +1,65 @@
+//! What a rebuild records for the recovery of its lost objects, and the recovery's own steps.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, Kind, ResourceKey, Subject, backup_target::RepositoryTask, database::Database,
+    volume::Contents,
+};
+
+use super::{Change, Verdict, time::each};
+use crate::{State, derived};
+
+/// Enough for a quorum and for the default number of replicas.
+const SERVERS_NEEDED_MAX: usize = 3;
+
+impl State {
+    /// Makes a state that was read from a target that of a rehearsal. Nothing reverses this.
+    pub fn expect_rehearsal(&mut self) {
+        Arc::make_mut(&mut self.backups.lineage).is_rehearsal = true;
+        each(&mut self.backups.targets, |target| target.settings.is_paused = true);
+    }
+
+    /// Records what a rebuild erases. A state from [`Self::without_projects`] has recorded it already.
+    pub(super) fn note_loss(&mut self, former: &Self) {
+        if former.backups.targets.is_empty() {
+            return;
+        }
+        let volumes = former.storage.volumes.iter().filter(|(_, it)| {
+            it.contents == Contents::Untouched && it.fill.is_none() && it.began_as.is_none()
+        });
+        let databases = former.storage.databases.iter().filter(|(id, it)| {
+            it.generation == 0 && former.spec_of::<Database>(**id).is_some_and(|it| it.from.is_none())
+        });
+        let lineage = Arc::make_mut(&mut self.backups.lineage);
+        lineage.unwritten.retain(|it| former.is_store_lost(*it));
+        lineage.unwritten.extend(volumes.map(|(id, _)| ResourceKey { kind: Kind::Volume, id: *id }));
+        lineage.unwritten.extend(databases.map(|(id, _)| ResourceKey { kind: Kind::Database, id: *id }));
+        lineage.servers_needed = lineage.servers_needed.max(former.nodes.len().min(SERVERS_NEEDED_MAX) as u8);
+        lineage.servers_ready.clear();
+    }
+
+    /// A repeated recovery does not wait for the backoff of a failed listing.
+    pub(super) fn retry_listings(&mut self) {
+        each(&mut self.backups.repositories, |it| drop(it.status.failures.remove(&RepositoryTask::Index)));
+    }
+}
+
+impl Change<'_> {
+    /// Does nothing unless the volume or database is lost.
+    pub(super) fn restart_empty(&mut self, key: ResourceKey) -> Verdict {
+        let (project, since) = (self.state.known_resource(key)?.project, self.now());
+        if !self.state.is_store_lost(key) {
+            return Ok(());
+        }
+        if key.kind == Kind::Volume {
+            self.begin_anew(key.id);
+            derived::settle_replicas(self.state, key.id);
+        } else {
+            self.database(key.id, |status| (status.generation, status.since) = (0, since));
+        }
+        Arc::make_mut(&mut self.state.backups.lineage).unwritten.remove(&key);
+        self.event(Subject::Resource(key), project, EventKind::ResourceChanged);
+        Ok(())
+    }
+}

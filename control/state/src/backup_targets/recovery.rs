@@ -1,0 +1,277 @@
+//! Decides which backup each lost object returns to.
+//!
+//! # Guarantees
+//! - No backup is chosen from a catalog that may lack a newer one, unless the administrator has named a time.
+//! - The shares and databases of an application with files return to one instant.
+//! - The target that the city was rebuilt from has priority for the lost city's backups. Otherwise the newest backup wins.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use scp_model::{
+    Kind, ProjectId, ResourceKey, Subject, Timestamp,
+    backup_target::{AttemptFailure, CatalogEntry, RecoveryChoice, RepositoryKey, RepositoryTask, SavedKind},
+    database::Database,
+    operation::Operation,
+};
+
+use super::{BackupHistory, RestorePoint};
+use crate::State;
+
+/// A listing that fails once may have met a short outage.
+const LISTINGS_MAX: u32 = 2;
+
+/// An image, volume or database.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LostObject {
+    pub subject: Subject,
+    pub source: RecoverySource,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecoverySource {
+    /// For an image: the first of its owner's backups to search.
+    Backup(ChosenBackup),
+    /// The object had never been written.
+    Empty(ResourceKey),
+    /// The choice has to wait for the listing of this repository.
+    Unlisted(RepositoryKey),
+    Missing,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChosenBackup {
+    pub repository: RepositoryKey,
+    pub entry: CatalogEntry,
+    pub at: Timestamp,
+    /// The application whose files define the instant.
+    pub app: Option<Subject>,
+    /// The object's newest restore point in any target, if it is later.
+    pub later: Option<Timestamp>,
+    /// The instant of a newer backup that has disappeared from the target.
+    pub vanished: Option<Timestamp>,
+}
+
+/// The repositories of one project, or of the city.
+struct Sources<'a> {
+    state: &'a State,
+    choice: &'a RecoveryChoice,
+    project: Option<ProjectId>,
+    keys: Vec<RepositoryKey>,
+    histories: Vec<BackupHistory<'a>>,
+}
+
+impl<'a> Sources<'a> {
+    fn new(state: &'a State, choice: &'a RecoveryChoice, project: Option<ProjectId>) -> Self {
+        let keys: Vec<_> =
+            state.backups.targets.keys().map(|it| RepositoryKey { target: it.clone(), project }).collect();
+        let histories = keys.iter().filter_map(|key| state.backup_history(key)).collect();
+        Self { state, choice, project, keys, histories }
+    }
+
+    fn is_selected(&self, key: &RepositoryKey) -> bool {
+        self.choice.from.as_ref().is_none_or(|from| *from == key.target)
+    }
+
+    fn points(&self, subject: Subject, to: Option<Timestamp>) -> Vec<RestorePoint<'a>> {
+        self.histories.iter().filter_map(|it| it.point(subject, to)).collect()
+    }
+
+    fn best(&self, subject: Subject, to: Option<Timestamp>) -> Option<RestorePoint<'a>> {
+        let selected = self.points(subject, to).into_iter().filter(|it| self.is_selected(it.repository));
+        selected.max_by_key(|it| {
+            let ancestor = self.state.backups.lineage.ancestor(it.entry.backup.city);
+            let is_origin = ancestor.is_some_and(|city| city.target.as_ref() == Some(&it.repository.target));
+            (ancestor.map_or(u64::MAX, |city| city.rebuilt_at.0), is_origin, it.at)
+        })
+    }
+
+    /// The newest point of an application that uses the store, and has lost its files.
+    fn of_application(&self, store: Subject) -> Option<RestorePoint<'a>> {
+        let state = self.state;
+        let apps = state.resources_in(self.project?, Kind::App).map(|it| Subject::Resource(it.key()));
+        let points = apps
+            .filter(|app| state.stores_of(*app).contains(&store))
+            .filter_map(|app| self.best(app, self.choice.to));
+        let with_lost_files = points.filter(|it| {
+            let files = &it.entry.backup;
+            files.item.kind == SavedKind::Share
+                && (state.awaits_restore(files.item.subject)
+                    || state.backups.lineage.ancestor(files.city).is_some())
+        });
+        with_lost_files.max_by_key(|it| it.at)
+    }
+
+    fn choose(&self, subject: Subject) -> Option<ChosenBackup> {
+        let to = self.choice.to;
+        let chosen = |point: &RestorePoint<'_>, entry: &CatalogEntry, app: Option<Subject>| ChosenBackup {
+            repository: point.repository.clone(),
+            entry: entry.clone(),
+            at: if entry.backup.chain.is_some() { point.at } else { entry.backup.at },
+            app,
+            later: None,
+            vanished: None,
+        };
+        if matches!(subject, Subject::Image(_)) {
+            // An image never changes, so the time does not matter.
+            let point = self.best(self.keys.first()?.owner(), Some(Timestamp(u64::MAX)))?;
+            return Some(chosen(&point, point.entry, None));
+        }
+        let with_files = self.of_application(subject).and_then(|point| {
+            let entry = point.entries().into_iter().find(|it| it.backup.item.subject == subject)?;
+            Some(chosen(&point, entry, Some(point.object.subject)))
+        });
+        let backup = with_files.or_else(|| self.best(subject, to).map(|it| chosen(&it, it.entry, None)))?;
+        let later = self.points(subject, to).iter().map(|it| it.at).max().filter(|at| *at > backup.at);
+        let history = self.histories.iter().find(|it| *it.key == backup.repository)?;
+        let newest = history.entries(subject).last()?.backup.at;
+        let status = history.repository.objects.get(&backup.entry.backup.item.subject);
+        let vanished = status.and_then(|it| it.vanished_at).filter(|at| *at > newest);
+        Some(ChosenBackup { later, vanished, ..backup })
+    }
+
+    /// A repository whose listing can change the choice. An unreachable target counts only if it is known to be needed.
+    fn unlisted(&self, chosen: Option<&RepositoryKey>) -> Option<&RepositoryKey> {
+        let state = self.state;
+        let first = self.choice.from.as_ref().or(state.backups.lineage.recovery.as_ref());
+        let is_settled = chosen.is_some_and(|it| Some(&it.target) == first);
+        self.keys.iter().filter(|key| self.is_selected(key) && !state.is_listed(key)).find(|key| {
+            let may_answer = state.backups.targets[&key.target].reach.is_empty()
+                || state.backup_worker(key, state.time).is_some();
+            let is_waived = self.choice.to.is_some() && state.listing_failure(key).is_some();
+            !is_waived && (Some(&key.target) == first || Some(*key) == chosen || (may_answer && !is_settled))
+        })
+    }
+
+    fn source(&self, subject: Subject) -> RecoverySource {
+        let chosen = self.choose(subject);
+        if let Some(key) = self.unlisted(chosen.as_ref().map(|it| &it.repository)) {
+            return RecoverySource::Unlisted(key.clone());
+        }
+        let unwritten = &self.state.backups.lineage.unwritten;
+        match (chosen, subject) {
+            (Some(backup), _) => RecoverySource::Backup(backup),
+            (None, Subject::Resource(key))
+                if unwritten.contains(&key) && self.points(subject, self.choice.to).is_empty() =>
+            {
+                RecoverySource::Empty(key)
+            }
+            (None, _) => RecoverySource::Missing,
+        }
+    }
+}
+
+impl State {
+    pub fn running_recovery(&self) -> Option<&Arc<Operation>> {
+        self.operations.running.values().find(|it| it.work.is_recovery())
+    }
+
+    /// The number of servers that have to become ready before a pending recovery starts by itself.
+    pub fn servers_awaited(&self) -> usize {
+        let lineage = &self.backups.lineage;
+        let ready = lineage.servers_ready.iter().filter(|it| self.nodes.contains_key(*it)).count();
+        usize::from(lineage.servers_needed).saturating_sub(ready)
+    }
+
+    /// Whether the catalog of a repository has been compared with its snapshots since the last rebuild.
+    pub fn is_listed(&self, key: &RepositoryKey) -> bool {
+        match self.backups.repositories.get(key) {
+            Some(repository) => repository.status.done_at.contains_key(&RepositoryTask::Index),
+            None => self.backup_hold(&key.target).is_none(),
+        }
+    }
+
+    /// Why the listing of a repository keeps failing.
+    pub fn listing_failure(&self, key: &RepositoryKey) -> Option<&AttemptFailure> {
+        let failure = self.backups.repositories.get(key)?.status.failures.get(&RepositoryTask::Index);
+        failure.filter(|it| it.count >= LISTINGS_MAX)
+    }
+
+    /// Whether a repository is as the lost city has left it: with its locks, and perhaps with files that an intruder has deleted.
+    pub fn is_inherited(&self, key: &RepositoryKey) -> bool {
+        let known = self.backups.lineage.ancestors.last().zip(self.backups.targets.get(&key.target));
+        !self.is_listed(key)
+            && known.is_some_and(|(city, target)| {
+                city.target.is_some()
+                    && target.added_at.max(self.creation_time(key.owner())) <= city.rebuilt_at
+            })
+    }
+
+    /// Whether a repository belongs to a project of which the state knows nothing.
+    pub fn may_discover(&self, key: &RepositoryKey) -> bool {
+        !self.backups.repositories.contains_key(key)
+            && key.project.is_some_and(|id| {
+                !self.tenancy.projects.contains_key(&id) && !self.residency.erasures.contains_key(&id)
+            })
+    }
+
+    pub(crate) fn is_store_lost(&self, key: ResourceKey) -> bool {
+        match key.kind {
+            Kind::Volume => self.storage.volumes.get(&key.id).is_some_and(|it| it.is_lost()),
+            Kind::Database => self.storage.databases.get(&key.id).is_some_and(|it| it.is_lost()),
+            _ => false,
+        }
+    }
+
+    /// Whether the recovery has begun to fill a volume or database.
+    fn is_being_recovered(&self, key: ResourceKey) -> bool {
+        let Some(recovery) = self.running_recovery() else { return false };
+        if key.kind == Kind::Volume {
+            return self.fill_of(key.id).is_some_and(|it| it.operation == recovery.id);
+        }
+        let from = self.spec_of::<Database>(key.id).and_then(|it| it.from.as_ref());
+        from.is_some_and(|it| recovery.fetched.contains(&it.of))
+            && self.storage.databases.get(&key.id).is_some_and(|it| it.is_restoring)
+    }
+
+    /// All lost objects, in the order of their restore: archives, databases, shares, images, other volumes.
+    pub fn recovery_plan(&self, choice: &RecoveryChoice) -> Vec<LostObject> {
+        let mut lost = Vec::new();
+        for project in self.tenancy.projects.keys().copied().map(Some).chain([None]) {
+            let images = self.lost_images(project);
+            lost.extend(images.map(|it| (if it.is_archive { 0 } else { 3 }, project, Subject::Image(it.id))));
+        }
+        for store in self.resources_of(Kind::Database).chain(self.resources_of(Kind::Volume)) {
+            let (key, subject) = (store.key(), Subject::Resource(store.key()));
+            let rank = match self.saved_object(subject).map(|it| it.kind) {
+                None => continue,
+                Some(SavedKind::Database) => 1,
+                Some(SavedKind::Share) => 2,
+                Some(_) => 4,
+            };
+            if self.is_store_lost(key) || self.is_being_recovered(key) {
+                lost.push((rank, store.project, subject));
+            }
+        }
+        lost.retain(|it| !it.1.is_some_and(|project| self.is_being_erased(project)));
+        lost.sort();
+        let (mut sources, mut plan) = (BTreeMap::new(), Vec::new());
+        for (_, project, subject) in lost {
+            let sources = sources.entry(project).or_insert_with(|| Sources::new(self, choice, project));
+            plan.push(LostObject { subject, source: sources.source(subject) });
+        }
+        plan
+    }
+
+    /// The services that are older than the last rebuild, or have data from a backup.
+    pub fn recovered_services(&self) -> Vec<Subject> {
+        let rebuilt_at = self.backups.lineage.ancestors.last().map(|it| it.rebuilt_at);
+        let is_restored = |store: &Subject| {
+            let Subject::Resource(key) = store else { return false };
+            self.restored_mib(key.id).is_some()
+                || self.spec_of::<Database>(key.id).is_some_and(|it| it.restored_at.0 > 0)
+        };
+        let all = self.tenancy.projects.keys().flat_map(|it| self.backup_services(*it)).map(|it| it.subject);
+        all.filter(|it| {
+            Some(self.creation_time(*it)) <= rebuilt_at || self.stores_of(*it).iter().any(is_restored)
+        })
+        .collect()
+    }
+
+    /// Whether a service cannot run before something is restored.
+    pub fn lacks_data(&self, service: Subject) -> bool {
+        let app = if let Subject::Resource(key) = service { self.app(key.id) } else { None };
+        let release = app.and_then(|it| it.status.releases.get(&it.status.live?));
+        release.is_some_and(|it| self.awaited_data(it).is_some())
+            || self.stores_of(service).into_iter().any(|it| self.awaits_restore(it))
+    }
+}

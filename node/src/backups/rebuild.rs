@@ -1,0 +1,183 @@
+//! What a target needs for the rebuild of its city: the sealed password beforehand, and the revival of its files afterwards.
+
+use anyhow::{Context, Result};
+use scp_backup::{
+    engine::{self, Error, SealedBlob, Snapshot, Target},
+    rest::RepositoryName,
+};
+use scp_model::{
+    Actor, Command, Digest, Name, PublicKey, Timestamp,
+    backup_target::{ReportTarget, RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
+    secret::key_of,
+};
+use scp_state::State;
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Backups,
+    about::{PASSWORDS, ProjectPassword, city_of},
+    connect::{Connection, OpenRepository, Remote, repository_name},
+};
+use crate::secrets;
+
+/// A stored format. The public key itself would let a target's owner forge a backup that the code opens.
+fn label_of(recovery_key: PublicKey) -> String {
+    Digest(Sha256::new_with_prefix("scp recovery label").chain_update(recovery_key.0).finalize().into())
+        .to_string()
+}
+
+/// Stores the password of the city's repository for the recovery code of `state`, unless the last entry has it, and removes the
+/// entries that no backup needs.
+pub async fn store_recovery_key(backups: &Backups, target: &Target, state: &State) -> Result<()> {
+    let recovery_key = state.keys.dealing.as_ref().context("the city has no recovery code")?.recovery_key;
+    let (label, entries) = (label_of(recovery_key), target.recovery().snapshots().await?.snapshots);
+    if entries.last().and_then(|it| it.tag("label")) != Some(label.as_str()) {
+        let password = backups.password(None).await?.parse::<Digest>().ok();
+        let sealed = password.and_then(|it| scp_keys::seal_key(it, recovery_key));
+        let blob = SealedBlob { label, sealed: sealed.context("the recovery code's key is invalid")?.0 };
+        // The entry is the last one also after a correction of the clock.
+        let time = entries.last().map_or(state.time, |it| state.time.max(it.time.plus_ms(1000)));
+        return Ok(target.store_sealed(&blob, time).await?);
+    }
+    let oldest = oldest_state(&backups.state(), target);
+    if let Some(unused) = oldest.and_then(|at| unused_label(&entries, at))
+        && let Err(error) = target.remove_sealed(unused).await
+    {
+        tracing::warn!(%error, "the entry of an old recovery code stays until the next backup");
+    }
+    Ok(())
+}
+
+/// None: the catalog may lack a backup, or nothing may be deleted now.
+fn oldest_state(state: &State, target: &Target) -> Option<Timestamp> {
+    let identity = target.id().to_string();
+    let (name, _) = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity)?;
+    let key = RepositoryKey { target: name.clone(), project: None };
+    let repository = state.backups.repositories.get(&key).filter(|_| state.may_expire(&key))?;
+    repository.catalog.values().map(|it| it.backup.at).min()
+}
+
+/// An entry serves the backups up to the next entry. A rebuild can put an earlier code in force again.
+fn unused_label(entries: &[Snapshot], oldest_state: Timestamp) -> Option<&str> {
+    let (past, needed) = entries.split_at(entries.iter().rposition(|it| it.time <= oldest_state)?);
+    past.iter()
+        .filter_map(|it| it.tag("label"))
+        .find(|label| needed.iter().all(|it| it.tag("label") != Some(*label)))
+}
+
+/// Returns whether the location retains deleted files.
+async fn revive(connection: &Connection, repository: RepositoryName) -> engine::Result<bool> {
+    match &connection.remote {
+        Remote::None => return Ok(false),
+        Remote::Bucket(bucket) => bucket.revive(repository).await?,
+        Remote::Partner(storage) => storage.revive(repository).await?,
+    }
+    Ok(true)
+}
+
+/// Revives the repository that identifies a target, if no server of a rebuilt city has reached that target yet.
+pub(super) async fn revive_identity(
+    backups: &Backups,
+    name: &Name,
+    connection: &Connection,
+) -> engine::Result<()> {
+    let (state, key) = (backups.state(), RepositoryKey { target: name.clone(), project: None });
+    if may_write(&state, &key)
+        && state.is_inherited(&key)
+        && state.backup_worker(&key, backups.now()).is_none()
+    {
+        revive(connection, RepositoryName::Recovery).await?;
+    }
+    Ok(())
+}
+
+fn may_write(state: &State, key: &RepositoryKey) -> bool {
+    state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused)
+}
+
+/// Prepares a repository of the lost city for its first listing. Does nothing for any other.
+pub(super) async fn take_over(backups: &Backups, key: &RepositoryKey, open: &OpenRepository) -> Result<()> {
+    let state = backups.state();
+    if !state.is_inherited(key) {
+        return Ok(());
+    }
+    if may_write(&state, key) {
+        let is_revived = revive(&open.connection, repository_name(key.project)).await?;
+        let repair = async {
+            open.repository.break_locks().await?;
+            if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
+        };
+        // A full or read-only target can still be restored from.
+        tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
+        if matches!(open.connection.remote, Remote::Bucket(_)) {
+            // Revived files keep their old dates, so all locks have to be extended.
+            report(backups, key, TargetReport::Locks(TargetLocks::default())).await?;
+        }
+    }
+    if key.project.is_some() {
+        return Ok(());
+    }
+    let projects = open.connection.run(saved_projects(open)).await;
+    for ProjectPassword { id, password, .. } in
+        tolerate(projects, "the target's list of projects is unreadable")?
+    {
+        if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(id) }) {
+            let sealed_password = secrets::seal(&backups.keyring(), key_of(None), password.as_bytes())?;
+            report(
+                backups,
+                key,
+                TargetReport::Repository(Some(id), RepositoryReport::Discovered { sealed_password }),
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails only if another try may succeed.
+fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine::Result<T> {
+    result.or_else(|error| match error {
+        Error::Unreachable(_) => Err(error),
+        Error::Missing => Ok(T::default()),
+        _ => {
+            tracing::warn!(%error, "{consequence}");
+            Ok(T::default())
+        }
+    })
+}
+
+/// The projects in the newest backup of the city. The restored state may be older, or from a target that leaves some out.
+async fn saved_projects(open: &OpenRepository) -> engine::Result<Vec<ProjectPassword>> {
+    let snapshots = open.repository.snapshots().await?.snapshots;
+    let Some(newest) = snapshots.iter().rfind(|it| city_of(it).is_some()) else { return Ok(Vec::new()) };
+    let json = open.repository.open(newest.id).await?.read_file(PASSWORDS).await?;
+    // The parser's error could quote a password.
+    serde_json::from_slice(&json).map_err(|_| Error::Failed(format!("{PASSWORDS} is invalid")))
+}
+
+async fn report(backups: &Backups, key: &RepositoryKey, report: TargetReport) -> Result<()> {
+    let (node, target) = (backups.proposer.me(), key.target.clone());
+    let identity = backups.state().backups.targets.get(&target).map(|it| it.access.identity.clone());
+    let report = ReportTarget { node, target, identity: identity.unwrap_or_default(), report };
+    Ok(backups.proposer.command(Actor::Node(node), Command::ReportTarget(Box::new(report))).await?.result?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_entry_of_a_recovery_code_stays_while_a_backup_needs_it() {
+        let entries = [("a", 10), ("b", 20), ("a", 30)].map(|(label, at)| Snapshot {
+            id: Digest::default(),
+            time: Timestamp(at),
+            tags: vec![format!("label:{label}")],
+        });
+        let unused = |count: usize, oldest: u64| unused_label(&entries[..count], Timestamp(oldest));
+        assert_eq!(
+            [unused(1, 99), unused(2, 5), unused(2, 19), unused(2, 20)],
+            [None, None, None, Some("a")]
+        );
+        assert_eq!([unused(3, 25), unused(3, 30)], [None, Some("b")]);
+    }
+}

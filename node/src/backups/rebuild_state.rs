@@ -1,0 +1,286 @@
+//! Reads the city's state and audit log from a target, on a server that has no city yet.
+//!
+//! ```text
+//! recovery code ─▶ `recovery`: the password of `city` ─▶ `city`: the state ─▶ the keys of all projects
+//! ```
+//! Nothing is written to the target. A bucket is read through its history, which includes what an intruder has deleted.
+
+use std::{fs, path::Path, pin::Pin};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use scp_backup::{
+    engine::{self, Backup, Error, Listing, Reader, Repository, Target, Workspace},
+    partner::export,
+    s3::Bucket,
+};
+use scp_client::{
+    input::recovery_code::{RecoveryCode, key_text},
+    local::LocalRebuild,
+    v1::{BackupTargetAddress, Time},
+};
+use scp_host::file::{ignore_missing, make_private_dir};
+use scp_keys::Custody;
+use scp_model::{
+    Digest, Name,
+    backup_target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
+    keys::Wrapped,
+    secret::key_of,
+};
+use scp_state::State;
+use tempfile::TempDir;
+use tokio::{io::AsyncRead, task::spawn_blocking};
+use tokio_util::io::SyncIoBridge;
+
+use super::{
+    about::{AUDIT, About, STATE, city_of},
+    connect::Connection,
+};
+use crate::{
+    backup::{self, BadBackup},
+    daemon::Daemon,
+    member::Member,
+    secrets,
+};
+
+/// In the data directory.
+const SCRATCH: &str = "rebuild";
+
+pub struct FoundState {
+    /// It expects the recovery from `target`.
+    pub state: State,
+    pub target: Name,
+    pub audit: FetchedAudit,
+    pub warnings: Vec<String>,
+}
+
+/// The files are named by their positions in `names`.
+pub struct FetchedAudit {
+    directory: TempDir,
+    names: Vec<String>,
+}
+
+struct Search<'a> {
+    daemon: &'a Daemon,
+    connection: Connection,
+    code: RecoveryCode,
+    to: Option<Time>,
+    warnings: Vec<String>,
+}
+
+/// `export` is read only if the request has no address.
+pub async fn read(
+    daemon: &Daemon,
+    request: &LocalRebuild,
+    export: Pin<Box<dyn AsyncRead + Send>>,
+) -> Result<FoundState> {
+    let code = request.recovery_code.parse::<RecoveryCode>().map_err(anyhow::Error::msg)?;
+    let scratch = daemon.config.data_dir.join(SCRATCH);
+    ignore_missing(tokio::fs::remove_dir_all(&scratch).await)?;
+    make_private_dir(&scratch)?;
+    let temporary = TempDir::new_in(std::path::absolute(&scratch)?)?;
+    let workspace = Workspace::open(temporary.path(), temporary.path())?;
+    let (location, credentials) = match &request.address {
+        Some(address) => locate(address).await?,
+        None => {
+            daemon.rebuild_step.send_replace("Unpacking the export".into());
+            (unpack(export, temporary.path()).await?, TargetCredentials::None)
+        }
+    };
+    let connection = if matches!(location, TargetLocation::S3 { .. }) {
+        let history = Bucket::new(&location, &credentials)?.history(None);
+        Connection::relayed(history, &workspace).await?
+    } else {
+        Connection::direct(&location, &credentials, &workspace)?
+    };
+    let mut search = Search { daemon, connection, code, to: request.to, warnings: Vec::new() };
+    search.step("Opening the backups".into());
+    let target = search.connection.run(Target::discover(search.connection.access.clone())).await?;
+    let (repository, listing) = search.open_city(&target).await?;
+    let (mut state, backup) = search.newest_state(&repository, listing).await?;
+    let identity = target.id().to_string();
+    let known = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity);
+    let (name, mut access) = known
+        .map(|(name, it)| (name.clone(), it.access.clone()))
+        .context("the repositories `city` and `recovery` belong to different targets")?;
+    if request.address.is_some() {
+        let custody = Custody::new(temporary.path().to_owned());
+        custody.unlock_with_code(&state.keys, &search.code.seed())?;
+        access.credentials =
+            secrets::seal(&custody.keyring(), key_of(None), &serde_json::to_vec(&credentials)?)?;
+        search.relocate(&mut access, location);
+    }
+    state.expect_recovery(&name, access, request.to.map(|it| it.0))?;
+    if request.is_rehearsal {
+        state.expect_rehearsal();
+    }
+    let audit = search.fetch_audit(&backup, &scratch).await?;
+    Ok(FoundState { state, target: name, audit, warnings: search.warnings })
+}
+
+async fn locate(address: &BackupTargetAddress) -> Result<(TargetLocation, TargetCredentials)> {
+    let mut location = address.location(None).map_err(|problem| anyhow!("{problem}"))?;
+    let credentials = address.credentials(&location).map_err(|problem| anyhow!("{problem}"))?;
+    if let TargetLocation::Sftp { host, port, host_keys, .. } = &mut location
+        && host_keys.is_empty()
+    {
+        *host_keys = engine::fetch_host_keys(host, *port).await?;
+    }
+    Ok((location, credentials))
+}
+
+async fn unpack(export: Pin<Box<dyn AsyncRead + Send>>, directory: &Path) -> Result<TargetLocation> {
+    let (mut export, folder) = (SyncIoBridge::new(export), directory.join("export"));
+    let path = folder.display().to_string();
+    let unpack = move || {
+        let unpacked = export::unpack(&mut export, &folder);
+        // A client that is still sending would see a broken connection instead of the response.
+        unpacked.and(std::io::copy(&mut export, &mut std::io::sink()))
+    };
+    spawn_blocking(unpack).await?.with_context(|| format!("the export cannot be unpacked in {path}"))?;
+    Ok(TargetLocation::Folder { path })
+}
+
+fn is_damage(error: &Error) -> bool {
+    matches!(error, Error::Unreadable { .. } | Error::Damaged(_))
+}
+
+impl Search<'_> {
+    fn step(&self, text: String) {
+        self.daemon.rebuild_step.send_replace(text);
+    }
+
+    async fn open_city(&self, target: &Target) -> Result<(Repository, Listing)> {
+        let entries = self.connection.run(target.list_sealed()).await?;
+        ensure!(
+            !entries.is_empty(),
+            "the target has no backup of the city's state: its first run has not finished"
+        );
+        let seed = self.code.seed();
+        for entry in entries {
+            let Some(password) = scp_keys::unseal_key(&Wrapped(entry.sealed), &seed) else { continue };
+            let repository = target.city(&password.to_string());
+            let listing = self.connection.run(repository.snapshots()).await;
+            if !matches!(listing, Err(Error::WrongPassword)) {
+                return Ok((repository, listing?));
+            }
+        }
+        bail!(
+            "the recovery code does not open these backups. They need the code that was in force when they were made"
+        )
+    }
+
+    /// A damaged backup is skipped with a warning. One that needs another code is not: that code may be at hand.
+    async fn newest_state(&mut self, repository: &Repository, listing: Listing) -> Result<(State, Backup)> {
+        let Listing { mut snapshots, unreadable } = listing;
+        self.warnings.extend(
+            unreadable.map(|why| format!("a backup of the state, perhaps the newest, is damaged: {why}")),
+        );
+        snapshots.retain(|it| city_of(it).is_some());
+        let oldest = snapshots.first().context("the target has no readable backup of the city's state")?.time;
+        snapshots.retain(|it| self.to.is_none_or(|to| it.time <= to.0));
+        ensure!(
+            !snapshots.is_empty(),
+            "the oldest backup of the city's state is of {}, after --to",
+            Time(oldest)
+        );
+        let reader = self.connection.run(repository.reader()).await?;
+        let mut other_code: Option<String> = None;
+        while let Some(snapshot) = snapshots.pop() {
+            let at = Time(snapshot.time);
+            self.step(format!("Reading the state of {at}"));
+            let (state, backup) = match self.connection.run(read_state(&reader, snapshot.id)).await {
+                Err(error) if is_damage(&error) => {
+                    self.warnings.push(format!("the newer state of {at} was skipped: {error}"));
+                    continue;
+                }
+                read => read?,
+            };
+            // restic's time has no fraction of a second.
+            let at = Time(About::of(backup.manifest())?.backup.at);
+            if self.to.is_some_and(|to| at.0 > to.0) {
+                continue;
+            }
+            let key = state.keys.dealing.as_ref().context("the backup has no encryption keys")?.recovery_key;
+            if key != self.code.public_key() {
+                let id = &key_text(key)[..8];
+                other_code
+                    .get_or_insert(format!("the backup of {at} needs the recovery code with the id {id}"));
+            } else if let Some(why) = &other_code {
+                bail!("{why}. The given code opens an older one: --to {at}");
+            } else {
+                return Ok((state, backup));
+            }
+        }
+        let damage = self.warnings.first().map(|it| format!("; {it}")).unwrap_or_default();
+        bail!(other_code.unwrap_or(format!("the target has no intact backup of the city's state{damage}")))
+    }
+
+    /// The backups may have been copied or mounted elsewhere.
+    fn relocate(&mut self, access: &mut TargetAccess, location: TargetLocation) {
+        match (&access.location, &location) {
+            (TargetLocation::Sftp { host_keys: old, .. }, TargetLocation::Sftp { host_keys: new, .. }) => {
+                if !new.iter().any(|it| old.contains(it)) {
+                    let why = "the target's SSH host key differs from the one that the lost city had pinned";
+                    self.warnings.push(format!("{why}. Unless the host was reinstalled, change the login"));
+                }
+            }
+            (TargetLocation::S3 { .. }, TargetLocation::S3 { .. }) => {}
+            _ => access.protection = TargetProtection::Deletable,
+        }
+        access.location = location;
+    }
+
+    async fn fetch_audit(&mut self, backup: &Backup, scratch: &Path) -> Result<FetchedAudit> {
+        self.step("Reading the audit log".into());
+        let (directory, mut names) = (TempDir::new_in(scratch)?, Vec::new());
+        let listed = About::of(backup.manifest())?.audit;
+        if listed.is_empty() {
+            self.warnings
+                .push("the backup has no audit log; a target that leaves a project out gets none".into());
+        }
+        for name in listed {
+            let path = format!("{AUDIT}/{name}");
+            let read = self.connection.run(backup.read_file(&path)).await;
+            match read {
+                Err(error) if is_damage(&error) => {
+                    self.warnings.push(format!("the audit log has a gap: {error}"))
+                }
+                read => {
+                    let (file, bytes) = (directory.path().join(names.len().to_string()), read?);
+                    tokio::fs::write(file, bytes).await.context("the audit log cannot be stored")?;
+                    names.push(name);
+                }
+            }
+        }
+        Ok(FetchedAudit { directory, names })
+    }
+}
+
+async fn read_state(reader: &Reader, snapshot: Digest) -> engine::Result<(State, Backup)> {
+    let damaged = |why: String| Error::Unreadable { path: STATE.into(), why };
+    if !reader.is_complete(snapshot).await? {
+        return Err(damaged("the backup is incomplete".into()));
+    }
+    let opened = reader.open(snapshot).await?;
+    let bytes = opened.read_file(STATE).await?;
+    match backup::read(bytes, None).await {
+        Ok((_, state)) => Ok((state, opened)),
+        Err(newer @ BadBackup::TooNew(_)) => Err(Error::Failed(newer.to_string())),
+        Err(bad) => Err(damaged(bad.to_string())),
+    }
+}
+
+impl FetchedAudit {
+    pub async fn install(self, member: &Member) -> Result<()> {
+        let archive = member.audit.clone().context("this server cannot open its audit log")?;
+        let (state, Self { directory, names }) = (member.proposer.published.state(), self);
+        let install = move || {
+            names.iter().enumerate().try_for_each(|(position, name)| {
+                let path = directory.path().join(position.to_string());
+                archive.install(&state, name, fs::read(&path)?)?;
+                fs::remove_file(path)
+            })
+        };
+        Ok(spawn_blocking(install).await??)
+    }
+}

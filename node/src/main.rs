@@ -18,7 +18,7 @@ use scp_node::{
     serve,
 };
 use scp_raft::TooNew;
-use scp_workflow::job::sandboxed;
+use scp_workflow::{backup_files, job::sandboxed};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
@@ -54,6 +54,9 @@ fn main() -> Result<ExitCode> {
     }
     if arguments == [sandboxed::COMMAND] {
         return sandboxed::main().map(|()| ExitCode::SUCCESS).context("the job of an operation failed");
+    }
+    if arguments == [backup_files::job::COMMAND] {
+        return Ok(backup_files::job::main().map(|()| ExitCode::SUCCESS)?);
     }
     if let Some(ended) = scp_drivers::freeze::run(&arguments) {
         return ended.map(|()| ExitCode::SUCCESS).context("cannot freeze or thaw a guest");

@@ -1,8 +1,8 @@
 //! What the API and a node exchange about backup targets.
 
 use scp_model::{
-    RequestId, Subject,
-    backup_target::{BackupRetention, TargetLocation, TargetProtection},
+    Digest, Name, RequestId, ResourceId, Subject,
+    backup_target::{BackupRetention, RepositoryKey, SavedObject, TargetLocation, TargetProtection},
 };
 use serde::{Deserialize, Serialize};
 
@@ -42,4 +42,23 @@ pub struct BackupProgress {
     pub done_bytes: u64,
     /// 0 if it is unknown.
     pub total_bytes: u64,
+}
+
+/// A file or a directory to read from a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FilesRequest {
+    pub repository: RepositoryKey,
+    pub object: SavedObject,
+    /// The first is in the object's own snapshot.
+    pub volumes: Vec<VolumeInBackup>,
+    pub partition: Option<u32>,
+    pub path: String,
+    pub is_listing: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeInBackup {
+    pub snapshot: Digest,
+    pub id: ResourceId,
+    pub name: Name,
 }

@@ -25,6 +25,7 @@ use crate::{
     OpenFolder, OpenedFolder, PoolTraffic, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot,
     TreatyTerms, VmCapture,
     audit::{AuditFound, AuditSearch},
+    backup_targets::FilesRequest,
     requests::{self, NodeRequest, Request},
 };
 
@@ -147,6 +148,14 @@ pub trait Storage: Send + Sync + 'static {
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// The backups in the folder of a schedule, those of other schedules and projects among them.
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
+    /// Has a node that reaches the target read files. Returns [records](scp_client::v1::FileRecord), which also report failures.
+    async fn read_backup_files(
+        &self,
+        _node: NodeId,
+        _request: FilesRequest,
+    ) -> Result<ByteStream, ClusterError> {
+        Err(ClusterError::refused("this server reads no backups".into()))
+    }
     /// The bytes of a backup, and how many.
     async fn read_backup(
         &self,

@@ -453,10 +453,16 @@ impl Call {
 
     /// So many bytes, as they come, for as long as the request stays permitted.
     pub fn bytes(&self, length: u64, bytes: ByteStream) -> Response {
+        let mut response = self.byte_stream(bytes);
+        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+        response
+    }
+
+    /// The same for an unknown length.
+    pub(crate) fn byte_stream(&self, bytes: ByteStream) -> Response {
         let mut response = Response::new(Body::from_stream(self.permit.clone().guard(bytes)));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        headers.insert(header::CONTENT_LENGTH, length.into());
         self.stamp(response)
     }
 

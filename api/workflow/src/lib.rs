@@ -11,6 +11,7 @@
 //! - A new attempt starts at the first step, so each step skips what exists. What the state does not show needs a checkpoint.
 //! - A workflow has no undo of its own: the state deletes what it has created, until it is published.
 
+pub mod backup_files;
 pub mod dump;
 pub mod error;
 pub mod flavor;

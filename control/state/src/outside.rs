@@ -27,7 +27,7 @@ impl State {
     }
 
     /// The settings of a project count as its most sensitive data.
-    fn parts_of_copy(&self, subject: Subject) -> Vec<Part> {
+    pub(crate) fn parts_of_copy(&self, subject: Subject) -> Vec<Part> {
         match subject {
             Subject::Project(project) => vec![Part { project, class: None }],
             _ => self.parts_of_subject(subject),

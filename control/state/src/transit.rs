@@ -64,7 +64,7 @@ impl State {
         {
             return None;
         }
-        self.forbids_parts(&self.parts_of_subject(subject), self.location(node), now)
+        self.forbids_parts(&self.parts_of_copy(subject), self.location(node), now)
     }
 
     /// Why a node may not have the folder of a schedule.

@@ -2,6 +2,7 @@
 
 pub mod about;
 pub mod connect;
+pub mod files;
 pub mod rebuild;
 pub mod rebuild_state;
 

@@ -16,6 +16,7 @@ use scp_cluster::{
     PoolTraffic, SavedVolume, ServerCopy, ServiceHealth, SignedTreaty, Snapshot, Storage, TreatyTerms,
     VmCapture,
     audit::{AuditFound, AuditSearch},
+    backup_targets::FilesRequest,
     node_of,
     requests::{AttachDisk, FormatDisk, NodeRequest},
 };
@@ -35,10 +36,12 @@ use scp_raft::OldCopy;
 use scp_state::State;
 use sha2::{Digest as _, Sha256};
 use tokio::{sync::watch, time::Instant};
+use tokio_util::io::ReaderStream;
 
 use crate::{
     alerts::post::{self, Post},
     audit::{self, Archive},
+    backups::files,
     chunks::Engines,
     cities::Cities,
     cluster_errors::{console_error, internal, no_quorum, not_taken, refused, screen_error, unreachable},
@@ -382,6 +385,21 @@ impl Storage for ClusterAccess {
 
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError> {
         folders::list(&self.proposer, &self.service.keyring(), schedule).await
+    }
+
+    async fn read_backup_files(
+        &self,
+        node: NodeId,
+        request: FilesRequest,
+    ) -> Result<ByteStream, ClusterError> {
+        let frames: Box<dyn Duplex> = if node == self.me() {
+            Box::new(self.service.file_reader().map_err(refused)?.open(request))
+        } else {
+            let opening = wire::pack(&Opening::BackupFiles { request: request.into() }).map_err(internal)?;
+            let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
+            Box::new(opened.map_err(|error| unreachable(node, error))?)
+        };
+        Ok(Box::pin(ReaderStream::with_capacity(frames, files::BUFFER_BYTES)))
     }
 
     async fn read_backup(

@@ -21,6 +21,7 @@ use scp_model::{Level, NodeId, ResourceId, VmId};
 use crate::{
     admit::Admitter,
     audit::{self, Archive},
+    backups::files::FileReader,
     chunks::{self, Engines},
     cities::Cities,
     contacts::Contacts,
@@ -65,6 +66,7 @@ pub struct NodeService {
     parts: ArcSwapOption<Parts>,
     clients: ArcSwapOption<Native>,
     cities: ArcSwapOption<Cities>,
+    files: ArcSwapOption<FileReader>,
 }
 
 impl NodeService {
@@ -88,6 +90,15 @@ impl NodeService {
         self.clients.store(Some(Arc::new(native)));
     }
 
+    /// Reads files from backups from now on.
+    pub fn open_to_files(&self, reader: FileReader) {
+        self.files.store(Some(Arc::new(reader)));
+    }
+
+    pub fn file_reader(&self) -> Result<Arc<FileReader>, Refusal> {
+        self.files.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+    }
+
     /// Serves other cities from now on.
     pub fn open_to_cities(&self, cities: Arc<Cities>) {
         self.cities.store(Some(cities));
@@ -103,6 +114,7 @@ impl NodeService {
     /// Lets go of all parts.
     pub fn close(&self) {
         self.clients.store(None);
+        self.files.store(None);
         if let Some(cities) = self.cities.swap(None) {
             cities.close();
         }
@@ -158,6 +170,7 @@ impl Service for NodeService {
                 let sender = folders::send(&state, &parts.keyring(), schedule, *backup).await?;
                 Ok(Box::new(move |duplex| Box::pin(sender.run(duplex))))
             }
+            Opening::BackupFiles { request } => Ok(relay(self.file_reader()?.open(*request))),
             Opening::HoldVm { vm, volumes } => {
                 let (proposer, engines) = (parts.admitter.proposer.clone(), parts.engines.clone());
                 Ok(Box::new(move |duplex| Box::pin(vm_capture::hold(proposer, engines, vm, volumes, duplex))))

@@ -125,6 +125,10 @@ pub enum Opening {
     Screen {
         vm: VmId,
     },
+    /// Files from a backup in a target.
+    BackupFiles {
+        request: Box<scp_cluster::backup_targets::FilesRequest>,
+    },
 }
 
 /// Why a call has no reply.

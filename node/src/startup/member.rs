@@ -127,7 +127,7 @@ impl Member {
         let options = Options {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
-            jobs: crate::jobs::open(&start.config, start.server.engines.apps.as_ref()).await,
+            jobs: start_jobs(&start, &core, &backups).await,
             ..Options::default()
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
@@ -324,6 +324,13 @@ fn start_backups(
         data_dir: start.config.data_dir.clone(),
         workspace: Arc::default(),
     }
+}
+
+/// Operations and restores of single files share the sandboxes.
+async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc<dyn scp_cluster::Jobs>> {
+    let jobs = crate::jobs::open(&start.config, start.server.engines.apps.as_ref()).await;
+    core.service.open_to_files(crate::backups::files::FileReader::new(backups.clone(), jobs.clone()));
+    jobs.map(|it| it as _)
 }
 
 /// Starts the backups in partner cities, and returns the route for theirs.

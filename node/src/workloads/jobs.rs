@@ -11,7 +11,10 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::{FutureExt, stream};
+use futures::{
+    FutureExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use scp_cluster::{Duplex, JobConnections, Jobs};
 use scp_host::file::{make_dir, make_private_dir};
 use scp_model::ResourceId;
@@ -20,7 +23,7 @@ use scp_workflow::job::{
     sandboxed::{COMMAND, ROOTS, SOCKET},
     unpack::MOUNT,
 };
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 
 use crate::{apps::Applications, config::Config};
 
@@ -36,7 +39,7 @@ const NEEDED: [(&str, &str); 3] =
     [("runc", "runc"), ("psql", "postgresql-client"), ("mariadb-dump", "mariadb-client")];
 
 #[derive(Debug)]
-struct JobSandboxes {
+pub(crate) struct JobSandboxes {
     sandboxes: Sandboxes,
     /// The file of `scpd`.
     program: PathBuf,
@@ -45,7 +48,7 @@ struct JobSandboxes {
 }
 
 /// Removes the jobs of an earlier process. None: this process is not `scpd`, or not root's.
-pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> Option<Arc<dyn Jobs>> {
+pub(crate) async fn open(config: &Config, apps: Option<&Arc<Applications>>) -> Option<Arc<JobSandboxes>> {
     config.reader.filter(|_| rustix::process::geteuid().is_root())?;
     let sandboxes = Sandboxes { run: std::path::absolute(config.socket.with_file_name("jobs")).ok()? };
     for entry in fs::read_dir(sandboxes.run.join("data")).into_iter().flatten().flatten() {
@@ -105,6 +108,17 @@ impl Jobs for JobSandboxes {
     }
 
     async fn start(&self, share: Option<ResourceId>) -> io::Result<JobConnections> {
+        Ok(Box::pin(self.launch(COMMAND, share).await?.map_ok(|it| Box::new(it) as Box<dyn Duplex>)))
+    }
+}
+
+impl JobSandboxes {
+    /// Runs `scpd` with this argument, and returns its connections. Dropping them kills it.
+    pub(crate) async fn launch(
+        &self,
+        command: &'static str,
+        share: Option<ResourceId>,
+    ) -> io::Result<BoxStream<'static, io::Result<UnixStream>>> {
         let name = format!("job-{}", uuid::Uuid::new_v4().simple());
         let first_id = FIRST_ID + self.started.fetch_add(1, Ordering::Relaxed) % ID_RANGES * IDS;
         let (parent, running) =
@@ -128,11 +142,11 @@ impl Jobs for JobSandboxes {
         let job = async move {
             let _lease = lease;
             let Running { sandboxes, name } = &running;
-            sandboxes.run_client(name, &[PROGRAM, COMMAND], &[]).await
+            sandboxes.run_client(name, &[PROGRAM, command], &[]).await
         };
         Ok(Box::pin(stream::try_unfold((listener, job.boxed()), |(listener, mut job)| async move {
-            let connection: Box<dyn Duplex> = tokio::select! {
-                accepted = listener.accept() => Box::new(accepted?.0),
+            let connection = tokio::select! {
+                accepted = listener.accept() => accepted?.0,
                 ended = &mut job => return ended.map(|_| None),
             };
             Ok(Some((connection, (listener, job))))

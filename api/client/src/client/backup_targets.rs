@@ -1,12 +1,18 @@
 //! Client methods for backup targets.
 
+use futures::TryStreamExt;
 use reqwest::Method;
+use tokio::io::AsyncBufRead;
+use tokio_util::io::StreamReader;
 
-use super::{Client, Result, send::Call};
+use super::{
+    Client, Result,
+    send::{Call, pairs},
+};
 use crate::v1::{
-    BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList, BackupTargetResult,
-    BackupTargetSet, BackupsForget, BackupsForgotten, Operation, RecoveryReadiness, RecoveryStart,
-    ServiceBackupsList, ServiceBackupsQuery,
+    BackupFilesQuery, BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList,
+    BackupTargetResult, BackupTargetSet, BackupsForget, BackupsForgotten, Operation, RecoveryReadiness,
+    RecoveryStart, ServiceBackupsList, ServiceBackupsQuery,
 };
 
 const TARGETS: &str = "backup-targets";
@@ -70,6 +76,12 @@ impl Client {
     /// Does not wait for the operation.
     pub async fn prove_backup(&self, request: &BackupProve) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "backups", "prove"]).body(request)).await
+    }
+
+    /// A stream of [records](crate::v1::FileRecord).
+    pub async fn backup_files(&self, query: &BackupFilesQuery) -> Result<impl AsyncBufRead + Unpin + use<>> {
+        let (_, bytes) = self.download(&["v1", "backups", "files"], pairs(query)).await?;
+        Ok(StreamReader::new(Box::pin(bytes.map_err(std::io::Error::other))))
     }
 
     pub async fn forget_backups(&self, request: &BackupsForget) -> Result<BackupsForgotten> {

@@ -12,6 +12,7 @@ pub mod app;
 pub mod approval;
 pub mod audit;
 pub mod backup;
+pub mod backup_files;
 pub mod backup_target;
 pub mod batch;
 pub mod capacity;
@@ -70,13 +71,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, backup_target::*, batch::*,
-    capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*, erasure::*,
-    event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*, keypair::*,
-    message::*, network::*, node::*, operation::*, overcommit::*, package::*, problem::*, processing::*,
-    project_export::*, recovery::*, residency::*, resource::*, restore::*, router::*, service::*, session::*,
-    settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*,
-    tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
+    alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, backup_files::*, backup_target::*,
+    batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*,
+    erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*,
+    keypair::*, message::*, network::*, node::*, operation::*, overcommit::*, package::*, problem::*,
+    processing::*, project_export::*, recovery::*, residency::*, resource::*, restore::*, router::*,
+    service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*,
+    trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*,
+    vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

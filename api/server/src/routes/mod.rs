@@ -123,6 +123,7 @@ fn backup_targets() -> OpenApiRouter<Server> {
         .routes(routes!(backup_target::recovery::start_recovery))
         .routes(routes!(backup_target::recovery::report_ready))
         .routes(routes!(backup_target::reveal_backup_password))
+        .routes(routes!(backup_target::files::read_backup_files))
         .routes(routes!(backup_target::catalog::list_service_backups))
         .routes(routes!(backup_target::catalog::forget_backups))
 }

@@ -1,6 +1,7 @@
 //! `scpctl restore`: restores from backup targets.
 
 pub(crate) mod city;
+mod files;
 pub(crate) mod object;
 
 use self::object::Restore;
@@ -23,6 +24,8 @@ pub enum Command {
     Volume(Restore),
     /// A share with all its files
     Share(Restore),
+    /// A file or a directory of an application, a share or a VM, to this computer
+    Files(files::Files),
     /// All lost and deleted objects of a project; with --as, a copy of the project
     Project(Restore),
     /// All lost objects of the city; joins a running recovery, and succeeds when the services answer
@@ -37,6 +40,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Volume(args) => object::restore("volume", args, app).await,
         Command::Share(args) => object::restore("share", args, app).await,
         Command::City(args) => city::run(args, app).await,
+        Command::Files(args) => files::run(args, app).await,
         Command::Project(args) => object::restore("project", args, app).await,
     }
 }

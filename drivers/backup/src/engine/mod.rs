@@ -18,6 +18,7 @@
 //!   30 minutes on another. Only the exclusive locks of forget, prune and repair block backups.
 
 mod access;
+mod disk_view;
 mod error;
 mod folder;
 mod maintain;
@@ -33,6 +34,7 @@ mod view;
 
 pub use self::{
     access::{Access, Workspace},
+    disk_view::{DiskSource, DiskView},
     error::{Error, Result},
     folder::{FolderInfo, Medium, inspect_folder},
     maintain::{CHECK_PARTS, Damage},

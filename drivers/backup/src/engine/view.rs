@@ -16,7 +16,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -28,7 +28,8 @@ use futures::TryStreamExt;
 use rustix::{
     io::Errno,
     mount::{
-        FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen,
+        FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_flag, fsconfig_set_string,
+        fsmount, fsopen,
     },
 };
 use tokio::{sync::mpsc, task::JoinSet, time::timeout};
@@ -41,7 +42,7 @@ use super::{
 /// Runs a program in the mount that is its standard input. `PWD` gives the directory the absolute name that restic requires.
 pub(super) const ENTER: &[&str] = &["env", "-C", "/proc/self/fd/0", "PWD=/proc/self/cwd"];
 /// The tree never changes.
-const TTL: Duration = Duration::from_secs(24 * 3600);
+pub(super) const TTL: Duration = Duration::from_secs(24 * 3600);
 /// Shorter than restic's stall limit, so that the error names the source and not the target.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(240);
 /// restic has three files open, and one read in flight on each.
@@ -69,24 +70,54 @@ struct Read {
     reply: ReplyData,
 }
 
+/// Serves a file system on a thread, which ends when the returned mount is closed. `options` are those of FUSE.
+pub(super) fn mount_detached(
+    server: impl Filesystem + Send + 'static,
+    options: &[&str],
+    flags: MountAttrFlags,
+) -> io::Result<OwnedFd> {
+    let device = OwnedFd::from(File::options().read(true).write(true).open("/dev/fuse")?);
+    let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    let fd = device.as_raw_fd().to_string();
+    for (key, value) in [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")] {
+        fsconfig_set_string(&context, key, value)?;
+    }
+    options.iter().try_for_each(|option| fsconfig_set_flag(&context, *option))?;
+    fsconfig_create(&context)?;
+    let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
+    // If the session fails, so does its reader.
+    std::thread::Builder::new()
+        .name("backup-view".into())
+        .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
+    Ok(mount)
+}
+
+pub(super) fn attributes(ino: u64, kind: FileType, size: u64, time: SystemTime) -> FileAttr {
+    FileAttr {
+        ino,
+        size,
+        blocks: size.div_ceil(512),
+        atime: time,
+        mtime: time,
+        ctime: time,
+        crtime: time,
+        kind,
+        perm: if kind == FileType::Directory { 0o700 } else { 0o600 },
+        nlink: 1,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        blksize: 4096,
+        flags: 0,
+    }
+}
+
 impl View {
-    /// Also returns the mount. The thread ends when the mount is closed.
+    /// Also returns the mount.
     pub(super) fn mount(tree: Arc<Tree>) -> io::Result<(Self, OwnedFd)> {
-        let device = OwnedFd::from(File::options().read(true).write(true).open("/dev/fuse")?);
-        let context = fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        let fd = device.as_raw_fd().to_string();
-        for (key, value) in [("fd", fd.as_str()), ("rootmode", "40000"), ("user_id", "0"), ("group_id", "0")]
-        {
-            fsconfig_set_string(&context, key, value)?;
-        }
-        fsconfig_create(&context)?;
-        let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::MOUNT_ATTR_RDONLY)?;
         let (sender, opened) = mpsc::channel(QUEUE_MAX);
         let server = Server { tree: tree.clone(), opened: sender, handles: HashMap::new(), last_handle: 0 };
-        // If the session fails, so does restic.
-        std::thread::Builder::new()
-            .name("backup-view".into())
-            .spawn(move || Session::from_fd(server, device, SessionACL::All).run())?;
+        let mount = mount_detached(server, &[], MountAttrFlags::MOUNT_ATTR_RDONLY)?;
         Ok((Self { tree, opened, tasks: JoinSet::new(), failed: Vec::new() }, mount))
     }
 
@@ -200,27 +231,9 @@ struct Server {
 impl Server {
     fn attributes(&self, entry: Entry) -> FileAttr {
         let stat = self.tree.stat(entry);
-        let (kind, perm) =
-            if stat.is_some() { (FileType::RegularFile, 0o600) } else { (FileType::Directory, 0o700) };
+        let kind = if stat.is_some() { FileType::RegularFile } else { FileType::Directory };
         let stat = stat.unwrap_or_default();
-        let time = UNIX_EPOCH + stat.modified;
-        FileAttr {
-            ino: inode(entry),
-            size: stat.size,
-            blocks: stat.size.div_ceil(512),
-            atime: time,
-            mtime: time,
-            ctime: time,
-            crtime: time,
-            kind,
-            perm,
-            nlink: 1,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            blksize: 4096,
-            flags: 0,
-        }
+        attributes(inode(entry), kind, stat.size, UNIX_EPOCH + stat.modified)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Routes for backup targets.
 
 pub(crate) mod catalog;
+pub(crate) mod files;
 pub(crate) mod recovery;
 mod setup;
 

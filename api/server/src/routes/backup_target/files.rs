@@ -1,0 +1,182 @@
+//! The route for [single files from a backup](scp_workflow::backup_files).
+
+use std::{collections::BTreeSet, io};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use scp_cluster::{
+    ByteStream, ClusterError,
+    backup_targets::{FilesRequest, VolumeInBackup},
+};
+use scp_model::{Kind, ProjectId, ResourceKey, Subject, backup_target::SavedKind, command::Access};
+use scp_state::backup_targets::{RestorePoint, RestoreQuery, Unresolved};
+use scp_workflow::backup_files::Frame;
+
+use super::{
+    catalog::{projects, restore_point},
+    find,
+};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Params,
+    call::{Answer, Call},
+    problem::shown,
+    v1::{self, Problem},
+};
+
+/// A file or a directory from a backup: lines of JSON, with the files' data between them. The last line is `end` or `error`.
+#[utoipa::path(get, path = "/v1/backups/files", tag = "resources", params(v1::BackupFilesQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn read_backup_files(call: Call, Params(query): Params<v1::BackupFilesQuery>) -> Answer {
+    let point = find_point(&call, &query)?;
+    let project = point.repository.project.expect("only the repositories of projects were searched");
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    // The access could be neither recorded nor checked against the project's rules.
+    if !call.state.tenancy.projects.contains_key(&project) {
+        return Err(Problem::new(
+            Code::WrongState,
+            format!("the project of {} is deleted", point.object.name),
+        )
+        .remedy(format!("Restore it first: scpctl restore project {project}")));
+    }
+    let request = FilesRequest {
+        repository: point.repository.clone(),
+        object: point.object.clone(),
+        volumes: volumes(&call, &point, &query)?,
+        partition: query.partition,
+        path: query.path.clone(),
+        is_listing: query.list,
+    };
+    for subject in audited(&call, project, &request.volumes) {
+        call.look(if query.list { Access::Content } else { Access::Export }, subject).await?;
+    }
+    let present = call.state.saved_object(point.object.subject);
+    let origin = v1::FilesOrigin {
+        kind: point.object.kind.word().into(),
+        id: point.object.subject.id(),
+        name: present.as_ref().unwrap_or(point.object).name.to_string(),
+        deleted: present.is_none(),
+        at: v1::Time(point.at),
+        target: point.repository.target.to_string(),
+    };
+    let frames = open(&call, request).await?;
+    let first: io::Result<Bytes> = Ok(Frame::from(v1::FileRecord::Backup(origin)).encode().into());
+    Ok(call.byte_stream(Box::pin(stream::iter([first]).chain(frames))))
+}
+
+fn find_point<'a>(call: &'a Call, query: &v1::BackupFilesQuery) -> Result<RestorePoint<'a>, Problem> {
+    let projects: Vec<ProjectId> = projects(call, query.project.as_deref())?.into_keys().collect();
+    if let [only] = projects[..] {
+        call.may(Action::ResourceManage, Scope::Project(only))?;
+    }
+    let from = query.from.as_deref().map(|text| find(call, text)).transpose()?;
+    let (name, to) = (query.name.as_str(), query.to.map(|it| it.0));
+    let (mut points, mut missing) = (Vec::new(), None);
+    for kind in [SavedKind::App, SavedKind::Share, SavedKind::Vm, SavedKind::Volume] {
+        let query = RestoreQuery { kind, name, projects: &projects, to, from: from.as_ref() };
+        match call.state.restore_point(&query) {
+            // A disk can have the name of its VM.
+            _ if kind == SavedKind::Volume && !points.is_empty() => {}
+            Ok(point) => points.push(point),
+            Err(Unresolved::NoBackup) => {}
+            Err(Unresolved::NoPoint) => missing = missing.or(restore_point(call, &query).err()),
+            Err(Unresolved::Ambiguous(_)) => return restore_point(call, &query),
+        }
+    }
+    if points.len() > 1 {
+        let ids: Vec<_> = points
+            .iter()
+            .map(|it| format!("{} ({})", it.object.subject.id(), it.object.kind.word()))
+            .collect();
+        return Err(Problem::new(
+            Code::Ambiguous,
+            format!("several objects with backups are called {}", shown(name)),
+        )
+        .remedy(format!("Use one of their ids: {}", ids.join("; "))));
+    }
+    let unknown = Problem::new(
+        Code::NotFound,
+        format!("there is no backup of an application, share, VM or volume {}", shown(name)),
+    )
+    .remedy("See what has backups: scpctl backup list --all-projects");
+    points.pop().ok_or(missing.unwrap_or(unknown))
+}
+
+/// The volumes to search.
+fn volumes(
+    call: &Call,
+    point: &RestorePoint<'_>,
+    query: &v1::BackupFilesQuery,
+) -> Result<Vec<VolumeInBackup>, Problem> {
+    let (kind, name) = (point.object.kind, &point.object.name);
+    if matches!(kind, SavedKind::App | SavedKind::Share)
+        && (query.disk.is_some() || query.partition.is_some())
+    {
+        let field = if query.disk.is_some() { "disk" } else { "partition" };
+        return Err(Problem::invalid_field(field, "applies only to VMs and their volumes"));
+    }
+    let mut volumes = Vec::new();
+    for entry in [point.entry].iter().chain(&point.used) {
+        for object in entry.backup.objects() {
+            if let Subject::Resource(ResourceKey { kind: Kind::Volume, id }) = object.subject
+                && (kind != SavedKind::Volume || object.subject == point.object.subject)
+            {
+                volumes.push(VolumeInBackup { snapshot: entry.snapshot, id, name: object.name.clone() });
+            }
+        }
+    }
+    if volumes.is_empty() {
+        return Err(Problem::new(Code::NotFound, format!("the backup of {name} has no share or volume"))
+            .remedy("Restore a copy of it instead: scpctl restore --help"));
+    }
+    let Some(disk) = query.disk.as_deref() else { return Ok(volumes) };
+    let names: Vec<_> = volumes.iter().map(|it| it.name.to_string()).collect();
+    volumes.retain(|it| {
+        let present = call.state.name_of(subject_of(it));
+        it.id.to_string() == disk
+            || it.name.as_str() == disk
+            || present.is_some_and(|name| name.as_str() == disk)
+    });
+    if volumes.is_empty() {
+        return Err(Problem::invalid_field(
+            "disk",
+            format!("is not in the backup, which has {}", names.join(", ")),
+        ));
+    }
+    Ok(volumes)
+}
+
+fn subject_of(volume: &VolumeInBackup) -> Subject {
+    Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume.id })
+}
+
+/// The subjects of the access. The project stands for its deleted volumes.
+fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTreeSet<Subject> {
+    let or_project =
+        |it: Subject| if call.state.project_of(it) == Some(project) { it } else { Subject::Project(project) };
+    volumes.iter().map(subject_of).map(or_project).collect()
+}
+
+/// Prefers the repository's worker, which has restic's cache.
+async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem> {
+    let (key, now) = (&request.repository, call.cluster().now());
+    let worker = call.state.backup_worker(key, now);
+    let mut nodes: Vec<_> = call.state.backup_nodes(key, now).iter().map(|it| it.id).collect();
+    nodes.sort_by_key(|it| Some(*it) != worker);
+    let mut problem =
+        Problem::new(Code::NodeUnreachable, format!("no permitted server reaches the target {}", key.target))
+            .remedy(format!(
+                "Choose another target with --from, or see why: scpctl backup target show {}",
+                key.target
+            ));
+    for node in nodes {
+        match call.cluster().read_backup_files(node, request.clone()).await {
+            Err(error @ ClusterError::NodeUnreachable { .. }) => problem = error.into(),
+            opened => return Ok(opened?),
+        }
+    }
+    Err(problem)
+}

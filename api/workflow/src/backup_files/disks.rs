@@ -1,0 +1,113 @@
+//! Finds a path on the disks of a VM. The guest's mount points and drive letters are unknown, so each file system is searched.
+
+use std::{io, path::Path};
+
+use super::{
+    ext4::Ext4,
+    from_windows,
+    job::Order,
+    ntfs::Ntfs,
+    tools::{Tools, device},
+    tree::{FileSystem, Node, Tree},
+};
+use crate::{Error, Exit, Result, text::bytes};
+
+const SECTOR_BYTES: u64 = 512;
+/// As in a standard GPT.
+const PARTITIONS_MAX: usize = 128;
+
+/// A partition, or a disk without a table.
+struct Partition {
+    device: String,
+    /// As blkid names it.
+    format: String,
+    /// Starts with the options that select it.
+    title: String,
+}
+
+pub(super) fn find(order: &Order, tools: &Tools, notes: &mut Vec<String>) -> Result<(Tree, Node)> {
+    let windows = from_windows(&order.path);
+    let path = Path::new(windows.as_ref().unwrap_or(&order.path));
+    let partitions = partitions(order, tools).map_err(|error| order.unreadable(path, &error))?;
+    let (mut found, mut lacking, mut unread) = (Vec::new(), Vec::new(), Vec::new());
+    for partition in &partitions {
+        let Partition { format, title, .. } = partition;
+        let is_excluded = windows.is_some() && format.starts_with("ext");
+        let searched = if is_excluded { Ok(None) } else { search(partition, path, tools) };
+        match searched {
+            Ok(Some(place)) => found.push((title, place)),
+            Ok(None) => lacking.push(format!("it is not on {title}")),
+            Err(error) => unread.push((format, format!("{title} was not searched: {error}"))),
+        }
+    }
+    // Every guest with UEFI has a FAT partition.
+    let is_certain = !lacking.is_empty() && unread.iter().all(|it| it.0 == "vfat");
+    let unread = unread.into_iter().map(|it| it.1);
+    if found.len() > 1 {
+        let error =
+            Error::new(Exit::Refused, "ambiguous", format!("several file systems have {}", order.path));
+        let candidates = found.iter().map(|it| it.0.clone()).chain(unread);
+        return Err(candidates.fold(error, Error::because).remedy("add the options of one of them"));
+    }
+    if let Some((title, place)) = found.pop() {
+        notes.push(format!("Found on {title}."));
+        notes.extend(unread);
+        return Ok(place);
+    }
+    let error = if is_certain {
+        order.not_found(path).because("a path starts at the root of its file system, without the mount point")
+    } else if let Some(number) = order.partition.filter(|_| partitions.is_empty()) {
+        Error::not_found(format!("there is no partition {number} with a file system"))
+            .remedy("omit --partition")
+    } else {
+        Error::failed(format!("no readable file system of {} has {}", order.name, order.path))
+            .remedy(order.restore_all())
+    };
+    Err(lacking.into_iter().chain(unread).fold(error, Error::because))
+}
+
+fn search(partition: &Partition, path: &Path, tools: &Tools) -> io::Result<Option<(Tree, Node)>> {
+    let system: Box<dyn FileSystem> = match partition.format.as_str() {
+        "ext2" | "ext3" | "ext4" => Box::new(Ext4::open(tools, &partition.device)?),
+        "ntfs" => Box::new(Ntfs::open(tools, &partition.device)?),
+        _ => return Err(io::Error::other("single files can be read only from ext4 and NTFS")),
+    };
+    let mut tree = Tree { systems: vec![system], mounts: Vec::new() };
+    let root = tree.root_of(0);
+    let found = tree.find(&root, path)?;
+    Ok(found.map(|node| (tree, node)))
+}
+
+/// The selected partitions that can hold files.
+fn partitions(order: &Order, tools: &Tools) -> io::Result<Vec<Partition>> {
+    let mut partitions = Vec::new();
+    for (index, disk) in order.disks.iter().enumerate() {
+        // partx fails on a disk without a table, and blkid on unknown contents.
+        let (table, _) = tools
+            .text("partx", &["-g", "-r", "-o", "NR,START,SECTORS", &device(index, 0, disk.size_bytes)])?;
+        let mut ranges: Vec<_> = table.lines().filter_map(parse_range).take(PARTITIONS_MAX).collect();
+        if ranges.is_empty() {
+            ranges.push((None, 0, disk.size_bytes));
+        }
+        ranges.retain(|it| order.partition.is_none() || it.0 == order.partition);
+        for (number, offset, length) in ranges {
+            let device = device(index, offset, length.min(disk.size_bytes.saturating_sub(offset)));
+            let format =
+                tools.text("blkid", &["-p", "-o", "value", "-s", "TYPE", &device])?.0.trim().to_owned();
+            let option = number.map(|number| format!(" --partition {number}")).unwrap_or_default();
+            let title = format!("--disk {}{option} ({format}, {})", disk.name, bytes(length));
+            if !matches!(format.as_str(), "" | "swap") {
+                partitions.push(Partition { device, format, title });
+            }
+        }
+    }
+    Ok(partitions)
+}
+
+/// A partition's number, offset and length.
+fn parse_range(line: &str) -> Option<(Option<u32>, u64, u64)> {
+    let mut words = line.split(' ');
+    let number = words.next()?.parse().ok()?;
+    let mut next_bytes = || words.next()?.parse::<u64>().ok()?.checked_mul(SECTOR_BYTES);
+    Some((Some(number), next_bytes()?, next_bytes()?))
+}

@@ -1,0 +1,195 @@
+//! The process in the sandbox. It connects to its node once, receives the mount with the disks and an [`Order`], and sends frames.
+
+use std::{
+    io::{self, BufRead, BufReader, BufWriter, IoSlice, IoSliceMut, Write},
+    mem::MaybeUninit,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::{ffi::OsStrExt, net::UnixStream},
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags, recvmsg, sendmsg,
+};
+use scp_client::v1::{FileRecord, SavedFile, SavedFileKind, SavedPath};
+use scp_model::ResourceId;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+
+use super::{
+    FRAME_BYTES_MAX, Frame, disks,
+    shares::Shares,
+    tools::Tools,
+    tree::{Node, Tree},
+};
+use crate::{Error, Result, job::sandboxed::SOCKET, text::quoted};
+
+/// The argument that makes `scpd` this job.
+pub const COMMAND: &str = "backup-files-job";
+/// Linux's limit. It also ends a cycle of directories in a damaged file system.
+const PATH_BYTES_MAX: usize = 4096;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Order {
+    /// The object's kind and name, for messages.
+    pub kind: String,
+    pub name: String,
+    /// In the order of the view.
+    pub disks: Vec<Disk>,
+    /// None: the disks' partitions are searched.
+    pub shares: Option<Shares>,
+    pub partition: Option<u32>,
+    pub path: String,
+    pub is_listing: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Disk {
+    pub volume: ResourceId,
+    pub name: String,
+    pub size_bytes: u64,
+}
+
+impl Order {
+    /// Starts the work of a job that has just connected. The mount then ends with the job.
+    pub async fn send(&self, mount: OwnedFd, job: &mut tokio::net::UnixStream) -> io::Result<()> {
+        send_mount(job, mount)?;
+        let line = serde_json::to_string(self)? + "\n";
+        job.write_all(line.as_bytes()).await
+    }
+
+    pub(super) fn restore_all(&self) -> String {
+        let command = format!("restore {} {}", self.kind, self.name);
+        format!("restore a copy, and read the files there: scpctl {command} --as NEW")
+    }
+
+    pub(super) fn unreadable(&self, path: &Path, error: &io::Error) -> Error {
+        Error::failed(format!("{} cannot be read from the backup of {}", path.display(), self.name))
+            .because(error.to_string())
+            .remedy(format!("try another time with --to, or {}", self.restore_all()))
+    }
+
+    /// `path` is the requested one, with slashes.
+    pub(super) fn not_found(&self, path: &Path) -> Error {
+        let parent = path.parent().and_then(Path::to_str).filter(|it| !it.is_empty()).unwrap_or(".");
+        Error::not_found(format!("the backup of {} has no {}", self.name, quoted(&self.path))).remedy(
+            format!(
+                "try an earlier time with --to, or list the directory: scpctl restore files {} {} --list",
+                self.name,
+                quoted(parent)
+            ),
+        )
+    }
+}
+
+/// Never blocks, because the socket's buffer is empty.
+fn send_mount(job: &tokio::net::UnixStream, mount: OwnedFd) -> io::Result<()> {
+    let descriptors = [mount.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    sendmsg(job, &[IoSlice::new(b"\n")], &mut control, SendFlags::NOSIGNAL)?;
+    Ok(())
+}
+
+fn receive_mount(node: &UnixStream) -> io::Result<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(node, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+    let mount = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next(),
+        _ => None,
+    };
+    mount.ok_or_else(|| io::Error::other("the node sent no disks"))
+}
+
+pub fn main() -> io::Result<()> {
+    serve(&UnixStream::connect(SOCKET)?)
+}
+
+pub fn serve(node: &UnixStream) -> io::Result<()> {
+    let (tools, mut line) = (Tools::new(receive_mount(node)?), String::new());
+    BufReader::new(node).read_line(&mut line)?;
+    let order: Order = serde_json::from_str(&line)?;
+    match run(&order, &tools, node) {
+        Ok(()) => send(node, FileRecord::End),
+        Err(error) => send(node, FileRecord::Error { problem: Box::new(error.into()) }),
+    }
+}
+
+fn send(mut output: &UnixStream, frame: impl Into<Frame>) -> io::Result<()> {
+    output.write_all(&frame.into().encode())
+}
+
+fn run(order: &Order, tools: &Tools, output: &UnixStream) -> Result<()> {
+    let mut notes = Vec::new();
+    let (mut tree, top) = match &order.shares {
+        Some(shares) => shares.find(order, tools)?,
+        None => disks::find(order, tools, &mut notes)?,
+    };
+    for text in notes {
+        send(output, FileRecord::Note { text }).map_err(|error| order.unreadable(&top.path, &error))?;
+    }
+    let mut pending = vec![(PathBuf::new(), top)];
+    while let Some((path, node)) = pending.pop() {
+        let failed = |error: io::Error| order.unreadable(&node.path, &error);
+        let kind = send_entry(order, &mut tree, &path, &node, output).map_err(failed)?;
+        if kind == SavedFileKind::Directory && (!order.is_listing || path.as_os_str().is_empty()) {
+            let children = tree.children(&node).map_err(failed)?;
+            pending.extend(children.into_iter().rev().map(|(name, child)| (path.join(name), child)));
+        }
+    }
+    Ok(())
+}
+
+fn send_entry(
+    order: &Order,
+    tree: &mut Tree,
+    path: &Path,
+    node: &Node,
+    output: &UnixStream,
+) -> io::Result<SavedFileKind> {
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        return Err(io::Error::other("its path is too long"));
+    }
+    let stat = tree.stat(node)?;
+    if let Some(why) = stat.obstacle.filter(|_| !order.is_listing) {
+        return Err(io::Error::other(why));
+    }
+    let (kind, size) = (stat.file.kind, stat.file.size_bytes);
+    send(
+        output,
+        FileRecord::Entry(SavedFile { path: SavedPath::new(path.as_os_str().as_bytes()), ..stat.file }),
+    )?;
+    if size > 0 && !order.is_listing {
+        let mut data = BufWriter::with_capacity(FRAME_BYTES_MAX, DataFrames { output, sent_bytes: 0 });
+        tree.copy(node, size, &mut data)?;
+        data.flush()?;
+        let sent = data.get_ref().sent_bytes;
+        if sent != size {
+            return Err(io::Error::other(format!("{sent} bytes were read instead of {size}")));
+        }
+    }
+    Ok(kind)
+}
+
+struct DataFrames<'a> {
+    output: &'a UnixStream,
+    sent_bytes: u64,
+}
+
+impl Write for DataFrames<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let bytes = data.len().min(FRAME_BYTES_MAX);
+        send(self.output, Frame { record: FileRecord::Data { bytes }, data: data[..bytes].to_vec() })?;
+        self.sent_bytes += bytes as u64;
+        Ok(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! Finds a path on a share, or on the shares of an application as its instances mount them.
+
+use std::{io, path::Path};
+
+use scp_model::{
+    ResourceId,
+    app::{
+        CODE_DIR, Mount, Runtime, Template,
+        persistence::{DIRECTORY, HOME_DIR, directory_of},
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    ext4::Ext4,
+    job::Order,
+    tools::{Tools, device},
+    tree::{Node, Tree},
+};
+use crate::Result;
+
+/// The directory of a share's file system that its clients see.
+const EXPORTED: &str = "files";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Shares {
+    /// Where relative paths start.
+    base: String,
+    /// Those whose directory does not exist are ignored.
+    mounts: Vec<Mount>,
+    /// The share with what an OCI image has written outside its volumes.
+    image_share: Option<ResourceId>,
+}
+
+impl Shares {
+    pub fn of_share(share: ResourceId) -> Self {
+        let mounts = vec![Mount { path: "/".into(), share, directory: String::new() }];
+        Self { base: "/".into(), mounts, image_share: None }
+    }
+
+    pub fn of_app(template: &Template) -> Self {
+        let (mut mounts, mut image_share) = (Vec::new(), None);
+        if let Some(persistence) = &template.persistence {
+            let mount = |path: &str, directory: String| Mount {
+                path: path.into(),
+                share: persistence.share,
+                directory,
+            };
+            image_share = (template.program.runtime == Runtime::Oci).then_some(persistence.share);
+            let own = ["/", HOME_DIR].into_iter().chain(image_share.is_none().then_some(CODE_DIR));
+            mounts.extend(own.map(|path| mount(path, directory_of(path))));
+            let inherited =
+                persistence.inherited.iter().filter(|path| !Path::new(path).starts_with(DIRECTORY));
+            mounts.extend(inherited.map(|path| mount(path, path.clone())));
+        }
+        mounts.extend(template.mounts.iter().cloned());
+        Self { base: CODE_DIR.into(), mounts, image_share }
+    }
+
+    pub(super) fn find(&self, order: &Order, tools: &Tools) -> Result<(Tree, Node)> {
+        let path = Path::new(&order.path);
+        let failed = |error: io::Error| order.unreadable(path, &error);
+        let (mut tree, root) = self.mount(order, tools).map_err(failed)?;
+        match tree.find(&root, &Path::new(&self.base).join(path)).map_err(failed)? {
+            Some(node) => Ok((tree, node)),
+            None if self.base == CODE_DIR => Err(order.not_found(path).because(format!(
+                "only files on the application's shares are searched; a relative path starts at {CODE_DIR}"
+            ))),
+            None => Err(order.not_found(path)),
+        }
+    }
+
+    /// Also returns the root.
+    fn mount(&self, order: &Order, tools: &Tools) -> io::Result<(Tree, Node)> {
+        let mut tree = Tree::default();
+        for (index, disk) in order.disks.iter().enumerate() {
+            tree.systems.push(Box::new(Ext4::open(tools, &device(index, 0, disk.size_bytes))?));
+        }
+        let (mut root, mut mounts) = (Node { path: "/".into(), layers: Vec::new() }, Vec::new());
+        for mount in &self.mounts {
+            let Some(found) = on_share(&mut tree, order, mount.share, &mount.directory)? else { continue };
+            if mount.path == "/" {
+                root.layers = found.layers;
+            } else {
+                mounts.push(Node { path: Path::new(&self.base).join(&mount.path), layers: found.layers });
+            }
+        }
+        if let Some(share) = self.image_share
+            && let Some(current) = on_share(&mut tree, order, share, &format!("{DIRECTORY}/roots/current"))?
+        {
+            let (size_bytes, mut id) = (tree.stat(&current)?.file.size_bytes, Vec::<u8>::new());
+            tree.copy(&current, size_bytes, &mut id)?;
+            let upper = format!("{DIRECTORY}/roots/{}/upper", String::from_utf8_lossy(&id));
+            root.layers
+                .extend(on_share(&mut tree, order, share, &upper)?.into_iter().flat_map(|it| it.layers));
+        }
+        tree.mounts = mounts;
+        Ok((tree, root))
+    }
+}
+
+fn on_share(tree: &mut Tree, order: &Order, share: ResourceId, path: &str) -> io::Result<Option<Node>> {
+    let system = order.disks.iter().position(|it| it.volume == share);
+    let root =
+        tree.root_of(system.ok_or_else(|| io::Error::other(format!("the backup lacks the share {share}")))?);
+    tree.find(&root, Path::new(&format!("{EXPORTED}/{path}")))
+}

@@ -1,0 +1,133 @@
+//! A directory tree over one or more file systems. Symbolic links and `..` are resolved inside it.
+
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use scp_client::v1::{SavedFile, SavedFileKind};
+
+/// As in Linux.
+const LINKS_MAX: usize = 40;
+
+pub(super) trait FileSystem {
+    fn root(&self) -> Inode;
+    fn ignores_case(&self) -> bool;
+    /// Without `.` and `..`.
+    fn list(&mut self, directory: &Inode) -> io::Result<Vec<(OsString, Inode)>>;
+    fn stat(&mut self, inode: &Inode) -> io::Result<Stat>;
+    fn copy(&mut self, file: &Inode, size_bytes: u64, output: &mut dyn Write) -> io::Result<()>;
+}
+
+#[derive(Clone)]
+pub(super) struct Inode {
+    pub(super) number: u64,
+    /// Only for NTFS: ntfsls takes no number.
+    pub(super) path: String,
+}
+
+pub(super) struct Stat {
+    pub(super) file: SavedFile,
+    /// Why the contents cannot be read.
+    pub(super) obstacle: Option<&'static str>,
+}
+
+#[derive(Clone)]
+pub(super) struct Node {
+    /// Absolute.
+    pub(super) path: PathBuf,
+    /// Inodes, each with the index of its file system. The first counts, and directories are merged. A directory that only leads
+    /// to a mount point has none.
+    pub(super) layers: Vec<(usize, Inode)>,
+}
+
+#[derive(Default)]
+pub(super) struct Tree {
+    pub(super) systems: Vec<Box<dyn FileSystem>>,
+    /// Each hides what is at its path, also an earlier mount.
+    pub(super) mounts: Vec<Node>,
+}
+
+impl Tree {
+    pub(super) fn root_of(&self, system: usize) -> Node {
+        Node { path: "/".into(), layers: vec![(system, self.systems[system].root())] }
+    }
+
+    pub(super) fn stat(&mut self, node: &Node) -> io::Result<Stat> {
+        match node.layers.first() {
+            Some((system, inode)) => self.systems[*system].stat(inode),
+            None => Ok(Stat { file: SavedFile::new(SavedFileKind::Directory, 0o755), obstacle: None }),
+        }
+    }
+
+    pub(super) fn copy(&mut self, file: &Node, size_bytes: u64, output: &mut dyn Write) -> io::Result<()> {
+        let (system, inode) = file.layers.first().ok_or(io::ErrorKind::IsADirectory)?;
+        self.systems[*system].copy(inode, size_bytes, output)
+    }
+
+    /// Empty unless the node is a directory.
+    pub(super) fn children(&mut self, node: &Node) -> io::Result<BTreeMap<OsString, Node>> {
+        let mut children = BTreeMap::<OsString, Node>::new();
+        let empty = |name: &OsString| Node { path: node.path.join(name), layers: Vec::new() };
+        for (system, directory) in &node.layers {
+            if self.systems[*system].stat(directory)?.file.kind != SavedFileKind::Directory {
+                break;
+            }
+            for (name, inode) in self.systems[*system].list(directory)? {
+                children.entry(name).or_insert_with_key(empty).layers.push((*system, inode));
+            }
+        }
+        for mount in &self.mounts {
+            let Some(name) = mount.path.strip_prefix(&node.path).ok().and_then(|it| it.iter().next()) else {
+                continue;
+            };
+            let child = children.entry(name.to_owned()).or_insert_with_key(empty);
+            if child.path == mount.path {
+                child.layers.clone_from(&mount.layers);
+            }
+        }
+        Ok(children)
+    }
+
+    /// Follows links, also in the last component.
+    pub(super) fn find(&mut self, root: &Node, path: &Path) -> io::Result<Option<Node>> {
+        let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+        let (mut trail, mut links) = (Vec::<Node>::new(), 0);
+        while let Some(name) = pending.pop() {
+            if name == "/" {
+                trail.clear();
+            } else if name == ".." {
+                trail.pop();
+            } else if name != "." {
+                let Some(child) = self.child(trail.last().unwrap_or(root), &name)? else { return Ok(None) };
+                match self.stat(&child)?.file.link {
+                    None => trail.push(child),
+                    Some(_) if links == LINKS_MAX => {
+                        return Err(io::Error::other("its symbolic links form a loop"));
+                    }
+                    Some(target) => {
+                        links += 1;
+                        pending.extend(target.as_path().iter().rev().map(OsStr::to_owned));
+                    }
+                }
+            }
+        }
+        Ok(Some(trail.pop().unwrap_or_else(|| root.clone())))
+    }
+
+    fn child(&mut self, directory: &Node, name: &OsStr) -> io::Result<Option<Node>> {
+        let mut children = self.children(directory)?;
+        let exact = children.remove(name);
+        if exact.is_some() || !directory.layers.iter().any(|(system, _)| self.systems[*system].ignores_case())
+        {
+            return Ok(exact);
+        }
+        let wanted = name.to_string_lossy().to_lowercase();
+        Ok(children
+            .into_iter()
+            .find(|(it, _)| it.to_string_lossy().to_lowercase() == wanted)
+            .map(|(_, node)| node))
+    }
+}

@@ -1,0 +1,215 @@
+//! Shows the disks of a backup as files, to the programs that parse their file systems.
+//!
+//! The file `DISK-OFFSET-LENGTH` exists for any range of a disk, so that `scpd` parses no partition table. Writes, which replay a
+//! journal, stay in memory. Like that of a [backup's view](super::view), the mount has no path, and ends with its descriptor.
+
+use std::{collections::HashMap, ffi::OsStr, io, ops::Range, os::fd::OwnedFd, time::UNIX_EPOCH};
+
+use bytes::Bytes;
+use fuser::{
+    FUSE_ROOT_ID, FileAttr, FileType, Filesystem, ReplyAttr, ReplyData, ReplyDirectory, ReplyEntry,
+    ReplyOpen, ReplyWrite, Request, consts::FOPEN_KEEP_CACHE,
+};
+use rustix::{io::Errno, mount::MountAttrFlags};
+use tokio::sync::mpsc;
+
+use super::view::{TTL, attributes, mount_detached};
+
+const BLOCK_BYTES: u64 = 4096;
+/// Bounds the memory of `scpd`. A block that a journal contains many times counts once.
+const OVERLAY_BYTES_MAX: u64 = 256 << 20;
+/// Far more than the partitions of a VM.
+const FILES_MAX: usize = 4096;
+const FIRST_FILE: u64 = FUSE_ROOT_ID + 1;
+
+#[async_trait::async_trait]
+pub trait DiskSource: Sync {
+    /// The result is short only at the end of the disk.
+    async fn read(&self, disk: usize, offset: u64, length: u64) -> io::Result<Bytes>;
+}
+
+/// Dropping it fails all reads and writes.
+pub struct DiskView {
+    requests: mpsc::Receiver<Transfer>,
+    /// The written blocks, by disk and offset.
+    overlay: HashMap<(usize, u64), Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Extent {
+    disk: usize,
+    offset: u64,
+    length: u64,
+}
+
+/// A reply that is dropped reports EIO.
+enum Transfer {
+    Read(Extent, ReplyData),
+    Write(Extent, Vec<u8>, ReplyWrite),
+}
+
+impl Extent {
+    /// For each block that it touches: the block's offset, and the common bytes as ranges of the block and of the extent.
+    fn blocks(self) -> Vec<(u64, Range<usize>, Range<usize>)> {
+        let end = self.offset + self.length;
+        let blocks =
+            (self.offset - self.offset % BLOCK_BYTES..end).step_by(BLOCK_BYTES as usize).map(|block| {
+                let (from, to) = (block.max(self.offset), end.min(block + BLOCK_BYTES));
+                let within = |start: u64| (from - start) as usize..(to - start) as usize;
+                (block, within(block), within(self.offset))
+            });
+        blocks.collect()
+    }
+}
+
+impl DiskView {
+    /// Takes the disks' sizes. Also returns the mount, which any user who gets the descriptor can access.
+    pub fn mount(sizes: Vec<u64>) -> io::Result<(Self, OwnedFd)> {
+        // The programs run one at a time.
+        let (sender, requests) = mpsc::channel(1);
+        let server = Server { sizes, files: Vec::new(), requests: sender };
+        let mount = mount_detached(server, &["allow_other"], MountAttrFlags::MOUNT_ATTR_NOEXEC)?;
+        Ok((Self { requests, overlay: HashMap::new() }, mount))
+    }
+
+    /// Answers requests, and returns only when one fails. The programs may ignore that, so discard their further output.
+    pub async fn serve(mut self, source: &dyn DiskSource) -> io::Error {
+        while let Some(transfer) = self.requests.recv().await {
+            if let Err(error) = self.answer(transfer, source).await {
+                return error;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn answer(&mut self, transfer: Transfer, source: &dyn DiskSource) -> io::Result<()> {
+        match transfer {
+            Transfer::Read(extent, reply) => {
+                let mut data = Vec::from(source.read(extent.disk, extent.offset, extent.length).await?);
+                for (offset, in_block, in_data) in extent.blocks() {
+                    if let Some(block) = self.overlay.get(&(extent.disk, offset)) {
+                        data[in_data].copy_from_slice(&block[in_block]);
+                    }
+                }
+                reply.data(&data);
+            }
+            Transfer::Write(extent, data, reply) => {
+                for (offset, in_block, in_data) in extent.blocks() {
+                    let mut block = match self.overlay.remove(&(extent.disk, offset)) {
+                        Some(block) => block,
+                        None if in_block.len() as u64 == BLOCK_BYTES => vec![0; in_block.len()],
+                        None => source.read(extent.disk, offset, BLOCK_BYTES).await?.to_vec(),
+                    };
+                    block[in_block].copy_from_slice(&data[in_data]);
+                    self.overlay.insert((extent.disk, offset), block);
+                }
+                if self.overlay.len() as u64 * BLOCK_BYTES > OVERLAY_BYTES_MAX {
+                    let mib = OVERLAY_BYTES_MAX >> 20;
+                    return Err(io::Error::other(format!(
+                        "the journal has more than {mib} MiB of changes to replay"
+                    )));
+                }
+                reply.written(extent.length as u32);
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Server {
+    sizes: Vec<u64>,
+    /// By inode number, from [`FIRST_FILE`] on.
+    files: Vec<Extent>,
+    requests: mpsc::Sender<Transfer>,
+}
+
+impl Server {
+    fn inode_of(&mut self, name: &str) -> Option<u64> {
+        let numbers = name.split('-').map(|it| it.parse().ok()).collect::<Option<Vec<u64>>>()?;
+        let [disk, offset, length] = numbers[..] else { return None };
+        let file = Extent { disk: disk as usize, offset, length };
+        let fits = offset.checked_add(length)? <= *self.sizes.get(file.disk)?;
+        if fits && self.files.len() < FILES_MAX && !self.files.contains(&file) {
+            self.files.push(file);
+        }
+        Some(self.files.iter().position(|it| *it == file)? as u64 + FIRST_FILE)
+    }
+
+    fn file(&self, inode: u64) -> Option<Extent> {
+        self.files.get(inode.checked_sub(FIRST_FILE)? as usize).copied()
+    }
+
+    /// The part of a request that lies inside its file.
+    fn extent(&self, inode: u64, offset: i64, length: u64) -> Option<Extent> {
+        let file = self.file(inode)?;
+        let offset = file.length.min(offset as u64);
+        Some(Extent {
+            disk: file.disk,
+            offset: file.offset + offset,
+            length: length.min(file.length - offset),
+        })
+    }
+
+    fn attributes(&self, inode: u64) -> FileAttr {
+        match self.file(inode) {
+            Some(file) => attributes(inode, FileType::RegularFile, file.length, UNIX_EPOCH),
+            None => attributes(inode, FileType::Directory, 0, UNIX_EPOCH),
+        }
+    }
+}
+
+impl Filesystem for Server {
+    fn lookup(&mut self, _: &Request<'_>, _: u64, name: &OsStr, reply: ReplyEntry) {
+        match name.to_str().and_then(|name| self.inode_of(name)) {
+            Some(inode) => reply.entry(&TTL, &self.attributes(inode), 0),
+            None => reply.error(Errno::NOENT.raw_os_error()),
+        }
+    }
+
+    fn getattr(&mut self, _: &Request<'_>, inode: u64, _: Option<u64>, reply: ReplyAttr) {
+        reply.attr(&TTL, &self.attributes(inode));
+    }
+
+    fn readdir(&mut self, _: &Request<'_>, _: u64, _: u64, _: i64, reply: ReplyDirectory) {
+        reply.ok();
+    }
+
+    /// Each run of a program reads the same metadata again.
+    fn open(&mut self, _: &Request<'_>, _: u64, _: i32, reply: ReplyOpen) {
+        reply.opened(0, FOPEN_KEEP_CACHE);
+    }
+
+    fn read(
+        &mut self,
+        _: &Request<'_>,
+        inode: u64,
+        _: u64,
+        offset: i64,
+        size: u32,
+        _: i32,
+        _: Option<u64>,
+        reply: ReplyData,
+    ) {
+        if let Some(extent) = self.extent(inode, offset, size.into()) {
+            let _ = self.requests.blocking_send(Transfer::Read(extent, reply));
+        }
+    }
+
+    fn write(
+        &mut self,
+        _: &Request<'_>,
+        inode: u64,
+        _: u64,
+        offset: i64,
+        data: &[u8],
+        _: u32,
+        _: i32,
+        _: Option<u64>,
+        reply: ReplyWrite,
+    ) {
+        let length = data.len() as u64;
+        if let Some(extent) = self.extent(inode, offset, length).filter(|it| it.length == length) {
+            let _ = self.requests.blocking_send(Transfer::Write(extent, data.to_vec(), reply));
+        }
+    }
+}

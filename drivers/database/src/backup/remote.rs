@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use scp_host::program::{self, Limit};
 use scp_model::{Digest, NodeId, ResourceId, endpoint::NodeAddress};
 use sha2::{Digest as _, Sha256};
 use tokio::{
@@ -227,8 +228,10 @@ impl Vaults {
         zstd.args(["-qc", "--"]).arg(path).stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true);
         let mut zstd = zstd.spawn()?;
         let mut from = zstd.stdout.take().ok_or_else(|| io::Error::other("zstd writes nothing"))?;
+        // `ended` is polled only after the output. If the upload fails, the closed pipe ends zstd.
+        let exit = tokio::spawn(program::wait(zstd, Limit::PROGRESS));
         let ended = async {
-            if zstd.wait().await?.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
+            if exit.await??.status.success() { Ok(()) } else { Err(io::Error::other("zstd failed")) }
         };
         self.put(place, id, keys, name, &mut from, ended).await
     }

@@ -44,7 +44,7 @@ use crate::{
 const REPLICA_START_MAX: Duration = Duration::from_secs(4);
 const REPLICA_START_POLL: Duration = Duration::from_millis(50);
 /// The refusal of a second `freeze`. It is part of the protocol: a gateway outlives an upgrade of `scpd`.
-pub(crate) const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
+pub const BUSY: &str = "somebody else takes a snapshot of it at this moment; try again later";
 
 /// What the process is started with.
 #[derive(Debug, Clone)]

@@ -48,7 +48,7 @@ pub use driver::{Config, Volumes};
 pub use native::Native;
 pub use nbd::{checksums::Checksums, map::Allocation};
 pub use paths::Paths;
-pub use read::{FrozenVolume, Lineage, SEGMENT_BYTES, Segment, SegmentMap};
+pub use read::{FrozenVolume, Lineage, Region, SEGMENT_BYTES, Segment, SegmentMap};
 pub use write::VolumeWriter;
 
 /// The allocator returns freed memory only while it is being used, so an idle volume would keep its buffers.

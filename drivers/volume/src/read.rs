@@ -20,8 +20,8 @@ use tokio::{
     net::UnixStream,
 };
 
-pub use self::segments::{Lineage, SEGMENT_BYTES, Segment, SegmentMap};
-use self::segments::{Region, offsets};
+use self::segments::offsets;
+pub use self::segments::{Lineage, Region, SEGMENT_BYTES, Segment, SegmentMap};
 use crate::{
     frozen::{EXPORT, EXPORT_WITH_DIGESTS},
     gate,

@@ -99,10 +99,15 @@ async fn read(
     let held: Vec<HeldVolume> = receive(&mut stream).await?;
     let (at, state) = (proposer.clock.now(), proposer.published.state());
     let freezes = volumes.iter().zip(&held).map(async |(volume, held)| {
-        let nearest = held.sources.iter().min_by_key(|node| **node != proposer.me());
-        let node = nearest.and_then(|node| state.nodes.get(node));
-        let node = node.ok_or_else(|| about(&state, *volume, "no current replica is reachable"))?;
-        let frozen = driver.freeze(lineage(&state, *volume), (node.id, node.profile.mesh_address.ip())).await;
+        let mut nodes: Vec<_> = held.sources.iter().filter_map(|node| state.nodes.get(node)).collect();
+        nodes.sort_by_key(|node| node.id != proposer.me());
+        let mut frozen = Err(failed("no current replica is reachable"));
+        for node in nodes {
+            frozen = driver.freeze(lineage(&state, *volume), (node.id, node.profile.mesh_address.ip())).await;
+            if !frozen.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+                break;
+            }
+        }
         frozen.map_err(|error| about(&state, *volume, error))
     });
     let frozen =

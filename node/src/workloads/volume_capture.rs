@@ -42,14 +42,14 @@ pub async fn freeze(
 ) -> Result<Captured<FrozenVolume>, ClusterError> {
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     let state = proposer.published.state();
-    let (node, server) = (source(&state, proposer.me(), volume)?, share_server(&state, volume));
+    let (nodes, server) = (sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
     if let Some(server) = server {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
         (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
     }
-    let frozen = freeze_replica(engines, lineage(&state, volume), node).await?;
+    let (node, frozen) = freeze_idle_replica(engines, lineage(&state, volume), nodes).await?;
     proposer.raft.linearizable().await.map_err(no_quorum)?;
     // A revert replaces the replica, so this also confirms the lineage.
     let standing = |state: &State| {
@@ -78,7 +78,7 @@ pub(crate) async fn read(
         tracing::warn!(%volume, %error, "a share is read without its cached writes");
     }
     let state = proposer.published.state();
-    let node = source(&state, proposer.me(), volume)?;
+    let node = sources(&state, proposer.me(), volume)?[0];
     let (size, contents) = freeze_replica(engines, lineage(&state, volume), node).await?.into_contents();
     let name = node.profile.name.clone();
     let explain = move |cause: io::Error| {
@@ -97,8 +97,8 @@ fn not_found(why: &str) -> ClusterError {
     ClusterError::NotFound { why: why.into() }
 }
 
-/// The node of a current replica: an intact one if possible, and then the local one.
-fn source(state: &State, me: NodeId, volume: ResourceId) -> Result<&Node, ClusterError> {
+/// The nodes of the current replicas, at least one. Intact replicas come first, and among them the local one.
+fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, ClusterError> {
     let status = state.storage.volumes.get(&volume).ok_or_else(|| not_found("the volume does not exist"))?;
     if let Some(fill) = status.fill {
         return Err(ClusterError::refused(message::volume_is_restoring(fill.operation).english()));
@@ -112,9 +112,27 @@ fn source(state: &State, me: NodeId, volume: ResourceId) -> Result<&Node, Cluste
         return Err(not_found("nothing was ever written to the volume"));
     }
     let current = state.openable(status).filter(|node| status.is_current(*node));
-    let best = current.min_by_key(|node| (status.replicas[node].storage.damaged_blocks > 0, *node != me));
-    let node = best.and_then(|node| state.nodes.get(&node));
-    node.ok_or_else(|| not_found("no server with an in-sync replica of the volume is up"))
+    let mut nodes: Vec<&Node> = current.filter_map(|node| state.nodes.get(&node)).collect();
+    nodes.sort_by_key(|node| (status.replicas[&node.id].storage.damaged_blocks > 0, node.id != me));
+    if nodes.is_empty() {
+        return Err(not_found("no server with an in-sync replica of the volume is up"));
+    }
+    Ok(nodes)
+}
+
+/// Freezes the first replica that has no reader, so that the backups to two targets do not wait for each other.
+async fn freeze_idle_replica<'a>(
+    engines: &Engines,
+    lineage: Lineage,
+    nodes: Vec<&'a Node>,
+) -> Result<(&'a Node, FrozenVolume), ClusterError> {
+    for node in nodes {
+        match freeze_replica(engines, lineage, node).await {
+            Err(ClusterError::VolumeBusy) => {}
+            frozen => return Ok((node, frozen?)),
+        }
+    }
+    Err(ClusterError::VolumeBusy)
 }
 
 async fn freeze_replica(

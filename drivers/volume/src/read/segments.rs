@@ -2,7 +2,6 @@
 
 use scp_model::{Digest, ResourceId};
 use scp_store::{REGION_BYTES, REGION_SEGMENTS};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 /// 4 MiB. The last segment of a volume may be shorter.
@@ -41,20 +40,20 @@ pub struct Segment {
     pub digest: u64,
 }
 
-/// The segments of a volume at one instant. Backups store it, so its fields are a stored format.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The segments of a volume at one instant.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SegmentMap {
     pub size_bytes: u64,
     /// In ascending order, without empty regions.
-    pub(super) regions: Vec<Region>,
+    pub regions: Vec<Region>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Region {
-    pub(super) index: u64,
-    pub(super) digest: u64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Region {
+    pub index: u64,
+    pub digest: u64,
     /// 0: a hole.
-    pub(super) segments: [u64; REGION_SEGMENTS],
+    pub segments: [u64; REGION_SEGMENTS],
 }
 
 impl SegmentMap {

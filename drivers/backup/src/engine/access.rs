@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    collections::BTreeMap,
     fs::{self, File, Permissions},
     io::{self, Write},
     os::{fd::AsRawFd, unix::fs::PermissionsExt},
@@ -11,7 +12,10 @@ use std::{
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use scp_host::file::{ignore_missing, make_private_dir};
-use scp_model::backup_target::{TargetCredentials, TargetLocation};
+use scp_model::{
+    Digest,
+    backup_target::{TargetCredentials, TargetLocation},
+};
 use tokio::{process::Command, sync::Mutex};
 
 use super::{Error, Result, sftp::Sftp};
@@ -22,6 +26,8 @@ use crate::{rest::RepositoryName, s3::Bucket};
 pub struct Workspace {
     pub(super) cache: PathBuf,
     pub(super) temporary: PathBuf,
+    /// A lock for each target. Two concurrent `restic init` leave a repository with a key that does not match its configuration.
+    pub(super) initializing: Arc<Mutex<BTreeMap<Digest, Arc<Mutex<()>>>>>,
 }
 
 impl Workspace {
@@ -31,7 +37,11 @@ impl Workspace {
         ignore_missing(fs::remove_dir_all(&temporary))?;
         make_private_dir(&temporary)?;
         make_private_dir(cache)?;
-        Ok(Self { cache: cache.canonicalize()?, temporary: temporary.canonicalize()? })
+        Ok(Self {
+            cache: cache.canonicalize()?,
+            temporary: temporary.canonicalize()?,
+            initializing: Arc::default(),
+        })
     }
 }
 
@@ -40,8 +50,6 @@ impl Workspace {
 pub struct Access {
     pub(super) backend: Arc<Backend>,
     pub(super) workspace: Workspace,
-    /// Two concurrent `restic init` leave a repository with a key that does not match its configuration.
-    pub(super) initializing: Arc<Mutex<()>>,
 }
 
 pub(super) enum Backend {
@@ -90,7 +98,7 @@ impl Access {
     }
 
     fn with(backend: Backend, workspace: &Workspace) -> Self {
-        Self { backend: Arc::new(backend), workspace: workspace.clone(), initializing: Arc::default() }
+        Self { backend: Arc::new(backend), workspace: workspace.clone() }
     }
 
     /// Points restic at a repository of the target.

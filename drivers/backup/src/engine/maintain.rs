@@ -12,7 +12,7 @@ use super::{
     folder,
     repository::{Effort, Intent, skipped_file},
 };
-use crate::rest::FileKind;
+use crate::rest::{FileKind, RepositoryFile, Storage};
 
 /// Checks on so many consecutive days read all data.
 pub const CHECK_PARTS: u64 = 30;
@@ -26,6 +26,8 @@ pub struct Damage {
     pub detail: String,
     /// Packs that were read completely and do not match their hash. Lost and truncated packs are not listed.
     pub corrupt_packs: BTreeSet<Digest>,
+    /// The abbreviated ids of snapshot files that do not match their hash.
+    pub corrupt_snapshots: BTreeSet<String>,
 }
 
 impl Repository {
@@ -37,8 +39,8 @@ impl Repository {
                 std::iter::once("forget").chain(ids.iter().map(String::as_str)).collect();
             let exit = self.run(Effort::Metadata, &arguments).await?;
             if let Some(why) = skipped_file(&exit) {
-                let left = self.run(Effort::Metadata, &["list", "snapshots", "--no-lock"]).await?.output;
-                if ids.iter().any(|id| left.contains(id.as_str())) {
+                let left = self.snapshot_ids().await?;
+                if batch.iter().any(|id| left.contains(id)) {
                     return Err(Error::from_messages(&why));
                 }
             }
@@ -65,7 +67,8 @@ impl Repository {
         let exit =
             self.attempt(Effort::Bulk, &["check", "--quiet", "--no-lock", "--cache-dir=.", &subset]).await?;
         let corrupt_packs = exit.messages.lines().filter_map(corrupt_pack).collect();
-        let damage = Damage { detail: detail(&exit.messages), corrupt_packs };
+        let corrupt_snapshots = exit.messages.lines().filter_map(corrupt_snapshot).collect();
+        let damage = Damage { detail: detail(&exit.messages), corrupt_packs, corrupt_snapshots };
         match exit.success() {
             Ok(_) => Ok(None),
             Err(Error::Damaged(_)) => Ok(Some(damage)),
@@ -75,11 +78,21 @@ impl Repository {
     }
 
     /// Removes lost and corrupt data from the index, so that the next backup stores it again. That also heals the older snapshots
-    /// with the same data. No snapshot is changed or forgotten.
-    pub async fn repair(&self, damage: &Damage) -> Result<()> {
+    /// with the same data. No readable snapshot is changed or forgotten. `relayed` is the storage behind a relay.
+    pub async fn repair(&self, damage: &Damage, relayed: Option<&dyn Storage>) -> Result<()> {
+        for prefix in &damage.corrupt_snapshots {
+            let ids = self.snapshot_ids().await?;
+            let found = ids.into_iter().find(|id| id.to_string().starts_with(prefix.as_str()));
+            if let Some(id) = found {
+                self.quarantine(self.name.file(FileKind::Snapshot, id), relayed).await?;
+            }
+        }
         for pack in &damage.corrupt_packs {
             match self.run(Effort::Bulk, &["repair", "packs", &pack.to_string()]).await {
-                Err(Error::Failed(why)) if why.contains("unknown command") => self.quarantine(*pack).await?,
+                // restic 0.14 cannot salvage a pack.
+                Err(Error::Failed(why)) if why.contains("unknown command") => {
+                    self.quarantine(self.name.file(FileKind::Pack, *pack), relayed).await?
+                }
                 repaired => repaired.map(drop)?,
             }
         }
@@ -91,16 +104,38 @@ impl Repository {
         self.run(Effort::Metadata, &["rebuild-index", "--quiet", "--read-all-packs"]).await.map(drop)
     }
 
-    /// restic 0.14 cannot salvage a pack. The file is renamed, because most of its blobs are usually intact.
-    async fn quarantine(&self, pack: Digest) -> Result<()> {
-        let from = self.name.file(FileKind::Pack, pack).to_string();
-        let to = format!("{}/damaged-{pack}", self.name);
+    /// Those of the snapshots that need data which the index lacks. Only directories are read, and a failed read is an error.
+    pub async fn broken_snapshots(&self, snapshots: &[Digest]) -> Result<Vec<Digest>> {
+        let (mut groups, mut broken) = (snapshots.chunks(IDS_MAX).collect::<Vec<_>>(), Vec::new());
+        // restic stops at the first missing blob and names no snapshot, so a group that fails is bisected.
+        while let Some(group) = groups.pop() {
+            let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
+            let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
+            arguments.extend(ids.iter().map(String::as_str));
+            let exit = self.attempt(Effort::Metadata, &arguments).await?;
+            if !exit.messages.lines().any(names_missing_blob) {
+                exit.success()?;
+            } else if let [snapshot] = group {
+                broken.push(*snapshot);
+            } else {
+                groups.extend(group.chunks(group.len().div_ceil(2)));
+            }
+        }
+        Ok(broken)
+    }
+
+    /// Hides a corrupt file from restic without destroying it, because most of a pack is usually intact. A bucket and a partner
+    /// retain a deleted file for the lock period.
+    async fn quarantine(&self, file: RepositoryFile, relayed: Option<&dyn Storage>) -> Result<()> {
+        let (from, to) = (file.to_string(), format!("{}/damaged-{}", self.name, file.name));
         match &*self.target.access.backend {
             Backend::Folder(path) => folder::run_in(path, &["mv", &from, &to]).await.map(drop),
             Backend::Sftp(sftp) => sftp.run(&format!("rename {from} {to}")).await.map(drop),
-            Backend::S3 { .. } | Backend::Rest { .. } => Err(Error::Damaged(format!(
-                "this version of restic cannot repair {from}; delete that file on the target"
-            ))),
+            Backend::S3 { bucket, .. } => Ok(bucket.hide(file).await?),
+            Backend::Rest { .. } => match relayed {
+                Some(storage) => Ok(storage.delete(file).await?),
+                None => Err(Error::Damaged(format!("{from} is corrupt"))),
+            },
         }
     }
 
@@ -148,4 +183,14 @@ impl Repository {
 fn corrupt_pack(line: &str) -> Option<Digest> {
     let newer = line.strip_prefix("pack ").filter(|rest| rest.contains("unexpected pack id"));
     line.strip_prefix("Pack ID does not match, want ").or(newer)?.get(..64)?.parse().ok()
+}
+
+fn corrupt_snapshot(line: &str) -> Option<String> {
+    let is_final = line.starts_with("error: ") && line.ends_with("invalid data returned");
+    let (prefix, _) = line.split_once("<snapshot/")?.1.split_once('>')?;
+    is_final.then(|| prefix.to_owned())
+}
+
+fn names_missing_blob(line: &str) -> bool {
+    line.ends_with(" not found in repository") || (line.contains("blob <") && line.ends_with("> not found"))
 }

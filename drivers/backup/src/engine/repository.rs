@@ -154,7 +154,9 @@ impl Repository {
     }
 
     pub(super) async fn create_if_missing(&self) -> Result<()> {
-        let _only = self.target.access.initializing.lock().await;
+        let locks = &self.target.access.workspace.initializing;
+        let lock = locks.lock().await.entry(self.target.id()).or_default().clone();
+        let _only = lock.lock().await;
         match self.id(Intent::Read).await {
             Err(Error::Missing) => {
                 self.explain_absence().await?;
@@ -163,6 +165,12 @@ impl Repository {
             }
             found => found.map(drop),
         }
+    }
+
+    /// The names of all snapshot files, readable or not.
+    pub async fn snapshot_ids(&self) -> Result<Vec<Digest>> {
+        let exit = self.run(Effort::Metadata, &["list", "snapshots", "--no-lock"]).await?;
+        Ok(exit.output.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
     /// All snapshots, complete or not. Empty if the target is present and does not have this repository.

@@ -168,9 +168,13 @@ async fn the_backup_after_a_repair_stores_damaged_data_again() {
     let id: Digest = pack.file_name().unwrap().to_str().unwrap().parse().unwrap();
     let damage = city.check(id.0[0].into()).await.unwrap().expect("the pack is read");
     assert!(damage.corrupt_packs.contains(&id), "{damage:?}");
-    city.repair(&damage).await.unwrap();
+    city.repair(&damage, None).await.unwrap();
+    let intact = city.save(Tree::new(json!(null)), &after(None)).await.unwrap().snapshot;
+    assert_eq!(city.broken_snapshots(&[first, intact]).await, Ok(vec![first]));
+    fs::write(dir.path().join(format!("nas/city/snapshots/{intact}")), [0; 100]).unwrap();
+    city.repair(&city.check(0).await.unwrap().expect("a snapshot is corrupt"), None).await.unwrap();
     city.save(noisy(), &after(Some(first))).await.unwrap();
-    assert_eq!(city.snapshots().await.unwrap().snapshots.len(), 2);
+    assert_eq!(city.snapshot_ids().await.unwrap().len(), 2);
     assert!(city.open(first).await.unwrap().read_file("noise").await.unwrap() == noise);
 }
 

@@ -141,6 +141,11 @@ impl Bucket {
         Ok(false)
     }
 
+    /// Adds a delete marker. The versions stay.
+    pub(crate) async fn hide(&self, file: RepositoryFile) -> Result<()> {
+        self.send(Request::new(Method::Delete, "DeleteObject").object(file, "")).await.map(drop)
+    }
+
     pub(super) async fn delete_version(&self, file: RepositoryFile, version: &Version) -> Result<()> {
         let request = Request::new(Method::Delete, "DeleteObjectVersion").object(file, &version.version_id);
         self.send_unless(request, &["NoSuchKey", "NoSuchVersion"]).await.map(drop)

@@ -26,6 +26,7 @@ use scp_model::{
     backup_target::{
         BackupTarget, CatalogEntry, CityLineage, RepositoryKey, RepositoryStatus, SavedStatus, TargetLocation,
     },
+    image::Image,
     message::{self, Message},
     node::Node,
     operation::Work,
@@ -60,6 +61,10 @@ impl Repository {
     /// A snapshot that is not known can be adopted.
     pub fn knows(&self, snapshot: &Digest) -> bool {
         self.catalog.contains_key(snapshot) || self.expired.contains(snapshot)
+    }
+
+    pub fn is_broken(&self, snapshot: &Digest) -> bool {
+        self.status.broken.contains_key(snapshot)
     }
 }
 
@@ -147,6 +152,14 @@ impl State {
             .projects
             .keys()
             .filter_map(|it| Some((*it, self.bars_from_target(&key(*it), now)?)))
+            .collect()
+    }
+
+    /// The images of a repository's backup. One that has outlived its project is still subject to that project's rules.
+    pub fn images_for_target(&self, key: &RepositoryKey, now: Timestamp) -> Vec<&Image> {
+        let Some(target) = self.backups.targets.get(&key.target) else { return Vec::new() };
+        let held = self.images_to_back_up(key.project).filter(|it| !it.is_lost());
+        held.filter(|it| it.owner() == key.project || self.rule_against(target, it.owner(), now).is_none())
             .collect()
     }
 

@@ -77,6 +77,8 @@ pub struct BackupTargetRun {
     pub failed: u64,
     /// The first 20.
     pub failures: Vec<String>,
+    /// Objects that get no backup, because their data is lost or is being restored. They are not among `items`.
+    pub skipped: Vec<String>,
     /// Only in the response to a `GET` of one target.
     pub progress: Vec<BackupItemProgress>,
 }
@@ -84,6 +86,7 @@ pub struct BackupTargetRun {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupItemProgress {
     pub item: String,
+    /// Without a total, only a counter that changes while the work continues.
     pub done_bytes: u64,
     /// 0 if it is unknown.
     pub total_bytes: u64,

@@ -1,5 +1,7 @@
 //! API views of backup targets, the warnings about them, and their entries in the audit log.
 
+use std::collections::BTreeSet;
+
 use scp_model::{
     Name, Subject, Timestamp,
     backup_target::{
@@ -128,6 +130,7 @@ impl TargetView<'_> {
         let failures = self.items.iter().filter_map(|it| {
             Some(format!("{}: {}", self.title(it.item), self.names.words(&it.status.failure.as_ref()?.why)))
         });
+        let skipped = self.state.skipped_by_backups(self.name, self.now);
         v1::BackupTargetRun {
             items: self.items.len() as u64,
             pending: count(|it| it.is_pending),
@@ -135,6 +138,7 @@ impl TargetView<'_> {
             blocked: count(|it| it.is_requested && !it.has_worker),
             failed: count(|it| it.status.failure.is_some()),
             failures: failures.take(FAILURES_MAX).collect(),
+            skipped: skipped.into_iter().map(|it| self.title(it)).collect(),
             progress: Vec::new(),
         }
     }
@@ -195,13 +199,31 @@ impl TargetView<'_> {
         out.add_coded(code, &message, remedy).about(name).since(worst.map(|it| it.1));
     }
 
+    /// The message and the remedy for snapshots that lack data.
+    fn broken(&self, owner: &str, repository: &Repository) -> (Message, String) {
+        let (name, broken) = (self.name, &repository.status.broken);
+        let items = broken.keys().map(|id| match repository.catalog.get(id).map(|it| &it.backup.item) {
+            Some(it) => format!("{} {}", it.kind.word(), self.names.of(&it.name, it.subject.id())),
+            None => "unlisted snapshots".to_owned(),
+        });
+        let items: Vec<String> = items.collect::<BTreeSet<_>>().into_iter().collect();
+        let remedy = format!(
+            "If the target's files can be brought back, do that, then: scpctl backup target run {name} --wait. Otherwise these \
+             backups are deleted after a week. The last backup of a lost object stays until: scpctl backup forget --help"
+        );
+        (message::backups_broken(broken.len(), owner, name, named(&items)), remedy)
+    }
+
     fn warn_of_repository(&self, key: &RepositoryKey, repository: &Repository, out: &mut Warnings) {
         let Self { name, names, now, .. } = *self;
         let (owner, status) = (self.title(key.owner()), &repository.status);
         let about = |subject: Subject| format!("{name}:{}", subject.id());
         let remedy = format!("Check the target's storage, then: scpctl backup target run {name} --wait");
         if let Some((at, why)) = &status.damage {
-            let message = message::backups_damaged(&owner, name, names.words(why));
+            let (message, remedy) = match status.broken.is_empty() {
+                true => (message::backups_damaged(&owner, name, names.words(why)), remedy.clone()),
+                false => self.broken(&owner, repository),
+            };
             out.add_coded("backups_damaged", &message, &remedy)
                 .about(about(key.owner()))
                 .since(Some(*at))

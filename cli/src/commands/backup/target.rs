@@ -21,6 +21,7 @@ use crate::{
 
 /// After a request for a run, the servers have this long to reach the target.
 const REACHED_WITHIN: Duration = Duration::from_secs(60);
+const SKIPPED: &str = "its data is lost or is being restored";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -236,7 +237,13 @@ async fn finish(mut target: BackupTarget, app: &App) -> Result<BackupTarget> {
             .because(failures.join("; "))
             .remedy(format!("fix that, then: scpctl backup target run {name} --wait")));
     }
-    app.out.talk(format!("The backup to {name} is complete. See it: scpctl backup list"));
+    let lost = target.run.skipped.iter().map(|it| format!("{it} ({SKIPPED})"));
+    let left_out = target.left_out.iter().map(|it| format!("project {} ({})", it.project.name, it.why));
+    let missing = lost.chain(left_out).collect::<Vec<_>>().join(", ");
+    app.out.talk(match missing.is_empty() {
+        true => format!("The backup to {name} is complete. See it: scpctl backup list"),
+        false => format!("The backup to {name} has ended without {missing}. See it: scpctl backup list"),
+    });
     Ok(target)
 }
 
@@ -254,6 +261,7 @@ fn state(target: &BackupTarget) -> String {
         _ if target.hold.is_some() => "stopped".into(),
         run if run.failed > 0 => format!("{} of {} items failed", run.failed, run.items),
         run if run.pending > 0 => activity(run),
+        run if !run.skipped.is_empty() => "skips lost objects".into(),
         _ if !target.warnings.is_empty() => "has warnings".into(),
         _ => "good".into(),
     }
@@ -306,6 +314,7 @@ fn details(target: &BackupTarget) -> Vec<(&'static str, String)> {
     if !target.saves_audit_log {
         rows.push(("left out", "the audit log, as far as it may name a project that is left out".into()));
     }
+    rows.extend(target.run.skipped.iter().map(|it| ("skipped", format!("{it}: {SKIPPED}"))));
     rows.extend(target.run.failures.iter().map(|it| ("failed", it.clone())));
     rows.extend(target.warnings.iter().map(|it| ("warning", it.clone())));
     rows

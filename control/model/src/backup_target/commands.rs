@@ -101,4 +101,6 @@ pub enum RepositoryReport {
     Discovered {
         sealed_password: String,
     },
+    /// All snapshots of a damaged repository that still lack data after its repair.
+    Broken(Vec<Digest>),
 }

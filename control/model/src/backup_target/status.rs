@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{HOUR_MS, MINUTE_MS};
-use crate::{NodeId, Timestamp};
+use crate::{Digest, NodeId, Timestamp};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryStatus {
@@ -13,8 +13,10 @@ pub struct RepositoryStatus {
     pub worker: Option<NodeId>,
     pub done_at: BTreeMap<RepositoryTask, Timestamp>,
     pub failures: BTreeMap<RepositoryTask, AttemptFailure>,
-    /// When a check first found damage, and its output. Nothing expires or is pruned meanwhile.
+    /// When a check first found damage, and its output. Only broken snapshots expire meanwhile, and nothing is pruned.
     pub damage: Option<(Timestamp, String)>,
+    /// The snapshots that lack data, and since when. No restore uses them.
+    pub broken: BTreeMap<Digest, Timestamp>,
     /// When snapshots last disappeared that had not expired, and their number.
     pub vanished: Option<(Timestamp, u64)>,
     /// The repository was removed, and locks keep its files until then.

@@ -114,6 +114,8 @@ catalogue! {
     backup_failed(items, target, error) = "the backup of {items} to {target} failed: {error}";
     backup_overdue(items, target) = "the backup of {items} to {target} is overdue";
     backups_damaged(owner, target, error) = "the backups of {owner} in {target} are damaged, so none expires: {error}";
+    backups_broken(count, owner, target, items) =
+        "backups of {owner} in {target} have lost data, and cannot be restored: {count} ({items}). No other backup there expires meanwhile";
     backups_vanished(count, owner, target) = "backups of {owner} have disappeared from {target}: {count}";
     backup_task_failed(task, owner, target, error) = "the {task} of the backups of {owner} in {target} failed: {error}";
     proof_failed(service, target, error) = "the test restore of {service} from {target} failed: {error}";

@@ -25,6 +25,8 @@ use crate::{State, backup_targets::Repository, limits::MESSAGE_BYTES_MAX};
 
 /// An entry is one row of a snapshot of the state.
 const ENTRY_BYTES_MAX: usize = 512 << 10;
+/// The status of a repository is one row too.
+const BROKEN_MAX: usize = 10_000;
 
 impl Effect for ReportTarget {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
@@ -91,11 +93,16 @@ impl State {
             }
             RepositoryReport::Adopted(entries) => return entries.iter().try_for_each(fits),
             RepositoryReport::Discovered { .. } => self.may_discover(key),
-            RepositoryReport::Expired(_) => self.may_expire(key),
+            RepositoryReport::Expired(snapshots) => {
+                let repository = self.backups.repositories.get(key);
+                let are_broken = repository.is_some_and(|it| snapshots.iter().all(|id| it.is_broken(id)));
+                self.may_expire(key) || (are_broken && self.deletion_hold(&key.target).is_none())
+            }
             RepositoryReport::Failed { .. }
             | RepositoryReport::Gone(_)
             | RepositoryReport::Maintained { .. }
             | RepositoryReport::Damage(_)
+            | RepositoryReport::Broken(_)
             | RepositoryReport::Removed { .. }
             | RepositoryReport::Proved { .. } => {
                 self.backups.repositories.contains_key(key) || self.name_of(key.owner()).is_some()
@@ -148,6 +155,10 @@ impl State {
         }
         repository.add(entry);
         let Some(ticket) = ticket else { return };
+        // The first backup after a loss stores that data again, if the item still has it.
+        if repository.objects.get(&item).is_some_and(|it| it.saved_at.is_none()) {
+            repository.recheck_broken();
+        }
         let status = repository.objects.entry(item).or_default();
         if ticket.rereads || status.reread_at == Timestamp(0) {
             status.reread_at = now;
@@ -166,12 +177,16 @@ impl State {
         let mut vanished = 0;
         for snapshot in snapshots {
             repository.expired.remove(snapshot);
+            if repository.is_broken(snapshot) {
+                repository.recheck_broken();
+                repository.status.broken.remove(snapshot);
+            }
             let Some(entry) = repository.catalog.remove(snapshot) else { continue };
             vanished +=
                 u64::from(is_sole_writer || self.backups.lineage.ancestor(entry.backup.city).is_none());
             let status = repository.objects.entry(entry.backup.item.subject).or_default();
-            (status.turn, status.saved_at) = (Timestamp(0), None);
             status.vanished_at = status.vanished_at.max(Some(entry.backup.at));
+            repository.make_due(entry.backup.item.subject);
         }
         if vanished > 0 {
             repository.status.vanished = Some((self.time, vanished));
@@ -196,6 +211,10 @@ impl Change<'_> {
         let mut repository = state.backups.repositories.get(key).cloned().unwrap_or_default();
         match report {
             RepositoryReport::Claim => {
+                if repository.objects.is_empty() {
+                    // A new repository has nothing to prune.
+                    repository.maintained(RepositoryTask::Prune, None, now);
+                }
                 (repository.status.worker, repository.status.locked_until) = (Some(node), None);
                 state.list_repository(key, None);
             }
@@ -222,10 +241,8 @@ impl Change<'_> {
             RepositoryReport::Maintained { task, failure } => {
                 repository.maintained(*task, failure.as_deref(), now)
             }
-            RepositoryReport::Damage(why) => {
-                let since = repository.status.damage.as_ref().map_or(now, |it| it.0);
-                repository.status.damage = why.as_ref().map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
-            }
+            RepositoryReport::Damage(why) => repository.set_damage(why.as_deref(), now),
+            RepositoryReport::Broken(snapshots) => repository.set_broken(snapshots, now),
             RepositoryReport::Removed { locked_until: None } => {
                 if let Some(number) = state.copy_in_target(key) {
                     state.end_outside(number, Some(reporter));
@@ -283,9 +300,41 @@ impl Repository {
         }
     }
 
+    fn make_due(&mut self, item: Subject) {
+        let status = self.objects.entry(item).or_default();
+        (status.turn, status.saved_at) = (Timestamp(0), None);
+    }
+
+    fn set_damage(&mut self, why: Option<&str>, now: Timestamp) {
+        let since = self.status.damage.as_ref().map_or(now, |it| it.0);
+        self.status.damage = why.map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
+        if why.is_none() {
+            self.status.broken.clear();
+        }
+    }
+
+    fn set_broken(&mut self, snapshots: &[Digest], now: Timestamp) {
+        let before = std::mem::take(&mut self.status.broken);
+        for snapshot in snapshots.iter().take(BROKEN_MAX) {
+            let since = before.get(snapshot).copied();
+            self.status.broken.insert(*snapshot, since.unwrap_or(now));
+            let item = self.catalog.get(snapshot).map(|it| it.backup.item.subject);
+            if let Some(item) = item.filter(|_| since.is_none()) {
+                self.make_due(item);
+            }
+        }
+    }
+
+    /// Makes the check due if a snapshot is broken.
+    pub(super) fn recheck_broken(&mut self) {
+        if !self.status.broken.is_empty() {
+            self.status.done_at.remove(&RepositoryTask::Check);
+        }
+    }
+
     pub(super) fn expire(&mut self, snapshots: &[Digest]) {
         for snapshot in snapshots {
-            if self.catalog.remove(snapshot).is_some() {
+            if self.catalog.remove(snapshot).is_some() || self.is_broken(snapshot) {
                 self.expired.insert(*snapshot);
             }
         }

@@ -138,14 +138,16 @@ impl State {
         Ok(())
     }
 
-    /// A requested run also compares the catalog with the repositories.
+    /// A requested run also compares the catalog with the repositories, and retries failed maintenance.
     fn request_backups(&mut self, name: &Name) -> Verdict {
         let now = self.time;
         let target = self.target_mut(name)?;
         target.requested_at = now.max(target.turn(now).plus_ms(1));
         for key in self.repositories_of(name) {
-            let status = self.backups.repositories.get_mut(&key).map(|it| &mut it.status);
-            if let Some(at) = status.and_then(|it| it.done_at.get_mut(&RepositoryTask::Index)) {
+            let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
+            repository.recheck_broken();
+            repository.status.failures.values_mut().for_each(|it| it.at = Timestamp(0));
+            if let Some(at) = repository.status.done_at.get_mut(&RepositoryTask::Index) {
                 *at = Timestamp(0);
             }
         }
@@ -297,7 +299,7 @@ impl BackupTables {
         });
         each(&mut self.repositories, |repository| {
             let status = &mut repository.status;
-            status.done_at.values_mut().for_each(back);
+            status.done_at.values_mut().chain(status.broken.values_mut()).for_each(back);
             status.failures.values_mut().for_each(|it| back(&mut it.at));
             status.damage.iter_mut().for_each(|it| back(&mut it.0));
             status.vanished.iter_mut().for_each(|it| back(&mut it.0));

@@ -27,6 +27,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
                 report,
                 RepositoryReport::Claim
                     | RepositoryReport::Damage(_)
+                    | RepositoryReport::Broken(_)
                     | RepositoryReport::Removed { .. }
                     | RepositoryReport::Proved { .. }
             ),

@@ -5,12 +5,13 @@
 //! - The backups of a deleted object stay until the city's own backups from before the deletion have expired. That takes the whole
 //!   retention, and neither a pause nor a wrong clock shortens it.
 //! - A retained backup keeps the database chains, shares and project settings that its restore needs.
+//! - In a damaged repository, only snapshots that have lacked data for a week expire, and never the last backup of a lost object.
 
 use std::collections::BTreeSet;
 
 use scp_model::{
     Digest, Subject, Timestamp,
-    backup_target::{CatalogEntry, RepositoryKey, RepositoryTask, TargetSettings},
+    backup_target::{CatalogEntry, RepositoryKey, RepositoryTask, TargetSettings, WEEK_MS},
 };
 
 use super::BackupHistory;
@@ -39,6 +40,21 @@ fn retained<'a>(
     settings.retention.retained(&ranges, settings.every_ms(), now).into_iter().map(|it| own[it]).collect()
 }
 
+/// The broken snapshots that are given up. The delay lets an administrator bring lost files back, or extract the remaining data.
+fn abandoned(history: &BackupHistory<'_>, now: Timestamp) -> Vec<Digest> {
+    let repository = history.repository;
+    let is_replaced = |entry: &CatalogEntry| {
+        let item = entry.backup.item.subject;
+        repository.objects.get(&item).is_some_and(|it| it.deleted_at.is_some())
+            || history.intact(item).last().is_some_and(|it| it.backup.at >= entry.backup.at)
+    };
+    let old = repository.status.broken.iter().filter(|it| now.since_ms(*it.1) >= WEEK_MS).map(|it| *it.0);
+    old.filter(|id| {
+        !repository.expired.contains(id) && repository.catalog.get(id).is_none_or(|it| is_replaced(it))
+    })
+    .collect()
+}
+
 impl State {
     /// Whether a repository is intact, its catalog is complete, and nothing holds deletions back.
     pub fn may_expire(&self, key: &RepositoryKey) -> bool {
@@ -49,8 +65,12 @@ impl State {
 
     /// The snapshots that the worker has to report as expired.
     pub fn expiring_backups(&self, key: &RepositoryKey, now: Timestamp) -> Vec<Digest> {
-        let target = self.backups.targets.get(&key.target).filter(|_| self.may_expire(key));
+        let target =
+            self.backups.targets.get(&key.target).filter(|_| self.deletion_hold(&key.target).is_none());
         let Some((target, history)) = target.zip(self.backup_history(key)) else { return Vec::new() };
+        if !self.may_expire(key) {
+            return abandoned(&history, now);
+        }
         let settings = &target.settings;
         let city = self.backup_history(&RepositoryKey { target: key.target.clone(), project: None });
         let horizon =

@@ -128,6 +128,18 @@ impl State {
         items
     }
 
+    /// The items and images that a run skips, because their data is lost or is being restored.
+    pub fn skipped_by_backups(&self, target: &Name, now: Timestamp) -> Vec<Subject> {
+        let mut skipped = Vec::new();
+        for key in self.repositories_of(target).iter().filter(|it| self.bars_from_target(it, now).is_none()) {
+            let services = key.project.into_iter().flat_map(|it| self.backup_services(it));
+            let items = services.filter(|it| it.kind != SavedKind::App).map(|it| it.subject);
+            skipped.extend(items.filter(|it| self.stores_of(*it).iter().any(|it| self.awaits_restore(*it))));
+            skipped.extend(self.lost_images(key.project).map(|it| Subject::Image(it.id)));
+        }
+        skipped
+    }
+
     /// Whether the operation that created the object, such as a restore or a push, is still running.
     fn is_unfinished(&self, subject: Subject) -> bool {
         self.operations.running.values().any(|it| it.created.contains(&subject))

@@ -67,6 +67,15 @@ impl<'a> BackupHistory<'a> {
         self.series.get(&subject).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Those of [`Self::entries`] that are not known to lack data.
+    pub fn intact(&self, subject: Subject) -> Vec<&'a CatalogEntry> {
+        self.entries(subject).iter().copied().filter(|it| self.is_intact(it)).collect()
+    }
+
+    fn is_intact(&self, entry: &CatalogEntry) -> bool {
+        !self.repository.is_broken(&entry.snapshot)
+    }
+
     /// Each object, as its newest backup names it.
     pub fn objects(&self) -> Vec<&'a SavedObject> {
         self.series.iter().filter_map(|(subject, all)| object_in(all.last().copied()?, *subject)).collect()
@@ -106,13 +115,16 @@ impl<'a> BackupHistory<'a> {
         last_until(self.state.time.plus_ms(HOUR_MS)).or_else(|| last_until(Timestamp(u64::MAX)))
     }
 
-    /// None: a backup that the object needs is missing.
+    /// None: a backup that the object needs is missing or broken.
     pub(super) fn point_in(
         &self,
         entry: &'a CatalogEntry,
         subject: Subject,
         to: Timestamp,
     ) -> Option<RestorePoint<'a>> {
+        if !self.is_intact(entry) {
+            return None;
+        }
         let (object, mut at) = (object_in(entry, subject)?, entry.backup.at.min(to));
         let mut used = Vec::new();
         if entry.backup.item.kind == SavedKind::Project {
@@ -138,7 +150,7 @@ impl<'a> BackupHistory<'a> {
 
     /// The newest chain of a database that covers the instant, or the nearest backup of a share.
     fn companion(&self, subject: Subject, at: Timestamp) -> Option<&'a CatalogEntry> {
-        let mut entries = self.entries(subject).iter().copied();
+        let mut entries = self.intact(subject).into_iter();
         match self.entries(subject).first()?.backup.chain {
             Some(_) => entries.rfind(|it| (it.backup.earliest()..=it.backup.at).contains(&at)),
             None => entries.min_by_key(|it| it.backup.at.0.abs_diff(at.0)),
@@ -150,7 +162,7 @@ impl<'a> BackupHistory<'a> {
         if entry.backup.item.subject == self.key.owner() {
             return Some(entry);
         }
-        let all = self.entries(self.key.owner());
+        let all = self.intact(self.key.owner());
         let (before, after) = all.split_at(all.partition_point(|it| it.backup.at < at));
         let deleted_at = self.repository.objects.get(&subject).and_then(|it| it.deleted_at);
         let next = after.iter().find(|it| it.backup.city == entry.backup.city);

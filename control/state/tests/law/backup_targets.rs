@@ -14,7 +14,7 @@ use scp_state::{
 
 use crate::support::{
     World,
-    backup_targets::{entry, nas, reported},
+    backup_targets::{entry, nas, reported, volume},
 };
 
 #[track_caller]
@@ -134,6 +134,8 @@ fn the_backups_of_a_lost_volume_stay_after_its_deletion_until_they_are_forgotten
     assert!(work(&mut world).is_empty(), "the recovery is pending");
     must(&mut world, "target-recovered");
     assert_eq!(work(&mut world), [SavedKind::Project, SavedKind::City]);
+    let scans = volume(&mut world, "scans");
+    assert!(world.state.skipped_by_backups(&nas(), world.now()).contains(&scans));
     must(&mut world, "delete volume scans");
     nights(&mut world, 8);
     let point = find(&world, SavedKind::Volume, "scans").expect("the backup stays");
@@ -175,4 +177,23 @@ fn a_recovery_waits_for_the_listing_and_returns_a_database_to_the_instant_of_its
     assert_eq!((chosen.at, chosen.later), (files_at, Some(files_at.plus_ms(HOUR_MS))));
     let RecoverySource::Backup(chosen) = source(&world, "volume files") else { panic!("no backup") };
     assert_eq!((chosen.at, chosen.later), (files_at, None));
+}
+
+#[test]
+fn a_broken_backup_is_not_offered_and_is_given_up_a_week_later_if_it_has_a_successor() {
+    let mut world = city();
+    nights(&mut world, 2);
+    let newest = find(&world, SavedKind::Volume, "scans").expect("it has backups");
+    let (key, broken) = (newest.repository.clone(), newest.entry.snapshot);
+    must(&mut world, "target-damage default why=pack");
+    report(&mut world, &key, RepositoryReport::Broken(vec![broken]));
+    assert!(find(&world, SavedKind::Volume, "scans").is_ok_and(|it| it.entry.snapshot != broken));
+    assert!(world.state.expiring_backups(&key, world.now().plus_ms(8 * DAY_MS)).is_empty());
+    assert!(work(&mut world).contains(&SavedKind::Volume), "a new backup is due immediately");
+    nights(&mut world, 6);
+    assert_eq!(backups_of_scans(&world), 9);
+    nights(&mut world, 1);
+    let repository = &world.state.backups.repositories[&key];
+    assert!(!repository.knows(&broken) && repository.status.broken.is_empty());
+    assert_eq!(backups_of_scans(&world), 9);
 }

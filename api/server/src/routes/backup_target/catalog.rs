@@ -6,7 +6,10 @@ use scp_model::{
     Name, ProjectId, Subject,
     backup_target::{SavedKind, TargetChange},
 };
-use scp_state::backup_targets::{RestorePoint, RestoreQuery, Unresolved};
+use scp_state::{
+    State,
+    backup_targets::{RestorePoint, RestoreQuery, Unresolved},
+};
 
 use super::{command, find};
 use crate::{
@@ -46,8 +49,12 @@ pub(crate) fn restore_point<'a>(
     call: &'a Call,
     query: &RestoreQuery<'_>,
 ) -> Result<RestorePoint<'a>, Problem> {
+    point_in(&call.state, query)
+}
+
+fn point_in<'a>(state: &'a State, query: &RestoreQuery<'_>) -> Result<RestorePoint<'a>, Problem> {
     let what = format!("{} {}", query.kind.word(), shown(query.name));
-    call.state.restore_point(query).map_err(|why| match why {
+    state.restore_point(query).map_err(|why| match why {
         Unresolved::NoBackup => Problem::new(Code::NotFound, format!("there is no backup of {what}"))
             .remedy("See what has backups: scpctl backup list --all-projects"),
         Unresolved::NoPoint => {
@@ -59,7 +66,7 @@ pub(crate) fn restore_point<'a>(
             let choices = points.iter().map(|it| {
                 let (subject, backup) = (it.object.subject, &it.entry.backup);
                 let project = backup.project.as_ref().map_or("", |it| it.1.as_str());
-                let fate = if call.state.saved_object(subject).is_some() { "exists" } else { "deleted" };
+                let fate = if state.saved_object(subject).is_some() { "exists" } else { "deleted" };
                 let (at, mib) = (v1::Time(it.at), backup.data_bytes.div_ceil(1 << 20));
                 format!("{} (project {project}, {fate}, {mib} MiB at {at})", subject.id())
             });
@@ -112,8 +119,13 @@ fn forgetting(call: &Call, body: &v1::BackupsForget) -> Result<Vec<(Name, Target
     let projects: Vec<ProjectId> = projects(call, within)?.into_keys().collect();
     // Any time, so that backups from after the point of a rebuild are found too.
     let to = Some(call.cluster().now());
-    let point = restore_point(
-        call,
+    // Broken backups are no restore points, but can be forgotten.
+    let mut state = State::clone(&call.state);
+    for key in call.state.backups.repositories.keys() {
+        state.backups.repositories.entry(key.clone()).or_default().status.broken.clear();
+    }
+    let point = point_in(
+        &state,
         &RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() },
     )?;
     let mut objects = vec![point.object.subject];

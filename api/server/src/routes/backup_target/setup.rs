@@ -199,8 +199,8 @@ async fn test(
         credentials,
         retention: setup.settings.retention,
     };
-    let mut nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
-    nodes.sort_by_key(|it| *it != call.cluster().node());
+    // Concurrent requests choose the same node, so that two servers do not initialize one location.
+    let nodes: Vec<NodeId> = call.state.nodes_up().map(|it| it.id).collect();
     // The same path can be another folder on each server.
     let rounds: Vec<&[NodeId]> =
         if is_folder { vec![&nodes[..]] } else { nodes.chunks(1).take(LOGINS_MAX).collect() };
@@ -224,8 +224,9 @@ async fn test(
             break;
         }
     }
-    usable.sort_by_key(|(_, it)| {
-        (it.identity.is_none(), matches!(it.protection, TargetProtection::OwnDisk { .. }))
+    usable.sort_by_key(|(node, it)| {
+        let is_local = matches!(it.protection, TargetProtection::OwnDisk { .. });
+        (it.identity.is_none(), is_local, is_local && *node != call.cluster().node())
     });
     let (node, found) = usable.into_iter().next().ok_or_else(|| unusable(call, &test.location, failures))?;
     if setup.settings.is_paused {

@@ -1,10 +1,26 @@
 //! A node's part in [backup targets](scp_model::backup_target). The state decides what is due, and [`scp_backup::engine`] runs restic.
+//!
+//! ```text
+//! service ─┬─ for each target:      probe
+//!          └─ for each repository:  job ─┬─ run ── volumes, databases, city
+//!                                        └─ index, maintain
+//! ```
 
 pub mod about;
+mod city;
 pub mod connect;
+mod databases;
 pub mod files;
+mod index;
+pub(crate) mod job;
+mod maintain;
+mod probe;
 pub mod rebuild;
 pub mod rebuild_state;
+mod run;
+pub mod service;
+pub(crate) mod setup;
+mod volumes;
 
 use std::{
     io,
@@ -35,6 +51,8 @@ pub struct Backups {
     pub data_dir: PathBuf,
     /// Empty until a target is used.
     pub(crate) workspace: Arc<OnceCell<Workspace>>,
+    pub(crate) tests: Arc<setup::Tests>,
+    pub(crate) activities: Arc<job::Activities>,
 }
 
 impl Backups {

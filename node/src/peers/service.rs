@@ -8,8 +8,10 @@ use bytes::Bytes;
 use scp_api::native::Native;
 use scp_cluster::{
     VmStats,
+    audit::AuditCheck,
     requests::{NodeRequest, Request},
 };
+use scp_database::Databases;
 use scp_drivers::console::ConsoleError;
 use scp_keys::Custody;
 use scp_mesh::{
@@ -21,7 +23,7 @@ use scp_model::{Level, NodeId, ResourceId, VmId};
 use crate::{
     admit::Admitter,
     audit::{self, Archive},
-    backups::files::FileReader,
+    backups::{Backups, files::FileReader},
     chunks::{self, Engines},
     cities::Cities,
     contacts::Contacts,
@@ -57,6 +59,8 @@ pub struct Parts {
     pub custody: Option<Arc<Custody>>,
     /// Set when the links with other cities are.
     pub vaults: ArcSwapOption<Vaults>,
+    /// Never set in simulations.
+    pub backups: ArcSwapOption<Backups>,
 }
 
 /// The node's [`Service`]. The mesh holds it, and its parts hold the mesh: it is open only while the node
@@ -108,6 +112,13 @@ impl NodeService {
     pub fn open_to_vaults(&self, vaults: Arc<Vaults>) {
         if let Some(parts) = self.parts.load_full() {
             parts.vaults.store(Some(vaults));
+        }
+    }
+
+    /// Answers requests about backup targets from now on.
+    pub fn open_to_backups(&self, backups: Backups) {
+        if let Some(parts) = self.parts.load_full() {
+            parts.backups.store(Some(Arc::new(backups)));
         }
     }
 
@@ -223,6 +234,18 @@ impl Parts {
         self.vaults.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
     }
 
+    fn backups(&self) -> Result<Arc<Backups>, Refusal> {
+        self.backups.load_full().ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))
+    }
+
+    async fn backup_password(&self) -> Result<Result<String, String>, Refusal> {
+        Ok(self.backups()?.password(None).await.map_err(|error| error.to_string()))
+    }
+
+    fn databases(&self) -> Result<&Databases, Refusal> {
+        self.engines.databases.as_deref().ok_or_else(|| not_found("this server has no databases"))
+    }
+
     async fn forwarded(&self, from: NodeId, request: &[u8]) -> Result<Bytes, Refusal> {
         match wire::unpack(Lane::Forward, request) {
             Ok(request) => self.answer_peer(from, request).await,
@@ -291,6 +314,13 @@ impl Parts {
         reply.map_err(|error| wire::unreadable(&error))
     }
 
+    async fn check_audit(&self) -> Result<AuditCheck, Refusal> {
+        let proposer = &self.admitter.proposer;
+        audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
+            .await
+            .map_err(failed)
+    }
+
     async fn stats_of(&self, vm: VmId) -> Result<VmStats, Refusal> {
         Ok(vm_stats(self.engines.hypervisor.stats(vm).await.map_err(failed)?))
     }
@@ -302,8 +332,6 @@ impl Parts {
 
     async fn answer_api(&self, request: NodeRequest) -> Result<Bytes, Refusal> {
         let (proposer, engines) = (&self.admitter.proposer, &self.engines);
-        let databases =
-            || engines.databases.as_ref().ok_or_else(|| not_found("this server has no databases"));
         let volumes = || engines.volumes.as_ref().ok_or_else(|| not_found("this server has no volumes"));
         let reply = match request {
             NodeRequest::GetConsoleLog(it) => {
@@ -312,10 +340,10 @@ impl Parts {
             }
             NodeRequest::GetVmStats(it) => it.reply(&self.stats_of(it.vm).await?),
             NodeRequest::GetDatabaseLog(it) => {
-                it.reply(&databases()?.log(it.database, it.bytes_max).map_err(not_found)?)
+                it.reply(&self.databases()?.log(it.database, it.bytes_max).map_err(not_found)?)
             }
             NodeRequest::GetDatabaseActivity(it) => {
-                it.reply(&databases()?.activity(it.database).await.map_err(not_found)?)
+                it.reply(&self.databases()?.activity(it.database).await.map_err(not_found)?)
             }
             NodeRequest::GetAppLog(it) => it.reply(&match &engines.apps {
                 Some(apps) => apps.log(it.owner, it.filter.clone()).await,
@@ -348,16 +376,15 @@ impl Parts {
             NodeRequest::AskPartnerVault(it) => it.reply(
                 &self.vaults()?.ask(&it.partner, &it.request).await.map_err(|error| error.to_string()),
             ),
+            NodeRequest::TestBackupTarget(it) => it.reply(&self.backups()?.test(&it.test).await),
+            NodeRequest::GetBackupPassword(it) => it.reply(&self.backup_password().await?),
+            NodeRequest::GetBackupProgress(it) => it.reply(&self.backups()?.progress(&it.target)),
             NodeRequest::Reboot(it) => it.reply(&reboot::reboot(proposer, it.vms).await),
             NodeRequest::GetBootId(it) => it.reply(&reboot::boot_id()),
             NodeRequest::RebootOnce(it) => it.reply(&reboot::once(proposer, &it.boot_id, it.vms).await),
             NodeRequest::ShutDown(it) => it.reply(&self.power.start_with_city(it.within_ms).await),
             NodeRequest::GetOldestAuditTime(it) => it.reply(&self.audit.as_ref().and_then(|it| it.oldest())),
-            NodeRequest::CheckAudit(it) => it.reply(
-                &audit::check(self.audit.clone(), proposer.published.state(), proposer.clock.now())
-                    .await
-                    .map_err(failed)?,
-            ),
+            NodeRequest::CheckAudit(it) => it.reply(&self.check_audit().await?),
             NodeRequest::ListDevices(it) => it.reply(&disks::devices(engines.volumes.as_ref()).await),
             NodeRequest::AttachDisk(it) => {
                 it.reply(&disks::attach(engines.volumes.clone(), proposer, it.source.clone(), it.disk).await)

@@ -160,6 +160,7 @@ impl Core {
             audit: ports.audit,
             custody: ports.custody,
             vaults: Default::default(),
+            backups: Default::default(),
             power: self.power.clone(),
             probes: Default::default(),
         });

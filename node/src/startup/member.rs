@@ -26,7 +26,7 @@ use crate::{
         services::{AuditVerifier, Countersigner},
     },
     backup::CityBackups,
-    backups::Backups,
+    backups::{Backups, service::BackupService},
     birthplace::{self, DirectoryMark},
     cities::Cities,
     city_clock::CityClock,
@@ -315,7 +315,7 @@ fn start_backups(
     cities: &Arc<Cities>,
     audit: Option<Arc<Archive>>,
 ) -> Backups {
-    Backups {
+    let backups = Backups {
         proposer: core.proposer.clone(),
         cluster: cluster.clone(),
         engines: start.server.engines.clone(),
@@ -323,7 +323,12 @@ fn start_backups(
         audit,
         data_dir: start.config.data_dir.clone(),
         workspace: Arc::default(),
-    }
+        tests: Arc::default(),
+        activities: Arc::default(),
+    };
+    core.service.open_to_backups(backups.clone());
+    core.start_service(BackupService::new(backups.clone(), core.fresh.clone()));
+    backups
 }
 
 /// Operations and restores of single files share the sandboxes.

@@ -1,0 +1,156 @@
+//! Saves the city's state and a project's settings, each with its images.
+//!
+//! An image or an audit log that cannot be read does not prevent the snapshot: the rest is saved, and the item then fails.
+
+use std::{collections::BTreeMap, io, sync::Arc};
+
+use anyhow::{Context, Result, anyhow};
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use scp_backup::engine::{ByteStream, Error};
+use scp_cluster::read_image;
+use scp_model::{
+    ProjectId, Subject,
+    backup_target::{CatalogEntry, RepositoryKey},
+    image::Image,
+};
+use scp_state::State;
+use tokio::task::spawn_blocking;
+
+use super::{
+    Backups,
+    about::{AUDIT, PASSWORDS, ProjectPassword, STATE, image_path},
+    connect::OpenRepository,
+    rebuild::store_recovery_key,
+    run::Saver,
+};
+use crate::audit::backup::AuditFile;
+
+/// Each unreadable image costs another start of restic.
+const OMITTED_IMAGES_MAX: usize = 16;
+
+/// The contents of a snapshot besides the settings and the images.
+#[derive(Default)]
+struct Contents {
+    files: Vec<(&'static str, Bytes)>,
+    audit: Vec<AuditFile>,
+    /// Why something is missing.
+    omission: Option<anyhow::Error>,
+}
+
+impl Saver<'_> {
+    pub(super) async fn save_project(&self) -> Result<()> {
+        let (open, mut contents) = (self.job.open().await?, Contents::default());
+        let entry = self.store_with_images(&open, &self.job.backups.state(), &mut contents).await?;
+        self.finish(entry, contents.omission.map_or(Ok(()), Err)).await
+    }
+
+    /// The city is the last item of a run, so it succeeds only when the run's files are locked.
+    pub(super) async fn save_city(&self) -> Result<()> {
+        let (open, backups) = (self.job.open().await?, &self.job.backups);
+        let state = backups.state();
+        open.connection.run(store_recovery_key(backups, &open.target, &state).map(Ok)).await??;
+        let (node, saved, key) = (backups.clone(), state.clone(), self.job.key.clone());
+        let mut contents = spawn_blocking(move || city_contents(&node, &saved, &key)).await??;
+        let entry = self.store_with_images(&open, &state, &mut contents).await?;
+        let locked = self.job.lock_objects().await;
+        self.finish(entry, contents.omission.map_or(locked, Err)).await
+    }
+
+    async fn store_with_images(
+        &self,
+        open: &OpenRepository,
+        state: &State,
+        contents: &mut Contents,
+    ) -> Result<CatalogEntry> {
+        let backups = &self.job.backups;
+        let mut about = self.about(state, backups.now())?;
+        about.audit = contents.audit.iter().map(|it| it.name.clone()).collect();
+        let mut images = BTreeMap::new();
+        for image in state.images_for_target(&self.job.key, backups.now()) {
+            images.insert(image_path(image.content.digest), Arc::new(image.clone()));
+        }
+        let fewest = images.len().saturating_sub(OMITTED_IMAGES_MAX);
+        loop {
+            let bytes = images.values().map(|it| it.content.size_bytes).sum::<u64>()
+                + contents.audit.iter().map(|it| it.size_bytes).sum::<u64>()
+                + contents.files.iter().map(|it| it.1.len() as u64).sum::<u64>();
+            (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
+            let mut tree = self.tree(state, &about).await?;
+            for (path, bytes) in &contents.files {
+                tree.add_bytes(path, bytes.clone())?;
+            }
+            for file in contents.audit.clone() {
+                tree.add_stream(&format!("{AUDIT}/{}", file.name), file.size_bytes, move || {
+                    open_audit(file.clone())
+                })?;
+            }
+            for (path, image) in images.clone() {
+                let backups = backups.clone();
+                tree.add_stream(&path, image.content.size_bytes, move || {
+                    open_image(backups.clone(), image.clone())
+                })?;
+            }
+            match self.store(open, &about, tree).await {
+                Err(Error::Source { path, why }) if images.contains_key(&path) && images.len() > fewest => {
+                    let omitted = images.remove(&path);
+                    contents.omission =
+                        omitted.map(|it| anyhow!("it was saved without the image {}: {why}", it.name));
+                }
+                stored => return Ok(stored?),
+            }
+        }
+    }
+}
+
+fn open_audit(file: AuditFile) -> BoxFuture<'static, io::Result<ByteStream>> {
+    Box::pin(async move { file.read().await })
+}
+
+fn open_image(backups: Backups, image: Arc<Image>) -> BoxFuture<'static, io::Result<ByteStream>> {
+    Box::pin(async move {
+        let state = backups.state();
+        let here = state.nodes.get(&backups.proposer.me());
+        if let Some(rule) =
+            here.and_then(|it| state.forbids_transit(Subject::Image(image.id), it, backups.now()))
+        {
+            return Err(io::Error::other(format!("it may not pass through this server: {rule}")));
+        }
+        read_image(backups.cluster.clone(), &image).await.map_err(io::Error::other)
+    })
+}
+
+/// Blocks.
+fn city_contents(backups: &Backups, state: &State, key: &RepositoryKey) -> Result<Contents> {
+    let (me, now) = (backups.proposer.me(), backups.now());
+    let left_out: Vec<ProjectId> = state.left_out_of_target(&key.target, now).iter().map(|it| it.0).collect();
+    let saved = if left_out.is_empty() { state.clone() } else { state.without_projects(&left_out, me)? };
+    let mut file = Vec::new();
+    crate::backup::write(&saved, &mut file)?;
+    let files = vec![(STATE, Bytes::from(file)), (PASSWORDS, Bytes::from(passwords(backups, &saved, key)?))];
+    let withheld_through = state.audit_withheld_through(&key.target, now);
+    let archive = backups.audit.as_ref().context("this server could not open it");
+    let audit = archive.and_then(|it| Ok(it.files_to_back_up(me, state, withheld_through)?));
+    Ok(match audit.context("it was saved without the audit log") {
+        Ok(audit) => Contents { files, audit, omission: None },
+        Err(error) => Contents { files, audit: Vec::new(), omission: Some(error) },
+    })
+}
+
+/// Covers the projects that have a repository in the target, deleted ones too.
+fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Vec<u8>> {
+    let mut names = saved.deleted_projects_with_backups();
+    names.extend(saved.tenancy.projects.values().map(|it| (it.id, it.name.clone())));
+    let mut passwords = Vec::new();
+    for (id, name) in names {
+        let key = RepositoryKey { target: key.target.clone(), project: Some(id) };
+        if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
+            passwords.push(ProjectPassword {
+                id,
+                name,
+                password: backups.keyring().repository_password(Some(id))?,
+            });
+        }
+    }
+    Ok(serde_json::to_vec_pretty(&passwords)?)
+}

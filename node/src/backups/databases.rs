@@ -1,0 +1,121 @@
+//! Saves the chains of a database. An archive that has stopped is sent as far as it reaches, and the item then fails.
+
+use std::{io, sync::Arc};
+
+use anyhow::{Context, Result, anyhow};
+use scp_backup::engine::Error;
+use scp_database::{ArchiveListing, Chain, ChainRange};
+use scp_model::{
+    ResourceId, Timestamp,
+    backup_target::{CatalogEntry, MINUTE_MS, RepositoryReport, SavedChain},
+    database::Database,
+    keys::KeyName,
+};
+use scp_state::State;
+
+use super::{
+    about::{SavedDatabase, database_path},
+    run::Saver,
+};
+
+/// The primary archives its log every minute.
+const ARCHIVE_LAG_MS_MAX: u64 = 15 * MINUTE_MS;
+
+/// A database's archive, with a state that was read after its listing.
+struct Archive {
+    id: ResourceId,
+    listing: Arc<ArchiveListing>,
+    state: Arc<State>,
+}
+
+fn spec(state: &State, id: ResourceId) -> Result<&Database> {
+    state.spec_of::<Database>(id).context("it was deleted")
+}
+
+impl Saver<'_> {
+    pub(super) async fn save_database(&self, id: ResourceId) -> Result<()> {
+        let backups = &self.job.backups;
+        let (before, now) = (backups.state(), backups.now());
+        let driver =
+            backups.engines.databases.as_ref().context("this server has no support for databases")?;
+        let name = KeyName { project: self.job.key.project.unwrap_or_default(), resource: id };
+        let known = spec(&before, id)?;
+        let mut listing = driver.list_archive(name, known).await?;
+        let completeness = match self.ticket {
+            Some(_) => listing.await_moment(known, now).await.map_err(anyhow::Error::from),
+            None if listing.until(known).is_some_and(|it| now.since_ms(it) <= ARCHIVE_LAG_MS_MAX) => Ok(()),
+            None => Err(anyhow!("its log is not being archived. See why: scpctl db show {id}")),
+        };
+        backups.proposer.raft.linearizable().await?;
+        let archive = Archive { id, listing: Arc::new(listing), state: backups.state() };
+        let (known, sent) = (spec(&archive.state, id)?, self.sent(&archive.state));
+        // A backup needs a snapshot of its own, even if a shipment has just sent everything.
+        let overlap_ms = u64::from(self.ticket.is_some());
+        let basis =
+            sent.map(|it| ChainRange { until: Timestamp(it.until.0.saturating_sub(overlap_ms)), ..it });
+        let chains = archive.listing.chains(known, basis, self.needed_from(&archive.state, now))?;
+        let has_new_log = chains.iter().any(|chain| sent.is_none_or(|it| chain.has_new_log(it)));
+        if !has_new_log && (self.ticket.is_none() || completeness.is_err()) {
+            return completeness;
+        }
+        let oldest = chains.first().map(|it| it.range.started_at);
+        let entry = match self.send(&archive, chains).await {
+            // A later full backup does not need the file that is damaged.
+            Err(error) if matches!(error.downcast_ref::<Error>(), Some(Error::Source { .. })) => {
+                let mut later = archive.listing.chains(known, None, backups.now())?;
+                later.retain(|it| Some(it.range.started_at) > oldest);
+                if later.is_empty() {
+                    return Err(error);
+                }
+                tracing::warn!(database = %id, %error, "a backup continues with a later chain, which may leave a gap");
+                self.send(&archive, later).await?
+            }
+            entry => entry?,
+        };
+        self.finish(entry, completeness).await
+    }
+
+    /// The target's newest chain.
+    fn sent(&self, state: &State) -> Option<ChainRange> {
+        let ranges = self.earlier(state).into_iter().filter_map(|entry| {
+            let SavedChain { started_at, from, position } = entry.backup.chain.clone()?;
+            Some(ChainRange { started_at, from, until: entry.backup.at, position })
+        });
+        ranges.max_by_key(|it| (it.started_at, it.until))
+    }
+
+    /// The first chain has to cover the newest backup of each application that uses the database.
+    fn needed_from(&self, state: &State, now: Timestamp) -> Timestamp {
+        let Some(history) = state.backup_history(&self.job.key) else { return now };
+        let users = history.objects().into_iter().filter(|it| it.uses.contains(&self.item));
+        users.filter_map(|it| Some(history.entries(it.subject).last()?.backup.at)).fold(now, Timestamp::min)
+    }
+
+    /// Reports all snapshots but the last, which it returns.
+    async fn send(&self, archive: &Archive, chains: Vec<Chain>) -> Result<CatalogEntry> {
+        let (Archive { id, listing, state }, mut last) = (archive, None);
+        let open = self.job.open().await?;
+        for chain in chains {
+            if let Some(entry) = last.take() {
+                self.job.report(RepositoryReport::Saved { ticket: None, entry }).await?;
+            }
+            let ChainRange { started_at, from, until, position } = chain.range;
+            let bytes: u64 = chain.files.iter().map(|it| it.bytes).sum();
+            let description = listing.describe(spec(state, *id)?, state.main_schema(*id).cloned(), &chain);
+            let mut about = self.about(state, until)?;
+            about.backup.chain = Some(SavedChain { started_at, from, position });
+            (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
+            about.database = Some(SavedDatabase { chain: chain.clone(), description });
+            let mut tree = self.tree(state, &about).await?;
+            for file in chain.files {
+                let (listing, path, name) = (listing.clone(), database_path(*id, &file.name), file.name);
+                tree.add_stream(&path, file.bytes, move || {
+                    let (listing, name) = (listing.clone(), name.clone());
+                    async move { io::Result::Ok(listing.read(&name, 0)) }
+                })?;
+            }
+            last = Some(self.store(&open, &about, tree).await?);
+        }
+        last.context("its archive has no chain to send")
+    }
+}

@@ -1,0 +1,107 @@
+//! Compares the catalog with the snapshots of a repository: adopts complete ones, and reports those that are gone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::Result;
+use scp_backup::engine::{Error, Snapshot};
+use scp_model::{
+    Digest,
+    backup_target::{BackupDescription, CatalogEntry, RepositoryReport},
+};
+use scp_state::State;
+
+use super::{
+    about::{About, city_of},
+    connect::OpenRepository,
+    job::Job,
+    maintain::IDS_MAX,
+};
+
+/// An entry has a few hundred bytes.
+const ENTRIES_MAX: usize = 100;
+
+/// Whether this city saved a snapshot, or a city that it was rebuilt from.
+pub(super) fn is_own(state: &State, snapshot: &Snapshot) -> bool {
+    city_of(snapshot).is_some_and(|city| {
+        state.city.as_ref().is_some_and(|it| it.id == city) || state.backups.lineage.ancestor(city).is_some()
+    })
+}
+
+impl Job {
+    pub(super) async fn index(&self) -> Result<()> {
+        if !self.has_key() {
+            return Ok(());
+        }
+        let open = self.open().await?;
+        // Read before the listing, so that a later backup does not count as gone.
+        let state = self.backups.state();
+        let known = state.backups.repositories.get(&self.key).cloned().unwrap_or_default();
+        let listing = open.connection.run(open.repository.snapshots()).await?;
+        let present: BTreeSet<Digest> = match listing.clone().all() {
+            // The check handles corrupt snapshot files.
+            Err(Error::Damaged(_)) => {
+                open.connection.run(open.repository.snapshot_ids()).await?.into_iter().collect()
+            }
+            all => all?.iter().map(|it| it.id).collect(),
+        };
+        let gone: Vec<Digest> = known.catalog.keys().copied().filter(|it| !present.contains(it)).collect();
+        let mut unknown = listing.snapshots;
+        unknown.retain(|it| !known.knows(&it.id) && !known.is_broken(&it.id) && is_own(&state, it));
+        if !gone.is_empty() {
+            // Another disk of this city may have been mounted since the last probe.
+            self.confirm_target(Duration::ZERO).await?;
+        }
+        for batch in gone.chunks(IDS_MAX) {
+            self.report(RepositoryReport::Gone(batch.to_vec())).await?;
+        }
+        if unknown.is_empty() {
+            return Ok(());
+        }
+        let incomplete = self.adopt(&open, unknown).await?;
+        if self.backups.state().deletion_hold(&self.key.target).is_none() {
+            open.connection.run(open.repository.forget(&incomplete)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the snapshots that are proven incomplete. Those with lost or corrupt data are left to the check.
+    async fn adopt(&self, open: &OpenRepository, mut unknown: Vec<Snapshot>) -> Result<Vec<Digest>> {
+        let OpenRepository { connection, repository, .. } = open;
+        let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
+        let broken = connection.run(repository.broken_snapshots(&ids)).await?;
+        unknown.retain(|it| !broken.contains(&it.id));
+        let reader = connection.run(repository.reader()).await?;
+        let (mut entries, mut incomplete) = (Vec::new(), Vec::new());
+        let mut chains = BTreeMap::<Vec<String>, BackupDescription>::new();
+        while let Some(snapshot) = unknown.pop() {
+            let backup = if let Some(newest) = chains.get(&snapshot.tags) {
+                // A revival returns thousands of superseded shipments. They are listed unread, and expire.
+                BackupDescription { at: snapshot.time, data_bytes: 0, ..newest.clone() }
+            } else {
+                match connection.run(reader.is_complete(snapshot.id)).await {
+                    Ok(true) => About::of(connection.run(reader.open(snapshot.id)).await?.manifest())?.backup,
+                    Ok(false) => {
+                        incomplete.push(snapshot.id);
+                        continue;
+                    }
+                    Err(error @ (Error::Unreadable { .. } | Error::Damaged(_))) => {
+                        tracing::warn!(snapshot = %snapshot.id, %error, "a backup cannot be read, and is not listed");
+                        continue;
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            };
+            if snapshot.tag("chain").is_some() {
+                chains.entry(snapshot.tags).or_insert_with(|| backup.clone());
+            }
+            entries.push(CatalogEntry { snapshot: snapshot.id, backup, added_bytes: 0 });
+        }
+        for batch in entries.chunks(ENTRIES_MAX) {
+            self.report(RepositoryReport::Adopted(batch.to_vec())).await?;
+        }
+        Ok(incomplete)
+    }
+}

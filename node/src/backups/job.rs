@@ -1,0 +1,268 @@
+//! The kinds of work on a repository: when each is due and permitted, and which of them exclude each other.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Result, bail};
+use futures::FutureExt;
+use scp_backup::engine::Error;
+use scp_cluster::backup_targets::BackupProgress;
+use scp_host::lock;
+use scp_model::{
+    Kind, Name, NodeId, Subject, Timestamp,
+    backup_target::{
+        RepositoryKey, RepositoryReport, RepositoryTask, TargetFaultKind, TargetLocation, TargetReport,
+    },
+};
+use scp_state::State;
+use tokio::time::Instant;
+
+use super::{
+    Backups,
+    connect::{OpenRepository, Remote, repository_name},
+    probe::TargetHandle,
+};
+
+pub(super) const SHIPMENT_INTERVAL: Duration = Duration::from_secs(300);
+/// A job relies for this long on a probe's proof that the location holds its target.
+pub(super) const PROBE_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// In the order of priority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Work {
+    Remove,
+    Index,
+    /// Withdraws backups from the catalog.
+    Expire,
+    Forget,
+    /// The check of a repository that is known to be damaged.
+    Repair,
+    Prune,
+    Check,
+    Backups,
+    Logs,
+    /// Locks the new objects of a whole bucket.
+    Lock,
+    ExtendLocks,
+}
+
+impl Work {
+    /// The work of a repository's worker. Periodic work is always listed; its [interval](Self::interval) limits it.
+    pub(super) fn due(state: &State, key: &RepositoryKey, now: Timestamp) -> Vec<Self> {
+        let repository = state.backups.repositories.get(key);
+        let tasks = state.backup_tasks_due(key, now).into_iter().map(|task| match task {
+            RepositoryTask::Index => Self::Index,
+            RepositoryTask::ExtendLocks => Self::ExtendLocks,
+            RepositoryTask::Check if repository.is_some_and(|it| it.status.damage.is_some()) => Self::Repair,
+            RepositoryTask::Check => Self::Check,
+            RepositoryTask::Prune => Self::Prune,
+            RepositoryTask::Remove => Self::Remove,
+        });
+        let others = [
+            (Self::Expire, repository.is_some_and(|it| !it.catalog.is_empty())),
+            (Self::Forget, repository.is_some_and(|it| !it.expired.is_empty())),
+            (Self::Backups, !state.backups_due_in(key, now).is_empty()),
+            (Self::Logs, repository.is_some() && key.project.is_some()),
+        ];
+        tasks.chain(others.into_iter().filter(|it| it.1).map(|it| it.0)).collect()
+    }
+
+    /// A job is cancelled when this turns false.
+    pub(super) fn is_permitted(self, state: &State, key: &RepositoryKey, me: NodeId, now: Timestamp) -> bool {
+        let Some(target) = state.backups.targets.get(&key.target) else { return false };
+        let is_open = match self {
+            Self::Lock => {
+                let is_bucket = matches!(target.access.location, TargetLocation::S3 { .. });
+                return is_bucket && !target.settings.is_paused && target.is_reached_by(me);
+            }
+            Self::Index => true,
+            Self::Remove | Self::ExtendLocks => !target.settings.is_paused,
+            Self::Expire | Self::Forget | Self::Repair | Self::Prune | Self::Check => {
+                state.deletion_hold(&key.target).is_none()
+            }
+            Self::Backups | Self::Logs => {
+                state.backup_hold(&key.target).is_none() && state.bars_from_target(key, now).is_none()
+            }
+        };
+        is_open && state.backup_worker(key, now) == Some(me)
+    }
+
+    /// Whether this work cannot start beside `running` in the same repository.
+    pub(super) fn waits_for(self, running: Self) -> bool {
+        // These need restic's exclusive lock. A listing could mistake a snapshot that is about to be reported or replaced.
+        let is_exclusive =
+            |work| matches!(work, Self::Remove | Self::Index | Self::Forget | Self::Repair | Self::Prune);
+        let uses_restic = |work| !matches!(work, Self::Expire | Self::Lock | Self::ExtendLocks);
+        self == running
+            || (self, running) == (Self::Check, Self::Backups)
+            || (uses_restic(self) && uses_restic(running) && (is_exclusive(self) || is_exclusive(running)))
+    }
+
+    /// For the projects of one target on one node. Each restic holds its repository's index in memory.
+    pub(super) fn jobs_max(self) -> usize {
+        match self {
+            Self::Remove | Self::Repair | Self::Prune | Self::Check | Self::Lock | Self::ExtendLocks => 1,
+            Self::Index | Self::Forget | Self::Backups => 2,
+            Self::Expire | Self::Logs => 4,
+        }
+    }
+
+    /// The least time between the starts of two successful jobs.
+    pub(super) fn interval(self) -> Duration {
+        match self {
+            Self::Expire | Self::Logs | Self::Lock => SHIPMENT_INTERVAL,
+            // Each shipment supersedes a snapshot.
+            Self::Forget => 12 * SHIPMENT_INTERVAL,
+            Self::Remove
+            | Self::Index
+            | Self::Repair
+            | Self::Prune
+            | Self::Check
+            | Self::Backups
+            | Self::ExtendLocks => Duration::ZERO,
+        }
+    }
+}
+
+pub(super) fn is_database(item: Subject) -> bool {
+    matches!(item, Subject::Resource(key) if key.kind == Kind::Database)
+}
+
+/// What the jobs of this node are doing.
+#[derive(Default)]
+pub(crate) struct Activities(Mutex<BTreeMap<(RepositoryKey, Work), Activity>>);
+
+#[derive(Clone)]
+pub(super) struct Activity {
+    pub(super) item: Subject,
+    /// Of the job.
+    pub(super) started: Instant,
+    read_bytes: Arc<AtomicU64>,
+    total_bytes: u64,
+}
+
+impl Backups {
+    /// A step without a total counts its seconds: it ends by itself when it makes no progress.
+    pub fn progress(&self, target: &Name) -> Vec<BackupProgress> {
+        let activities = lock(&self.activities.0);
+        let own = activities.iter().filter(|(id, _)| id.0.target == *target);
+        let progress = own.map(|(_, it)| {
+            let done_bytes = match it.total_bytes {
+                0 => it.started.elapsed().as_secs(),
+                _ => it.read_bytes.load(Ordering::Relaxed),
+            };
+            BackupProgress { item: it.item, done_bytes, total_bytes: it.total_bytes }
+        });
+        progress.collect()
+    }
+}
+
+/// One piece of work on one repository. It may be cancelled at any point, which kills its restic.
+pub(super) struct Job {
+    pub(super) backups: Backups,
+    pub(super) target: Arc<TargetHandle>,
+    pub(super) key: RepositoryKey,
+    pub(super) work: Work,
+    pub(super) started: Instant,
+}
+
+impl Job {
+    /// Returns only those errors that the state has not recorded.
+    pub(super) async fn execute(self) -> Result<()> {
+        self.show(self.key.owner(), 0);
+        let work = match self.work {
+            Work::Remove => self.remove().boxed(),
+            Work::Index => self.task(RepositoryTask::Index, self.index().boxed()).boxed(),
+            Work::Expire => self.expire().boxed(),
+            Work::Forget => self.forget().boxed(),
+            Work::Repair => self.task(RepositoryTask::Check, self.repair().boxed()).boxed(),
+            Work::Prune => self.task(RepositoryTask::Prune, self.prune().boxed()).boxed(),
+            Work::Check => self.check().boxed(),
+            Work::Backups => self.back_up().boxed(),
+            Work::Logs => self.ship_logs().boxed(),
+            Work::Lock => self.lock_objects().boxed(),
+            Work::ExtendLocks => self.task(RepositoryTask::ExtendLocks, self.extend_locks().boxed()).boxed(),
+        };
+        work.await
+    }
+
+    /// Publishes the job's present step, and returns the counter of its bytes.
+    pub(super) fn show(&self, item: Subject, total_bytes: u64) -> Arc<AtomicU64> {
+        let read_bytes = Arc::new(AtomicU64::new(0));
+        let activity = Activity { item, started: self.started, read_bytes: read_bytes.clone(), total_bytes };
+        lock(&self.backups.activities.0).insert((self.key.clone(), self.work), activity);
+        read_bytes
+    }
+
+    /// The present step of another job in this repository.
+    pub(super) fn activity_of(&self, work: Work) -> Option<Activity> {
+        lock(&self.backups.activities.0).get(&(self.key.clone(), work)).cloned()
+    }
+
+    pub(super) async fn report(&self, report: RepositoryReport) -> Result<()> {
+        self.target.report(TargetReport::Repository(self.key.project, report)).await
+    }
+
+    pub(super) fn is_permitted(&self) -> bool {
+        self.work.is_permitted(
+            &self.backups.state(),
+            &self.key,
+            self.backups.proposer.me(),
+            self.backups.now(),
+        )
+    }
+
+    fn sends(&self) -> bool {
+        matches!(self.work, Work::Backups | Work::Logs)
+    }
+
+    /// Fails unless the target is at its location. A full target can still be maintained.
+    pub(super) async fn confirm_target(&self, age_max: Duration) -> Result<()> {
+        match self.target.probe(age_max).boxed().await? {
+            Some(fault) if self.sends() || fault.kind != TargetFaultKind::Full => bail!(fault.why),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub(super) async fn open(&self) -> Result<OpenRepository> {
+        self.confirm_target(PROBE_AGE_MAX).await?;
+        let open = match self.sends() {
+            true => self.backups.open_to_send(&self.key).boxed().await?,
+            false => self.backups.open(&self.key).boxed().await?,
+        };
+        if let Remote::Bucket(bucket) = &open.connection.remote
+            && bucket.needs_revival(repository_name(self.key.project)).boxed().await?
+        {
+            bail!(Error::Hidden);
+        }
+        Ok(open)
+    }
+
+    /// A project gets its key before its first backup, and keeps it until its repositories are removed.
+    pub(super) fn has_key(&self) -> bool {
+        self.key.project.is_none_or(|it| self.backups.state().keys.projects.contains_key(&it))
+    }
+
+    /// Logs a failure, and returns its text for the state.
+    pub(super) fn explain(&self, item: Subject, error: &anyhow::Error) -> String {
+        let why = format!("{error:#}");
+        tracing::warn!(name = %self.key.target, work = ?self.work, %item, %why, "work on a backup target failed");
+        let state = self.backups.state();
+        match state.nodes.get(&self.backups.proposer.me()) {
+            Some(node) => format!("on {}: {why}", node.profile.name),
+            None => why,
+        }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        lock(&self.backups.activities.0).remove(&(self.key.clone(), self.work));
+    }
+}

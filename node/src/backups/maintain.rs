@@ -1,0 +1,195 @@
+//! Expiry, checks, repairs, pruning, object locks and the removal of a repository.
+//!
+//! ```text
+//! check ─ damage ─▶ repair ─┬─ nothing is missing ─▶ intact
+//!                           └─ broken snapshots ─▶ new backups heal them, or the state gives them up ─▶ repair
+//! ```
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use anyhow::{Context, Result, bail};
+use futures::{FutureExt, TryStreamExt, future::BoxFuture};
+use scp_backup::{
+    engine::{Damage, Error},
+    rest::{FileKind, RepositoryName, Storage, View},
+    s3::{LOCK_EXTRA_S, Protection},
+};
+use scp_model::{
+    Digest, Timestamp,
+    backup_target::{
+        DAY_MS, HOUR_MS, RepositoryReport, RepositoryStatus, RepositoryTask, TargetLocation, TargetLocks,
+        TargetReport,
+    },
+};
+
+use super::{
+    connect::{OpenRepository, Remote, repository_name},
+    index::is_own,
+    job::{Job, PROBE_AGE_MAX},
+    setup::lock_period_s,
+};
+
+/// For one report.
+pub(super) const IDS_MAX: usize = 5000;
+
+impl Job {
+    /// Executes a task, and reports its result.
+    pub(super) async fn task(&self, task: RepositoryTask, work: BoxFuture<'_, Result<()>>) -> Result<()> {
+        self.report_task(task, work.await.err()).await
+    }
+
+    async fn report_task(&self, task: RepositoryTask, error: Option<anyhow::Error>) -> Result<()> {
+        match error {
+            // The task stays due for a node that reaches the target.
+            Some(error) if !self.is_permitted() => Err(error),
+            error => {
+                let failure = error.map(|it| self.explain(self.key.owner(), &it));
+                self.report(RepositoryReport::Maintained { task, failure }).await
+            }
+        }
+    }
+
+    fn status(&self) -> RepositoryStatus {
+        self.backups
+            .state()
+            .backups
+            .repositories
+            .get(&self.key)
+            .map(|it| it.status.clone())
+            .unwrap_or_default()
+    }
+
+    pub(super) async fn expire(&self) -> Result<()> {
+        let expiring = self.backups.state().expiring_backups(&self.key, self.backups.now());
+        for batch in expiring.chunks(IDS_MAX) {
+            self.report(RepositoryReport::Expired(batch.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn forget(&self) -> Result<()> {
+        let OpenRepository { connection, repository, .. } = self.open().await?;
+        let expired = self.backups.state().snapshots_to_forget(&self.key);
+        for batch in expired.chunks(IDS_MAX) {
+            match connection.run(repository.forget(batch)).await {
+                // The repository is gone, unless the whole target is missing.
+                Err(Error::Missing) => self.confirm_target(Duration::ZERO).await?,
+                forgotten => forgotten.context("expired backups cannot be deleted")?,
+            }
+            self.report(RepositoryReport::Gone(batch.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn prune(&self) -> Result<()> {
+        let open = self.open().await?;
+        open.connection.run(open.repository.prune()).await?;
+        self.target.has_new_files.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// After damage the task stays due, and continues as a [repair](Self::repair).
+    pub(super) async fn check(&self) -> Result<()> {
+        match self.find_damage().await {
+            Ok(Some(damage)) => self.report(RepositoryReport::Damage(Some(damage.detail))).await,
+            checked => self.report_task(RepositoryTask::Check, checked.err()).await,
+        }
+    }
+
+    /// The previous check's date selects the part that is read, so a repair on any node finds the same damage.
+    async fn find_damage(&self) -> Result<Option<Damage>> {
+        let day = self.status().done_at.get(&RepositoryTask::Check).map_or(0, |at| at.0 / DAY_MS);
+        let open = self.open().await?;
+        let damage = open.connection.run(open.repository.check(day)).await?;
+        if damage.is_none() {
+            self.destroy_deleted(&open.connection.remote, repository_name(self.key.project)).await?;
+        }
+        Ok(damage)
+    }
+
+    pub(super) async fn repair(&self) -> Result<()> {
+        if let Some(damage) = self.find_damage().await? {
+            let OpenRepository { connection, repository, .. } = self.open().await?;
+            let relayed: Option<&dyn Storage> = match &connection.remote {
+                Remote::Partner(storage) => Some(storage),
+                Remote::None | Remote::Bucket(_) => None,
+            };
+            connection.run(repository.repair(&damage, relayed)).await?;
+            self.target.has_new_files.store(true, Ordering::Relaxed);
+            let (listed, state) =
+                (connection.run(repository.snapshots()).await?.all()?, self.backups.state());
+            let own: Vec<Digest> = listed.iter().filter(|it| is_own(&state, it)).map(|it| it.id).collect();
+            let broken = connection.run(repository.broken_snapshots(&own)).await?;
+            let is_explained = !broken.is_empty();
+            self.report(RepositoryReport::Broken(broken)).await?;
+            self.index().boxed().await?;
+            if is_explained {
+                return Ok(());
+            }
+            if let Some(remaining) = self.find_damage().await? {
+                bail!(Error::Damaged(remaining.detail));
+            }
+        }
+        self.report(RepositoryReport::Damage(None)).await
+    }
+
+    /// Locks the objects of a bucket. Other targets need nothing.
+    pub(super) async fn lock_objects(&self) -> Result<()> {
+        let target = self.target.record()?;
+        let (connection, _) = self.backups.connect(&self.key.target).await?;
+        let Remote::Bucket(bucket) = &connection.remote else { return Ok(()) };
+        let previous = Protection { listed_at: target.locks.listed_at, until: target.locks.until };
+        self.target.has_new_files.store(false, Ordering::Relaxed);
+        let locked = bucket.protect(lock_period_s(target.settings.retention), previous).boxed().await;
+        self.target.has_new_files.fetch_or(locked.is_err(), Ordering::Relaxed);
+        let Protection { listed_at, until } = locked.context("the backups are saved, but not locked")?;
+        self.target.report(TargetReport::Locks(TargetLocks { listed_at, until })).await
+    }
+
+    /// The probe sets a partner's lock period. In a bucket, each probe leaves a deleted lock file.
+    pub(super) async fn extend_locks(&self) -> Result<()> {
+        self.confirm_target(PROBE_AGE_MAX).await?;
+        self.lock_objects().await?;
+        if self.backups.state().deletion_hold(&self.key.target).is_none() {
+            let (connection, _) = self.backups.connect(&self.key.target).await?;
+            self.destroy_deleted(&connection.remote, RepositoryName::Recovery).await?;
+        }
+        Ok(())
+    }
+
+    /// Destroys a bucket's deleted files whose locks have ended, and returns the number of the others.
+    async fn destroy_deleted(&self, remote: &Remote, name: RepositoryName) -> Result<u64> {
+        let Remote::Bucket(bucket) = remote else { return Ok(0) };
+        let lock_s = lock_period_s(self.target.record()?.settings.retention);
+        Ok(bucket.remove_expired(name, lock_s).boxed().await?)
+    }
+
+    pub(super) async fn remove(&self) -> Result<()> {
+        match self.erase().await {
+            Ok(locked_until) => self.report(RepositoryReport::Removed { locked_until }).await,
+            Err(error) => self.report_task(RepositoryTask::Remove, Some(error)).await,
+        }
+    }
+
+    /// Returns when to look again, if locks still retain data. Only the first call needs the project's key.
+    async fn erase(&self) -> Result<Option<Timestamp>> {
+        let (is_first, name) = (self.status().locked_until.is_none(), repository_name(self.key.project));
+        if is_first && self.has_key() {
+            let open = self.open().await?;
+            open.connection.run(open.repository.erase()).await?;
+        }
+        self.confirm_target(PROBE_AGE_MAX).await?;
+        let target = self.target.record()?;
+        let (remains, extra_s) = if let TargetLocation::Partner { city } = &target.access.location {
+            let history =
+                self.backups.vaults.partner_storage(city.clone(), View::History { to: None }, |_, _, _| None);
+            let pack = history.list(name, FileKind::Pack).try_next().await?;
+            (pack.is_some(), 0)
+        } else {
+            let (connection, _) = self.backups.connect(&self.key.target).await?;
+            (self.destroy_deleted(&connection.remote, name).await? > 0, LOCK_EXTRA_S)
+        };
+        let lock_ms = (lock_period_s(target.settings.retention) + extra_s) * 1000;
+        Ok(remains.then(|| self.backups.now().plus_ms(if is_first { lock_ms + HOUR_MS } else { DAY_MS })))
+    }
+}

@@ -1,0 +1,193 @@
+//! Probes a target from this node, and reports the result. All jobs of the target share the probes.
+
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use futures::FutureExt;
+use scp_backup::engine::{Error, Target};
+use scp_model::{
+    Actor, Command, Name, Timestamp,
+    backoff::Backoff,
+    backup_target::{
+        BackupTarget, ReportTarget, RepositoryKey, TargetAccess, TargetFault, TargetFaultKind,
+        TargetProtection, TargetReport, TargetSettings,
+    },
+    message,
+};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
+
+use super::{
+    Backups,
+    connect::Remote,
+    setup::{lock_period_s, protection},
+};
+use crate::secrets::Unreadable;
+
+const INTERVAL: Duration = Duration::from_secs(600);
+const RETRY: Backoff = Backoff { first: Duration::from_secs(5), longest: INTERVAL };
+/// How often the state is examined for a request.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A refused connection fails sooner, and so does ssh's attempt to connect.
+const HUNG_AFTER: Duration = Duration::from_secs(60);
+
+/// What the jobs of one target share on this node.
+pub(super) struct TargetHandle {
+    pub(super) backups: Backups,
+    pub(super) name: Name,
+    /// Files were written since this node last locked the bucket's objects.
+    pub(super) has_new_files: AtomicBool,
+    access: TargetAccess,
+    last: Mutex<Option<Probed>>,
+}
+
+/// A change of these makes probes and paused jobs due.
+pub(super) type Trigger = (Timestamp, TargetSettings);
+
+pub(super) fn trigger(target: &BackupTarget) -> Trigger {
+    (target.requested_at, target.settings.clone())
+}
+
+#[derive(Clone)]
+struct Probed {
+    trigger: Trigger,
+    at: Instant,
+    valid_for: Duration,
+    fault: Option<TargetFault>,
+    protection: Option<TargetProtection>,
+}
+
+impl TargetHandle {
+    pub(super) fn new(backups: Backups, name: Name, access: TargetAccess) -> Self {
+        Self { backups, name, has_new_files: AtomicBool::new(false), access, last: Mutex::new(None) }
+    }
+
+    pub(super) fn is_for(&self, target: &BackupTarget) -> bool {
+        let (own, other) = (&self.access, &target.access);
+        (&own.identity, &own.location, &own.credentials)
+            == (&other.identity, &other.location, &other.credentials)
+    }
+
+    /// The target's present record.
+    pub(super) fn record(&self) -> Result<BackupTarget> {
+        let target = self.backups.state().backups.targets.get(&self.name).cloned();
+        target.filter(|it| self.is_for(it)).with_context(|| message::unknown_target(&self.name).english())
+    }
+
+    pub(super) async fn report(&self, report: TargetReport) -> Result<()> {
+        let (node, identity) = (self.backups.proposer.me(), self.access.identity.clone());
+        let command = Command::ReportTarget(Box::new(ReportTarget {
+            node,
+            target: self.name.clone(),
+            identity,
+            report,
+        }));
+        Ok(self.backups.proposer.command(Actor::Node(node), command).boxed().await?.result?)
+    }
+
+    pub(super) async fn monitor(self: Arc<Self>) {
+        loop {
+            if let Err(error) = self.probe(INTERVAL).await {
+                tracing::debug!(name = %self.name, %error, "the probe of a backup target was not reported");
+                sleep(RETRY.first).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The target's fault, according to a probe that is younger than `age_max`. The state has that result afterwards.
+    pub(super) async fn probe(&self, age_max: Duration) -> Result<Option<TargetFault>> {
+        let mut last = self.last.lock().await;
+        let (target, me) = (self.record()?, self.backups.proposer.me());
+        let cached = last
+            .clone()
+            .filter(|it| it.trigger == trigger(&target) && it.at.elapsed() < it.valid_for.min(age_max));
+        let is_new = cached.is_none();
+        let probed = match cached {
+            Some(probed) => probed,
+            None => {
+                let pause = last.as_ref().filter(|it| it.fault.is_some()).map(|it| it.valid_for);
+                self.measure(&target, pause).boxed().await
+            }
+        };
+        *last = Some(probed.clone());
+        let target = self.record()?;
+        let stored = target.reach.get(&me).map(|it| it.fault.as_ref());
+        // The state clips the text, so only a new result is compared by it.
+        let has_kind = stored.map(|it| it.map(|it| it.kind)) == Some(probed.fault.as_ref().map(|it| it.kind));
+        if !has_kind || (is_new && stored != Some(probed.fault.as_ref())) {
+            self.report(TargetReport::Reach(probed.fault.clone())).await?;
+        }
+        // A folder can be one server's own disk and another's mount, so only one node reports this.
+        let city = RepositoryKey { target: self.name.clone(), project: None };
+        if let Some(protection) = probed.protection
+            && is_new
+            && protection != target.access.protection
+            && probed.trigger == trigger(&target)
+            && self.backups.state().backup_worker(&city, self.backups.now()) == Some(me)
+        {
+            self.report(TargetReport::Protection(protection)).await?;
+        }
+        Ok(probed.fault)
+    }
+
+    /// `pause`: the one after the previous probe, if that failed.
+    async fn measure(&self, target: &BackupTarget, pause: Option<Duration>) -> Probed {
+        let mut started = Instant::now();
+        let mut found = self.attempt(&target.settings).await;
+        // A fault raises a warning and ends this node's jobs, so one failure is not enough.
+        if found.is_err() && pause.is_none() && target.is_reached_by(self.backups.proposer.me()) {
+            sleep(RETRY.first).await;
+            started = Instant::now();
+            found = self.attempt(&target.settings).await;
+        }
+        let (fault, valid_for) = match &found {
+            Ok(_) => (None, INTERVAL),
+            Err(error) => {
+                let (kind, valid_for) = classify(error, started.elapsed(), RETRY.after(pause));
+                (Some(TargetFault { kind, why: format!("{error:#}") }), valid_for)
+            }
+        };
+        Probed {
+            trigger: trigger(target),
+            at: Instant::now(),
+            valid_for,
+            fault,
+            protection: found.ok().flatten(),
+        }
+    }
+
+    /// A paused target is only read, and its protection is not determined.
+    async fn attempt(&self, settings: &TargetSettings) -> Result<Option<TargetProtection>> {
+        let (connection, target) = self.backups.connect(&self.name).await?;
+        if settings.is_paused {
+            let found = connection.run(Target::discover(connection.access.clone())).await?;
+            ensure!(found.id() == target.id(), Error::Replaced);
+            return Ok(None);
+        }
+        if let Remote::Partner(storage) = &connection.remote {
+            storage.set_lock_period(lock_period_s(settings.retention)).await?;
+        }
+        let probe = connection.run(target.probe()).await?;
+        Ok(Some(protection(&connection.remote, probe.folder, settings.retention)))
+    }
+}
+
+/// The kind of a fault, and the pause before the next probe.
+fn classify(error: &anyhow::Error, duration: Duration, pause: Duration) -> (TargetFaultKind, Duration) {
+    if error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked) {
+        return (TargetFaultKind::NodeLocked, RETRY.first);
+    }
+    match error.downcast_ref::<Error>() {
+        Some(Error::Full(_)) => (TargetFaultKind::Full, pause),
+        Some(Error::Unreachable(_)) if duration >= HUNG_AFTER => (TargetFaultKind::Hung, pause),
+        // A NAS may lock an account after a few failed logins.
+        Some(Error::LoginRefused(_)) => (TargetFaultKind::Unreachable, INTERVAL),
+        _ => (TargetFaultKind::Unreachable, pause),
+    }
+}

@@ -1,0 +1,180 @@
+//! Executes the due backups and the log shipments of a repository, and reports each result.
+
+use std::{sync::atomic::Ordering, time::Duration};
+
+use anyhow::{Context, Result, anyhow, bail};
+use futures::FutureExt;
+use scp_backup::engine::{Error, SaveOptions, Tree};
+use scp_model::{
+    Digest, Kind, ResourceKey, Subject, Timestamp,
+    backup_target::{BackupTicket, CatalogEntry, MINUTE_MS, RepositoryReport},
+};
+use scp_state::State;
+use tokio::time::sleep;
+
+use super::{
+    about::{About, SETTINGS},
+    connect::OpenRepository,
+    job::{Job, SHIPMENT_INTERVAL, Work, is_database},
+    service::LEASE,
+    settings,
+};
+
+/// Covers the round in which a node notices that its lease has ended.
+const LEASE_MARGIN: Duration = Duration::from_secs(10);
+
+impl Job {
+    pub(super) async fn back_up(&self) -> Result<()> {
+        self.claim().await?;
+        let due = self.backups.state().backups_due_in(&self.key, self.backups.now());
+        let items: Vec<_> = due.into_iter().map(|it| (it.item, Some(it.ticket))).collect();
+        self.save_items(items).await
+    }
+
+    pub(super) async fn ship_logs(&self) -> Result<()> {
+        let items = self.shipments();
+        if !items.is_empty() {
+            self.claim().await?;
+        }
+        self.save_items(items).await
+    }
+
+    /// Shipments need a successful backup first. During a long run, this job therefore also makes those backups.
+    fn shipments(&self) -> Vec<(Subject, Option<BackupTicket>)> {
+        let (state, now, run) = (self.backups.state(), self.backups.now(), self.activity_of(Work::Backups));
+        let (mut items, mut shipped) = (Vec::new(), Vec::new());
+        for (id, until) in state.log_shipments(&self.key, now) {
+            let item = Subject::Resource(ResourceKey { kind: Kind::Database, id });
+            shipped.push(item);
+            if now.since_ms(until) >= MINUTE_MS {
+                items.push((item, None));
+            }
+        }
+        if run.as_ref().is_some_and(|it| it.started.elapsed() >= SHIPMENT_INTERVAL) {
+            let due = state.backups_due_in(&self.key, now).into_iter();
+            let stopped = due.filter(|it| is_database(it.item) && !shipped.contains(&it.item));
+            items.extend(stopped.map(|it| (it.item, Some(it.ticket))));
+        }
+        items.retain(|it| run.as_ref().is_none_or(|run| run.item != it.0));
+        items
+    }
+
+    async fn claim(&self) -> Result<()> {
+        let (state, me) = (self.backups.state(), self.backups.proposer.me());
+        if state.may_send_backups(&self.key, me, self.backups.now()) {
+            return Ok(());
+        }
+        // The previous worker may be cut off while it initializes the repository. The city's is initialized with the target.
+        let repository = state.backups.repositories.get(&self.key).filter(|_| self.key.project.is_some());
+        if repository.is_some_and(|it| it.catalog.is_empty() && it.status.worker.is_some()) {
+            sleep(LEASE + LEASE_MARGIN).await;
+        }
+        self.report(RepositoryReport::Claim).await
+    }
+
+    async fn save_items(&self, items: Vec<(Subject, Option<BackupTicket>)>) -> Result<()> {
+        // After one item has waited for the target in vain, the others fail immediately.
+        let mut stalled: Option<Error> = None;
+        for (item, ticket) in items {
+            self.show(item, 0);
+            let saved = match stalled.clone() {
+                Some(error) => Err(anyhow!(error)),
+                None => Saver { job: self, item, ticket }.execute().await,
+            };
+            let Err(error) = saved else { continue };
+            let cause = error.downcast_ref::<Error>().cloned();
+            if stalled.is_none() && !matches!(cause, None | Some(Error::Source { .. } | Error::Busy(_))) {
+                self.target.probe(Duration::ZERO).await?;
+            }
+            stalled = cause.filter(|it| matches!(it, Error::Unreachable(_)));
+            // The items stay due for a node that reaches the target.
+            if !self.is_permitted() {
+                return Err(error);
+            }
+            if self.backups.state().saved_object(item).is_some() {
+                self.report(RepositoryReport::Failed { ticket, item, why: self.explain(item, &error) })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Saves one item.
+pub(super) struct Saver<'a> {
+    pub(super) job: &'a Job,
+    pub(super) item: Subject,
+    /// None: a log shipment.
+    pub(super) ticket: Option<BackupTicket>,
+}
+
+impl Saver<'_> {
+    async fn execute(&self) -> Result<()> {
+        match self.item {
+            Subject::City => self.save_city().boxed().await,
+            Subject::Project(_) => self.save_project().boxed().await,
+            Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
+                self.save_database(id).boxed().await
+            }
+            Subject::Vm(_) | Subject::Resource(_) => self.save_volumes().boxed().await,
+            other => bail!("{other} has no backups"),
+        }
+    }
+
+    pub(super) fn about(&self, state: &State, at: Timestamp) -> Result<About> {
+        let backup = state.describe_backup(self.item, at).context("it was deleted")?;
+        Ok(About { backup, database: None, audit: Vec::new() })
+    }
+
+    /// The item's intact backups, the oldest first, without those that a wrong clock has put into the future.
+    pub(super) fn earlier<'s>(&self, state: &'s State) -> Vec<&'s CatalogEntry> {
+        let mut entries =
+            state.backup_history(&self.job.key).map(|it| it.intact(self.item)).unwrap_or_default();
+        entries.retain(|it| it.backup.at.since_ms(self.job.backups.now()) <= MINUTE_MS);
+        entries
+    }
+
+    /// The snapshot whose unchanged files are not read again: the newest, and of the same chain if there is one.
+    pub(super) fn parent(&self, about: &About) -> Option<Digest> {
+        let (state, start) = (self.job.backups.state(), about.backup.chain.as_ref().map(|it| it.started_at));
+        let earlier = self.earlier(&state).into_iter();
+        let parent = earlier.max_by_key(|it| it.backup.chain.as_ref().map(|it| it.started_at) == start);
+        parent.filter(|_| self.ticket.is_none_or(|it| !it.rereads)).map(|it| it.snapshot)
+    }
+
+    /// A tree with the description and the item's settings.
+    pub(super) async fn tree(&self, state: &State, about: &About) -> Result<Tree> {
+        let mut tree = Tree::new(serde_json::to_value(about)?);
+        if self.item != Subject::City {
+            let json = settings::of(&self.job.backups, state, self.item).boxed().await?;
+            tree.add_bytes(SETTINGS, json)?;
+        }
+        Ok(tree)
+    }
+
+    pub(super) async fn store(
+        &self,
+        open: &OpenRepository,
+        about: &About,
+        tree: Tree,
+    ) -> Result<CatalogEntry, Error> {
+        let read_bytes = self.job.show(self.item, tree.manifest().data_bytes());
+        let options =
+            SaveOptions { tags: about.tags(), time: about.backup.at, parent: self.parent(about), read_bytes };
+        let saved = open.connection.run(open.repository.save(tree, &options)).await?;
+        self.job.target.has_new_files.store(true, Ordering::Relaxed);
+        self.job.show(self.item, 0);
+        Ok(CatalogEntry {
+            snapshot: saved.snapshot,
+            backup: about.backup.clone(),
+            added_bytes: saved.added_bytes,
+        })
+    }
+
+    /// Reports a snapshot. With an error in `completeness`, the snapshot is listed, and the item still fails.
+    pub(super) async fn finish(&self, entry: CatalogEntry, completeness: Result<()>) -> Result<()> {
+        let ticket = self.ticket.filter(|_| completeness.is_ok());
+        self.job.report(RepositoryReport::Saved { ticket, entry }).await?;
+        completeness
+    }
+}

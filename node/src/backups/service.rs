@@ -1,0 +1,301 @@
+//! The service that starts, supervises and cancels the [jobs](super::job) of this node.
+//!
+//! # Guarantees
+//! - A round waits for no target, and targets share no job slots.
+//! - A job ends when the state no longer permits it, or [`LEASE`] after this node last knew that its state is current.
+//! - Log shipments run beside backups and checks. A prune or a repair of their repository delays them.
+
+use std::{
+    collections::BTreeMap,
+    panic::resume_unwind,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use anyhow::{Result, bail};
+use futures::FutureExt;
+use scp_model::{
+    Name, ProjectId, Timestamp,
+    backoff::Backoff,
+    backup_target::{BackupTarget, RepositoryKey, RepositoryTask},
+};
+use scp_state::{State, backup_targets::BackupTables};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    Backups, WORKSPACE,
+    connect::repository_name,
+    job::{Job, Work},
+    probe::{TargetHandle, Trigger, trigger},
+};
+use crate::{freshness::is_caught_up, services::Service};
+
+/// Outlasts an election on slow disks.
+pub(super) const LEASE: Duration = Duration::from_secs(30);
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+/// Planning scans the city. It also follows each change of the backup tables, and the end of each job.
+const PLAN_INTERVAL: Duration = Duration::from_secs(10);
+const JOB_RETRY: Backoff = Backoff::from_millis(5_000, 300_000);
+/// Longer than the 30 minutes for which the lock of a lost server blocks a repository.
+const FAILURE_SHOWN_AFTER: Duration = Duration::from_secs(40 * 60);
+
+/// None stands for the city's repository.
+type JobId = (Option<ProjectId>, Work);
+
+pub struct BackupService {
+    backups: Backups,
+    fresh: watch::Receiver<Option<Instant>>,
+    applied: watch::Receiver<u64>,
+    workers: BTreeMap<Name, Worker>,
+    /// As of the last round.
+    tables: BackupTables,
+}
+
+/// The tasks of one target. Dropping it cancels them.
+struct Worker {
+    target: Arc<TargetHandle>,
+    trigger: Trigger,
+    monitor: AbortOnDropHandle<()>,
+    running: BTreeMap<JobId, AbortOnDropHandle<Result<()>>>,
+    records: BTreeMap<JobId, Record>,
+    /// None: planning is due.
+    planned: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Record {
+    /// None: the interval does not apply.
+    started: Option<Instant>,
+    failure: Option<Failure>,
+}
+
+struct Failure {
+    since: Instant,
+    pause: Duration,
+    why: String,
+}
+
+impl BackupService {
+    pub fn new(backups: Backups, fresh: watch::Receiver<Option<Instant>>) -> Self {
+        let applied = backups.proposer.published.applied();
+        Self { backups, fresh, applied, workers: BTreeMap::new(), tables: BackupTables::default() }
+    }
+
+    /// Removes restic's cache of the projects whose last repository has ended since the last round. The cache is encrypted, so a
+    /// failure only wastes space.
+    async fn remove_caches(&self, state: &State) {
+        let before: Vec<ProjectId> = self.tables.repositories.keys().filter_map(|it| it.project).collect();
+        for project in before {
+            let is_used = state.backups.of_project(project).next().is_some();
+            if !is_used {
+                let name = repository_name(Some(project)).to_string();
+                let _ = tokio::fs::remove_dir_all(self.backups.data_dir.join(WORKSPACE).join(name)).await;
+            }
+        }
+    }
+
+    fn supervise(&mut self, state: &State) -> Result<()> {
+        let (targets, now) = (&state.backups.targets, self.backups.now());
+        let has_lease = self.fresh.borrow().is_some_and(|at| at.elapsed() < LEASE);
+        self.workers.retain(|name, worker| {
+            has_lease
+                && !worker.monitor.is_finished()
+                && targets.get(name).is_some_and(|it| worker.target.is_for(it))
+        });
+        self.workers.values_mut().for_each(|worker| worker.reap(state, now));
+        if is_caught_up(&self.fresh) {
+            for (name, target) in targets {
+                let new = || Worker::new(&self.backups, name, target);
+                self.workers.entry(name.clone()).or_insert_with(new).plan(state, target, now);
+            }
+        }
+        for (name, worker) in &self.workers {
+            let mut failures = worker.records.values().filter_map(|it| it.failure.as_ref());
+            if let Some(failure) = failures.find(|it| it.since.elapsed() >= FAILURE_SHOWN_AFTER) {
+                bail!("target {name}: {}", failure.why);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Service for BackupService {
+    const NAME: &str = "backup-targets";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        self.applied.mark_unchanged();
+        let state = self.backups.state();
+        if self.tables != state.backups {
+            self.remove_caches(&state).await;
+            self.tables = state.backups.clone();
+            self.workers.values_mut().for_each(|worker| worker.planned = None);
+        }
+        self.supervise(&state)
+    }
+
+    async fn wait(&mut self) {
+        sleep(ROUND_INTERVAL).await;
+        let idle = self.workers.values().filter(|it| it.running.is_empty() && it.planned.is_some()).count();
+        if self.tables.targets.is_empty() {
+            let _ = self.applied.changed().await;
+        } else if idle == self.tables.targets.len() {
+            let _ = timeout(PLAN_INTERVAL, self.applied.changed()).await;
+        }
+    }
+}
+
+impl Worker {
+    fn new(backups: &Backups, name: &Name, target: &BackupTarget) -> Self {
+        let handle = Arc::new(TargetHandle::new(backups.clone(), name.clone(), target.access.clone()));
+        Self {
+            monitor: AbortOnDropHandle::new(tokio::spawn(handle.clone().monitor())),
+            target: handle,
+            trigger: trigger(target),
+            running: BTreeMap::new(),
+            records: BTreeMap::new(),
+            planned: None,
+        }
+    }
+
+    fn key(&self, id: JobId) -> RepositoryKey {
+        RepositoryKey { target: self.target.name.clone(), project: id.0 }
+    }
+
+    fn permits(&self, id: JobId, state: &State, now: Timestamp) -> bool {
+        id.1.is_permitted(state, &self.key(id), self.target.backups.proposer.me(), now)
+    }
+
+    /// Records the jobs that have ended, and cancels those that must. A cancelled job keeps its slot until it has ended.
+    fn reap(&mut self, state: &State, now: Timestamp) {
+        for (id, mut task) in std::mem::take(&mut self.running) {
+            let Some(joined) = (&mut task).now_or_never() else {
+                if !self.permits(id, state, now) {
+                    task.abort();
+                }
+                self.running.insert(id, task);
+                continue;
+            };
+            self.planned = None;
+            match joined {
+                Ok(outcome) => self.record(id, outcome),
+                Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
+                Err(_) => self.make_due(id),
+            }
+        }
+    }
+
+    fn record(&mut self, id: JobId, outcome: Result<()>) {
+        let record = self.records.entry(id).or_default();
+        let before = record.failure.take();
+        if let Err(error) = outcome {
+            let why = format!("{error:#}");
+            tracing::warn!(name = %self.target.name, work = ?id.1, %why, "work on a backup target failed, and is retried");
+            let since = before.as_ref().map_or_else(Instant::now, |it| it.since);
+            record.failure = Some(Failure { since, pause: JOB_RETRY.after(before.map(|it| it.pause)), why });
+            record.started = Some(Instant::now());
+        } else if matches!(id.1, Work::Backups | Work::Index | Work::Repair) {
+            self.make_due((id.0, Work::Expire));
+            self.make_due((id.0, Work::Forget));
+        }
+    }
+
+    fn make_due(&mut self, id: JobId) {
+        self.records.entry(id).or_default().started = None;
+    }
+
+    fn plan(&mut self, state: &State, target: &BackupTarget, now: Timestamp) {
+        if self.planned.is_some_and(|at| at.elapsed() < PLAN_INTERVAL) {
+            return;
+        }
+        self.planned = Some(Instant::now());
+        if self.trigger != trigger(target) {
+            self.trigger = trigger(target);
+            self.records.values_mut().for_each(|it| it.started = None);
+        }
+        let mut due = self.due(state, now);
+        for (id, record) in &mut self.records {
+            record.failure.take_if(|_| !due.contains(id) && !self.running.contains_key(id));
+        }
+        due.retain(|id| !self.is_paused(*id, state));
+        due.sort_by_key(|id| (id.1, self.records.get(id).and_then(|it| it.started)));
+        for id in admit(self.running.keys().copied().collect(), &due) {
+            let (backups, started) = (self.target.backups.clone(), Instant::now());
+            let job = Job { backups, target: self.target.clone(), key: self.key(id), work: id.1, started };
+            self.running.insert(id, AbortOnDropHandle::new(tokio::spawn(job.execute())));
+            self.records.entry(id).or_default().started = Some(started);
+        }
+    }
+
+    fn due(&self, state: &State, now: Timestamp) -> Vec<JobId> {
+        let mut due = Vec::new();
+        for key in state.repositories_of(&self.target.name) {
+            if state.backup_worker(&key, now) == Some(self.target.backups.proposer.me()) {
+                due.extend(Work::due(state, &key, now).into_iter().map(|work| (key.project, work)));
+            }
+        }
+        due.extend(self.target.has_new_files.load(Ordering::Relaxed).then_some((None, Work::Lock)));
+        due.retain(|id| self.permits(*id, state, now));
+        due
+    }
+
+    fn is_paused(&self, id: JobId, state: &State) -> bool {
+        let Some(Record { started: Some(started), failure }) = self.records.get(&id) else { return false };
+        let repository = state.backups.repositories.get(&self.key(id));
+        let awaits_prune =
+            repository.is_some_and(|it| !it.status.done_at.contains_key(&RepositoryTask::Prune));
+        match failure {
+            Some(failure) => started.elapsed() < failure.pause,
+            None if id.1 == Work::Forget && awaits_prune => false,
+            None => started.elapsed() < id.1.interval(),
+        }
+    }
+}
+
+/// Those of the due jobs that start now. The city's repository needs no slot, so that large projects do not delay it.
+fn admit(mut running: Vec<JobId>, due: &[JobId]) -> Vec<JobId> {
+    let (earlier, mut unlisted) = (running.len(), Vec::new());
+    for &(project, work) in due {
+        let is_blocked = running.iter().any(|it| it.0 == project && work.waits_for(it.1));
+        // The listing decides which backups still exist.
+        if is_blocked || (work == Work::Backups && unlisted.contains(&project)) {
+            continue;
+        }
+        let others = running.iter().filter(|it| it.0.is_some() && it.1 == work).count();
+        if project.is_none() || others < work.jobs_max() {
+            running.push((project, work));
+        } else if work == Work::Index {
+            unlisted.push(project);
+        }
+    }
+    running.split_off(earlier)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{JobId, ProjectId, Work, admit};
+
+    fn job(project: u128, work: Work) -> JobId {
+        (Some(ProjectId::from_u128(project)), work)
+    }
+
+    #[test]
+    fn long_backups_delay_neither_log_shipments_nor_the_city() {
+        let running = vec![job(1, Work::Backups), job(2, Work::Backups)];
+        let waiting = [job(1, Work::Index), job(1, Work::Forget), job(1, Work::Check), job(3, Work::Backups)];
+        let starting = [job(1, Work::Expire), (None, Work::Backups), job(1, Work::Logs), job(3, Work::Logs)];
+        assert_eq!(admit(running, &[waiting, starting].concat()), starting);
+    }
+
+    #[test]
+    fn a_prune_runs_alone_and_a_backup_waits_for_its_listing() {
+        let due = [Work::Prune, Work::Check, Work::Backups, Work::Logs].map(|it| job(1, it));
+        assert_eq!(admit(Vec::new(), &due), due[..1]);
+        assert_eq!(admit(vec![job(1, Work::Check)], &due), due[2..]);
+        let running = vec![job(1, Work::Index), job(2, Work::Index)];
+        assert!(admit(running, &[job(3, Work::Index), job(3, Work::Backups)]).is_empty());
+    }
+}

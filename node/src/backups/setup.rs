@@ -1,0 +1,139 @@
+//! Tests a location for `backup target add` and `change`, and makes it a target. A test is a task that the API polls.
+
+use std::{sync::Mutex, time::Duration};
+
+use anyhow::{Context, Result};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use scp_backup::engine::{self, Error, FolderInfo, Medium, Target};
+use scp_cluster::backup_targets::{TargetFindings, TargetTest, TargetTestStep};
+use scp_host::{lock, patience};
+use scp_model::backup_target::{BackupRetention, DAY_MS, TargetLocation, TargetProtection};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    Backups,
+    connect::{Connection, Remote},
+};
+
+const REPLY_WITHIN: Duration = Duration::from_millis(1500);
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const RESULT_RETAINED: Duration = Duration::from_secs(600);
+/// A lock cannot be shortened. It delays an erasure, and pruned data takes space for this long.
+const LOCK_MS_MAX: u64 = 90 * DAY_MS;
+
+type Outcome = Result<TargetFindings, String>;
+
+#[derive(Default)]
+pub(crate) struct Tests(Mutex<Vec<StartedTest>>);
+
+struct StartedTest {
+    test: TargetTest,
+    at: Instant,
+    outcome: Shared<BoxFuture<'static, Outcome>>,
+}
+
+/// How long a bucket or a partner retains deleted files.
+pub fn lock_period_s(retention: BackupRetention) -> u64 {
+    retention.span_ms().min(LOCK_MS_MAX) / 1000
+}
+
+pub(super) fn protection(
+    remote: &Remote,
+    folder: Option<FolderInfo>,
+    retention: BackupRetention,
+) -> TargetProtection {
+    match (remote, folder) {
+        (Remote::Bucket(_) | Remote::Partner(_), _) => {
+            TargetProtection::Locked { lock_s: lock_period_s(retention) }
+        }
+        (Remote::None, Some(FolderInfo { medium: Medium::OwnDisk, device, .. })) => {
+            TargetProtection::OwnDisk { device }
+        }
+        (Remote::None, _) => TargetProtection::Deletable,
+    }
+}
+
+impl Backups {
+    /// Starts or polls a test. None: it is still running.
+    pub async fn test(&self, test: &TargetTest) -> Option<Outcome> {
+        timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()
+    }
+
+    fn outcome_of(&self, test: &TargetTest) -> Shared<BoxFuture<'static, Outcome>> {
+        let mut tests = lock(&self.tests.0);
+        tests.retain(|it| it.at.elapsed() < RESULT_RETAINED);
+        let key = (test.id, test.step, &test.location);
+        if let Some(known) = tests.iter().find(|it| (it.test.id, it.test.step, &it.test.location) == key) {
+            return known.outcome.clone();
+        }
+        let work = execute(self.clone(), test.clone()).boxed();
+        let task = tokio::spawn(async move {
+            let ended = patience::timeout(TEST_TIMEOUT, work).await.ok();
+            let found = ended.context("the location does not answer. Check that the server can reach it");
+            found.and_then(|it| it).map_err(|error| format!("{error:#}"))
+        });
+        let outcome =
+            task.map(|joined| joined.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared();
+        tests.push(StartedTest { test: test.clone(), at: Instant::now(), outcome: outcome.clone() });
+        outcome
+    }
+}
+
+async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
+    let TargetTest { step, mut location, credentials, retention, .. } = test;
+    let mut folder = None;
+    match &mut location {
+        TargetLocation::Folder { path } => folder = Some(engine::inspect_folder(path).await?),
+        TargetLocation::Sftp { host, port, host_keys, .. } if host_keys.is_empty() => {
+            *host_keys = engine::fetch_host_keys(host, *port).await?;
+        }
+        TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {}
+    }
+    let connection = backups.connect_location(&location, &credentials, None).await?;
+    let target = match step {
+        TargetTestStep::Inspect => discover(&connection).await?,
+        TargetTestStep::Prepare => Some(prepare(&backups, &connection, retention).await?),
+    };
+    let protection = protection(&connection.remote, folder, retention);
+    Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection })
+}
+
+/// None: the location is not a target.
+async fn discover(connection: &Connection) -> Result<Option<Target>> {
+    if let Remote::Bucket(bucket) = &connection.remote {
+        let Some(status) = bucket.inspect().await? else { return Ok(None) };
+        status.require_lock()?;
+    }
+    match connection.run(Target::discover(connection.access.clone())).await {
+        Err(Error::Missing) => Ok(None),
+        found => Ok(Some(found?)),
+    }
+}
+
+async fn prepare(backups: &Backups, connection: &Connection, retention: BackupRetention) -> Result<Target> {
+    match &connection.remote {
+        Remote::Bucket(bucket) => bucket.prepare().await?.require_lock()?,
+        Remote::Partner(storage) => storage.set_lock_period(lock_period_s(retention)).await?,
+        Remote::None => {}
+    }
+    let known: Vec<String> =
+        backups.state().backups.targets.values().map(|it| it.access.identity.clone()).collect();
+    if !known.is_empty()
+        && let Some(target) = discover(connection).await?
+        && known.contains(&target.id().to_string())
+    {
+        let probed = connection.run(target.probe()).await;
+        return match probed {
+            // A full target must accept a shorter retention.
+            Ok(_) | Err(Error::Full(_)) => Ok(target),
+            Err(error) => Err(error.into()),
+        };
+    }
+    let password = backups.password(None).await?;
+    let target = connection.run(Target::prepare(connection.access.clone(), &password)).await?;
+    connection.run(target.probe()).await?;
+    Ok(target)
+}

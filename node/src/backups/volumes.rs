@@ -1,0 +1,213 @@
+//! Saves a volume, a share, or a VM with its disks and firmware.
+//!
+//! A VM's disks are captured at one instant by its server. If no server that is up has their heads, they are frozen one after
+//! another, and the backup has a consistency only if nothing can have written in between.
+
+use std::{io, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::FutureExt;
+use scp_backup::engine::{Part, SEGMENT_BYTES, VolumeMap, VolumeSource};
+use scp_cluster::ClusterError;
+use scp_drivers::firmware::backup::{FirmwareFiles, to_files};
+use scp_model::{
+    ResourceId, Subject, Timestamp, VmId, backoff::Backoff, hardware::FirmwareStores, node::Node,
+    vm_snapshot::SnapshotConsistency,
+};
+use scp_state::State;
+use scp_volume::{FrozenVolume, Region, SegmentMap, gate};
+use tokio::time::{Instant, sleep};
+
+use super::{Backups, about::FIRMWARE, run::Saver};
+use crate::{
+    vm_capture,
+    volume_capture::{self, Captured},
+};
+
+/// Each attempt briefly holds the guest's writes.
+const RETRY: Backoff = Backoff::from_millis(500, 30_000);
+/// Covers the start of a head, and the end of a migration.
+const REFUSED_WAIT_MAX: Duration = Duration::from_secs(15);
+/// A backup to a hung target releases its replica within this time.
+const BUSY_WAIT_MAX: Duration = Duration::from_secs(600);
+/// A VM's node reports a change of the firmware's stores twice a second.
+const FIRMWARE_DELAY: Duration = Duration::from_secs(1);
+
+const _: () = assert!(SEGMENT_BYTES == scp_volume::SEGMENT_BYTES);
+
+struct Capture {
+    /// From just after the instant.
+    state: Arc<State>,
+    at: Timestamp,
+    consistency: Option<SnapshotConsistency>,
+    volumes: Vec<(ResourceId, FrozenVolume)>,
+}
+
+struct Source(FrozenVolume);
+
+#[async_trait]
+impl VolumeSource for Source {
+    async fn read(&self, offset: u64, length: u64) -> io::Result<Bytes> {
+        self.0.read(offset, length).await
+    }
+}
+
+impl Saver<'_> {
+    pub(super) async fn save_volumes(&self) -> Result<()> {
+        let (open, backups) = (self.job.open().await?, &self.job.backups);
+        let Capture { state, at, consistency, volumes } = capture_with_retries(backups, self.item).await?;
+        let firmware = match self.item {
+            Subject::Vm(vm) => firmware(backups, vm).await?,
+            _ => FirmwareFiles::new(),
+        };
+        let mut about = self.about(&state, at)?;
+        about.backup.consistency = consistency;
+        let (parent, mut mapped) = (self.parent(&about), Vec::new());
+        for (id, frozen) in volumes {
+            let previous = match parent {
+                Some(parent) => open.repository.previous_map(id, parent).boxed().await,
+                None => None,
+            };
+            let previous = previous.map(|it| segment_map(&it)).unwrap_or_default();
+            let segments = frozen.segments(&previous).await;
+            let map = volume_map(&segments.with_context(|| format!("volume {id} cannot be read"))?);
+            about.backup.size_bytes += map.size_bytes;
+            about.backup.data_bytes += map.data_bytes();
+            mapped.push((id, map, frozen));
+        }
+        let mut tree = self.tree(&state, &about).await?;
+        for (id, map, frozen) in mapped {
+            tree.add_volume(id, map, Arc::new(Source(frozen)))?;
+        }
+        for (name, contents) in firmware {
+            tree.add_bytes(&format!("{FIRMWARE}/{name}"), contents)?;
+        }
+        let entry = self.store(&open, &about, tree).await?;
+        self.finish(entry, Ok(())).await
+    }
+}
+
+async fn firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {
+    if backups.state().compute.vms.get(&vm).is_some_and(|it| it.control.stores != FirmwareStores::default()) {
+        sleep(FIRMWARE_DELAY).await;
+    }
+    let state = backups.state();
+    let vm = state.compute.vms.get(&vm).context("it was deleted")?;
+    to_files(&vm.control.stores, vm.key_name(), &backups.keyring()).context("its firmware cannot be read")
+}
+
+async fn capture_with_retries(backups: &Backups, item: Subject) -> Result<Capture> {
+    let (started, mut failures) = (Instant::now(), 0);
+    loop {
+        let ids = written_volumes(&backups.state(), item)?;
+        let error = match capture(backups, item, ids).boxed().await {
+            Ok(capture) => return Ok(capture),
+            Err(error) => error,
+        };
+        let is_busy = matches!(error.downcast_ref::<ClusterError>(), Some(ClusterError::VolumeBusy))
+            || error.to_string().contains(gate::BUSY);
+        let limit = if is_busy { BUSY_WAIT_MAX } else { REFUSED_WAIT_MAX };
+        if started.elapsed() >= limit {
+            return Err(error);
+        }
+        sleep(RETRY.pause(failures)).await;
+        failures += 1;
+    }
+}
+
+/// Omits only volumes that were never placed, because a restore takes a missing volume for such a one.
+fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
+    state.saved_object(item).context("it was deleted")?;
+    let mut ids: Vec<ResourceId> = match item {
+        Subject::Vm(vm) => state.volumes_of(vm).map(|(volume, _)| volume.id).collect(),
+        Subject::Resource(key) => vec![key.id],
+        _ => Vec::new(),
+    };
+    for id in &ids {
+        if state.storage.volumes.get(id).is_some_and(|it| it.is_lost() || it.fill.is_some()) {
+            bail!("a volume is lost or is being restored. See it: scpctl volume show {id}");
+        }
+    }
+    ids.retain(|id| state.is_written(*id));
+    Ok(ids)
+}
+
+async fn capture(backups: &Backups, item: Subject, ids: Vec<ResourceId>) -> Result<Capture> {
+    let (proposer, engines, before) = (&backups.proposer, &backups.engines, backups.state());
+    let (at, consistency, frozen) = match item {
+        Subject::Vm(vm) if has_live_head(&before, &ids) => {
+            let Captured { at, consistency, frozen } =
+                vm_capture::freeze(proposer, engines, vm, &ids).await?;
+            (at, Some(consistency), frozen)
+        }
+        _ => {
+            let (mut first, mut frozen) = (None, Vec::new());
+            for id in &ids {
+                let captured = volume_capture::freeze(proposer, engines, *id).await?;
+                first = first.or(Some((captured.at, captured.consistency)));
+                frozen.push(captured.frozen);
+            }
+            let (at, consistency) = first.context("nothing was ever written to it")?;
+            let is_one_instant = ids.len() == 1 || had_no_head(&before, &backups.state(), &ids);
+            (at, is_one_instant.then_some(consistency), frozen)
+        }
+    };
+    let state = backups.state();
+    ensure!(written_volumes(&state, item)? == ids, "a disk was attached or detached during the capture");
+    Ok(Capture { state, at, consistency, volumes: ids.into_iter().zip(frozen).collect() })
+}
+
+fn has_live_head(state: &State, ids: &[ResourceId]) -> bool {
+    let mut heads = ids.iter().filter_map(|id| state.storage.volumes.get(id)?.head);
+    heads.any(|head| state.nodes.get(&head.node).is_some_and(Node::is_up))
+}
+
+/// A head on a server that is cut off may still write.
+fn had_no_head(before: &State, after: &State, ids: &[ResourceId]) -> bool {
+    ids.iter().all(|id| {
+        let both = before.storage.volumes.get(id).zip(after.storage.volumes.get(id));
+        both.is_some_and(|(before, after)| {
+            before.head.is_none() && after.head.is_none() && before.epoch == after.epoch
+        })
+    })
+}
+
+fn volume_map(map: &SegmentMap) -> VolumeMap {
+    VolumeMap {
+        size_bytes: map.size_bytes,
+        segments: map.iter().map(|it| Part { index: it.offset / SEGMENT_BYTES, digest: it.digest }).collect(),
+        regions: map.regions.iter().map(|it| Part { index: it.index, digest: it.digest }).collect(),
+    }
+}
+
+fn segment_map(map: &VolumeMap) -> SegmentMap {
+    let regions = map.regions.iter().map(|part| {
+        let mut region = Region { index: part.index, digest: part.digest, segments: Default::default() };
+        let count = region.segments.len() as u64;
+        let first = part.index.saturating_mul(count);
+        for segment in map.segments_in(first..first.saturating_add(count)) {
+            region.segments[(segment.index % count) as usize] = segment.digest;
+        }
+        region
+    });
+    SegmentMap { size_bytes: map.size_bytes, regions: regions.collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_manifest_gives_back_the_segments_and_holes_of_each_region() {
+        let regions = vec![
+            Region { index: 0, digest: 7, segments: [0, 1, 0, 2] },
+            Region { index: 5, digest: 8, segments: [3, 4, 0, 0] },
+        ];
+        let map = SegmentMap { size_bytes: 21 * SEGMENT_BYTES + 512, regions };
+        let stored = volume_map(&map);
+        assert_eq!(stored.segments.iter().map(|it| it.index).collect::<Vec<_>>(), [1, 3, 20, 21]);
+        assert_eq!(segment_map(&stored), map);
+    }
+}

@@ -123,9 +123,10 @@ impl<'a> Sources<'a> {
         let backup = with_files.or_else(|| self.best(subject, to).map(|it| chosen(&it, it.entry, None)))?;
         let later = self.points(subject, to).iter().map(|it| it.at).max().filter(|at| *at > backup.at);
         let history = self.histories.iter().find(|it| *it.key == backup.repository)?;
-        let newest = history.entries(subject).last()?.backup.at;
+        let newest = history.intact(subject).last()?.backup.at;
+        let listed = history.entries(subject).last().map(|it| it.backup.at);
         let status = history.repository.objects.get(&backup.entry.backup.item.subject);
-        let vanished = status.and_then(|it| it.vanished_at).filter(|at| *at > newest);
+        let vanished = status.and_then(|it| it.vanished_at).max(listed).filter(|at| *at > newest);
         Some(ChosenBackup { later, vanished, ..backup })
     }
 

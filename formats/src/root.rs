@@ -11,11 +11,17 @@ pub fn make_root(
     mirror: Option<&str>,
     output: &Path,
 ) -> io::Result<()> {
+    let arguments = recipe.mmdebstrap_arguments(packages, mirror);
+    run_mmdebstrap(recipe, &arguments, output).or_else(|error| {
+        let fallback = recipe.fallback_argument().ok_or(error)?;
+        eprintln!("warning: trying again with the last point release of Debian {}", recipe.suite.number());
+        run_mmdebstrap(recipe, &[&[fallback.to_owned()], &arguments[..]].concat(), output)
+    })
+}
+
+fn run_mmdebstrap(recipe: &Recipe, arguments: &[String], output: &Path) -> io::Result<()> {
     let mut command = Command::new("mmdebstrap");
-    let spawned = command
-        .args(recipe.mmdebstrap_arguments(packages, mirror))
-        .stdout(std::process::Stdio::piped())
-        .spawn();
+    let spawned = command.args(arguments).stdout(std::process::Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| {
         io::Error::other(format!("cannot run mmdebstrap (as root: apt install mmdebstrap): {error}"))
     })?;

@@ -202,6 +202,13 @@ impl Recipe {
         }
     }
 
+    /// Debian's mirrors drop the updates of a release whose support has ended. If a build fails, this further argument selects
+    /// the last point release instead.
+    pub fn fallback_argument(&self) -> Option<&'static str> {
+        let hook = r#"--setup-hook=sed -i -E '/ bullseye-(security|updates) /d' "$1/etc/apt/sources.list""#;
+        (self.suite == Suite::Bullseye).then_some(hook)
+    }
+
     /// The arguments with which `mmdebstrap` writes the root to its standard output, as a tar archive. Without a mirror it
     /// uses Debian's own.
     pub fn mmdebstrap_arguments(&self, further: &BTreeSet<String>, mirror: Option<&str>) -> Vec<String> {

@@ -48,6 +48,7 @@ pub fn can_build_roots() -> bool {
 pub struct RootBuild {
     dir: PathBuf,
     arguments: Vec<String>,
+    fallback: Option<&'static str>,
 }
 
 impl Instances {
@@ -59,7 +60,7 @@ impl Instances {
         let proxies = proxies.lines().map(|line| format!("--aptopt={line}"));
         self.make_dirs()?;
         let arguments = proxies.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();
-        Ok(RootBuild { dir: self.config.data.join("build"), arguments })
+        Ok(RootBuild { dir: self.config.data.join("build"), arguments, fallback: recipe.fallback_argument() })
     }
 }
 
@@ -75,6 +76,16 @@ impl RootBuild {
 
     /// Returns the root as a tar archive, compressed with zstd, in a file without a name.
     pub async fn build(&self) -> io::Result<File> {
+        match (self.build_with(&[]).await, self.fallback) {
+            (Err(error), Some(fallback)) if error.to_string().contains(" 404 ") => {
+                tracing::warn!(%error, "the mirror lacks an update, so the runtime is built from the last point release");
+                self.build_with(&[fallback]).await
+            }
+            (built, _) => built,
+        }
+    }
+
+    async fn build_with(&self, options: &[&str]) -> io::Result<File> {
         let (tar, input) = io::pipe()?;
         let path = self.dir.with_extension("tar.zst");
         let mut file = File::options().read(true).write(true).create(true).truncate(true).open(&path)?;
@@ -83,7 +94,7 @@ impl RootBuild {
             zstd::stream::copy_encode(tar, &mut file, zstd::DEFAULT_COMPRESSION_LEVEL)?;
             file.rewind().map(|()| file)
         });
-        let built = self.run(&[], input.into()).await;
+        let built = self.run(options, input.into()).await;
         let file = compressed.await?.context("cannot write the archive")?;
         built.map(|_| file)
     }

@@ -144,7 +144,9 @@ fn passwords(backups: &Backups, saved: &State, key: &RepositoryKey) -> Result<Ve
     let mut passwords = Vec::new();
     for (id, name) in names {
         let key = RepositoryKey { target: key.target.clone(), project: Some(id) };
-        if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
+        if let Some(password) = backups.discovered_password(saved, &key)? {
+            passwords.push(ProjectPassword { id, name, password });
+        } else if saved.backups.repositories.contains_key(&key) && saved.keys.projects.contains_key(&id) {
             passwords.push(ProjectPassword {
                 id,
                 name,

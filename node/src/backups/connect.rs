@@ -115,17 +115,11 @@ impl Backups {
         key: &RepositoryKey,
         sends_to: Option<RepositoryKey>,
     ) -> Result<OpenRepository> {
-        let state = self.state();
-        let password =
-            match state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref()) {
-                Some(sealed) => String::from_utf8(secrets::open(
-                    &state,
-                    &self.keyring(),
-                    secret::key_of(None),
-                    sealed.as_bytes(),
-                )?)?,
-                None => self.password(key.project).await?,
-            };
+        let discovered = self.discovered_password(&self.state(), key)?;
+        let password = match discovered {
+            Some(password) => password,
+            None => self.password(key.project).await?,
+        };
         let (connection, target) = self.connect_target(&key.target, sends_to).await?;
         let repository = match key.project {
             Some(project) => target.project(project, &password),

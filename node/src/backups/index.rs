@@ -35,6 +35,7 @@ impl Job {
         if !self.has_key() {
             return Ok(());
         }
+        Box::pin(self.take_over()).await?;
         let open = self.open().await?;
         // Read before the listing, so that a later backup does not count as gone.
         let state = self.backups.state();
@@ -42,7 +43,10 @@ impl Job {
         let listing = open.connection.run(open.repository.snapshots()).await?;
         let present: BTreeSet<Digest> = match listing.clone().all() {
             // The check handles corrupt snapshot files.
-            Err(Error::Damaged(_)) => {
+            Err(Error::Damaged(why)) => {
+                if state.is_inherited(&self.key) {
+                    self.report(RepositoryReport::Damage(Some(why))).await?;
+                }
                 open.connection.run(open.repository.snapshot_ids()).await?.into_iter().collect()
             }
             all => all?.iter().map(|it| it.id).collect(),
@@ -72,6 +76,8 @@ impl Job {
         let OpenRepository { connection, repository, .. } = open;
         let ids: Vec<Digest> = unknown.iter().map(|it| it.id).collect();
         let broken = connection.run(repository.broken_snapshots(&ids)).await?;
+        let mut skipped: Vec<Snapshot> =
+            unknown.iter().filter(|it| broken.contains(&it.id)).cloned().collect();
         unknown.retain(|it| !broken.contains(&it.id));
         let reader = connection.run(repository.reader()).await?;
         let (mut entries, mut incomplete) = (Vec::new(), Vec::new());
@@ -89,6 +95,7 @@ impl Job {
                     }
                     Err(error @ (Error::Unreadable { .. } | Error::Damaged(_))) => {
                         tracing::warn!(snapshot = %snapshot.id, %error, "a backup cannot be read, and is not listed");
+                        skipped.push(snapshot);
                         continue;
                     }
                     Err(error) => return Err(error.into()),
@@ -102,6 +109,7 @@ impl Job {
         for batch in entries.chunks(ENTRIES_MAX) {
             self.report(RepositoryReport::Adopted(batch.to_vec())).await?;
         }
+        self.report_skipped(&skipped).await?;
         Ok(incomplete)
     }
 }

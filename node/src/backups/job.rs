@@ -246,7 +246,9 @@ impl Job {
 
     /// A project gets its key before its first backup, and keeps it until its repositories are removed.
     pub(super) fn has_key(&self) -> bool {
-        self.key.project.is_none_or(|it| self.backups.state().keys.projects.contains_key(&it))
+        let state = self.backups.state();
+        self.key.project.is_none_or(|it| state.keys.projects.contains_key(&it))
+            || state.backups.repositories.get(&self.key).is_some_and(|it| it.status.sealed_password.is_some())
     }
 
     /// Logs a failure, and returns its text for the state.

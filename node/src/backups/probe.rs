@@ -25,6 +25,7 @@ use tokio::{
 use super::{
     Backups,
     connect::Remote,
+    rebuild::revive_identity,
     setup::{lock_period_s, protection},
 };
 use crate::secrets::Unreadable;
@@ -149,7 +150,8 @@ impl TargetHandle {
         let (fault, valid_for) = match &found {
             Ok(_) => (None, INTERVAL),
             Err(error) => {
-                let (kind, valid_for) = classify(error, started.elapsed(), RETRY.after(pause));
+                let pause = RETRY.after(pause.filter(|_| !self.is_awaited()));
+                let (kind, valid_for) = classify(error, started.elapsed(), pause);
                 (Some(TargetFault { kind, why: format!("{error:#}") }), valid_for)
             }
         };
@@ -162,10 +164,16 @@ impl TargetHandle {
         }
     }
 
-    /// A paused target is only read, and its protection is not determined.
+    /// Whether the pending recovery needs this target.
+    fn is_awaited(&self) -> bool {
+        self.backups.state().backups.lineage.recovery.as_ref() == Some(&self.name)
+    }
+
+    /// A paused or awaited target is only read, and its protection is not determined.
     async fn attempt(&self, settings: &TargetSettings) -> Result<Option<TargetProtection>> {
         let (connection, target) = self.backups.connect(&self.name).await?;
-        if settings.is_paused {
+        revive_identity(&self.backups, &self.name, &connection).boxed().await?;
+        if settings.is_paused || self.is_awaited() {
             let found = connection.run(Target::discover(connection.access.clone())).await?;
             ensure!(found.id() == target.id(), Error::Replaced);
             return Ok(None);

@@ -1,13 +1,15 @@
 //! What a target needs for the rebuild of its city: the sealed password beforehand, and the revival of its files afterwards.
 
+use std::sync::atomic::Ordering;
+
 use anyhow::{Context, Result};
 use scp_backup::{
     engine::{self, Error, SealedBlob, Snapshot, Target},
     rest::RepositoryName,
 };
 use scp_model::{
-    Actor, Command, Digest, Name, PublicKey, Timestamp,
-    backup_target::{ReportTarget, RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
+    Digest, Name, PublicKey, Timestamp,
+    backup_target::{RepositoryKey, RepositoryReport, TargetLocks, TargetReport},
     secret::key_of,
 };
 use scp_state::State;
@@ -17,6 +19,7 @@ use super::{
     Backups,
     about::{PASSWORDS, ProjectPassword, city_of},
     connect::{Connection, OpenRepository, Remote, repository_name},
+    job::{Job, PROBE_AGE_MAX},
 };
 use crate::secrets;
 
@@ -95,43 +98,66 @@ fn may_write(state: &State, key: &RepositoryKey) -> bool {
     state.backups.targets.get(&key.target).is_some_and(|it| !it.settings.is_paused)
 }
 
-/// Prepares a repository of the lost city for its first listing. Does nothing for any other.
-pub(super) async fn take_over(backups: &Backups, key: &RepositoryKey, open: &OpenRepository) -> Result<()> {
-    let state = backups.state();
-    if !state.is_inherited(key) {
-        return Ok(());
-    }
-    if may_write(&state, key) {
-        let is_revived = revive(&open.connection, repository_name(key.project)).await?;
-        let repair = async {
-            open.repository.break_locks().await?;
-            if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
-        };
-        // A full or read-only target can still be restored from.
-        tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
-        if matches!(open.connection.remote, Remote::Bucket(_)) {
-            // Revived files keep their old dates, so all locks have to be extended.
-            report(backups, key, TargetReport::Locks(TargetLocks::default())).await?;
+impl Job {
+    /// Prepares a repository of the lost city for its first listing. Does nothing for any other.
+    pub(super) async fn take_over(&self) -> Result<()> {
+        let (state, key) = (self.backups.state(), &self.key);
+        if !state.is_inherited(key) {
+            return Ok(());
         }
-    }
-    if key.project.is_some() {
-        return Ok(());
-    }
-    let projects = open.connection.run(saved_projects(open)).await;
-    for ProjectPassword { id, password, .. } in
-        tolerate(projects, "the target's list of projects is unreadable")?
-    {
-        if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(id) }) {
-            let sealed_password = secrets::seal(&backups.keyring(), key_of(None), password.as_bytes())?;
-            report(
-                backups,
-                key,
-                TargetReport::Repository(Some(id), RepositoryReport::Discovered { sealed_password }),
-            )
-            .await?;
+        self.confirm_target(PROBE_AGE_MAX).await?;
+        let open = self.backups.open(key).await?;
+        if may_write(&state, key) {
+            let is_revived = revive(&open.connection, repository_name(key.project)).await?;
+            let repair = async {
+                open.repository.break_locks().await?;
+                if is_revived { open.repository.rebuild_index().await } else { Ok(()) }
+            };
+            // A full or read-only target can still be restored from.
+            tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
+            if matches!(open.connection.remote, Remote::Bucket(_)) {
+                // Revived files keep their old dates, so all locks have to be extended.
+                self.target.report(TargetReport::Locks(TargetLocks::default())).await?;
+                self.target.has_new_files.store(true, Ordering::Relaxed);
+            }
         }
+        if key.project.is_some() {
+            return Ok(());
+        }
+        let projects = open.connection.run(saved_projects(&open)).await;
+        for project in tolerate(projects, "the target's list of projects is unreadable")? {
+            if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(project.id) }) {
+                let sealed_password =
+                    secrets::seal(&self.backups.keyring(), key_of(None), project.password.as_bytes())?;
+                let report = RepositoryReport::Discovered { sealed_password };
+                self.target.report(TargetReport::Repository(Some(project.id), report)).await?;
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    /// Records the snapshots that a listing could not adopt, so that no recovery takes an older backup without a warning.
+    pub(super) async fn report_skipped(&self, skipped: &[Snapshot]) -> Result<()> {
+        let services = self.key.project.map(|it| self.backups.state().backup_services(it));
+        for service in services.unwrap_or_default() {
+            let id = service.subject.id();
+            let newest =
+                skipped.iter().filter(|it| it.tag("id") == Some(id.as_str())).map(|it| it.time).max();
+            if let Some(at) = newest {
+                self.report(RepositoryReport::Skipped { item: service.subject, at }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Backups {
+    /// The password of a repository whose project's key the state lacks.
+    pub(super) fn discovered_password(&self, state: &State, key: &RepositoryKey) -> Result<Option<String>> {
+        let sealed = state.backups.repositories.get(key).and_then(|it| it.status.sealed_password.as_ref());
+        let Some(sealed) = sealed else { return Ok(None) };
+        Ok(Some(String::from_utf8(secrets::open(state, &self.keyring(), key_of(None), sealed.as_bytes())?)?))
+    }
 }
 
 /// Fails only if another try may succeed.
@@ -153,13 +179,6 @@ async fn saved_projects(open: &OpenRepository) -> engine::Result<Vec<ProjectPass
     let json = open.repository.open(newest.id).await?.read_file(PASSWORDS).await?;
     // The parser's error could quote a password.
     serde_json::from_slice(&json).map_err(|_| Error::Failed(format!("{PASSWORDS} is invalid")))
-}
-
-async fn report(backups: &Backups, key: &RepositoryKey, report: TargetReport) -> Result<()> {
-    let (node, target) = (backups.proposer.me(), key.target.clone());
-    let identity = backups.state().backups.targets.get(&target).map(|it| it.access.identity.clone());
-    let report = ReportTarget { node, target, identity: identity.unwrap_or_default(), report };
-    Ok(backups.proposer.command(Actor::Node(node), Command::ReportTarget(Box::new(report))).await?.result?)
 }
 
 #[cfg(test)]

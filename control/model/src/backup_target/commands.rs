@@ -97,6 +97,11 @@ pub enum RepositoryReport {
         duration_ms: u64,
         failure: Option<String>,
     },
+    /// A backup that the catalog lacks is too damaged to be adopted.
+    Skipped {
+        item: Subject,
+        at: Timestamp,
+    },
     /// The target has this project, and the restored state lacks it.
     Discovered {
         sealed_password: String,

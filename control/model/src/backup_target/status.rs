@@ -65,7 +65,7 @@ pub struct SavedStatus {
     pub deleted_at: Option<Timestamp>,
     /// An administrator has given up its backups.
     pub is_forgotten: bool,
-    /// The instant of the newest backup that disappeared from the repository while the catalog listed it.
+    /// The instant of the newest backup that has disappeared from the repository, or was too damaged to be adopted.
     pub vanished_at: Option<Timestamp>,
     pub proof: Option<RestoreProof>,
     pub proof_failure: Option<AttemptFailure>,

@@ -103,6 +103,7 @@ impl State {
             | RepositoryReport::Maintained { .. }
             | RepositoryReport::Damage(_)
             | RepositoryReport::Broken(_)
+            | RepositoryReport::Skipped { .. }
             | RepositoryReport::Removed { .. }
             | RepositoryReport::Proved { .. } => {
                 self.backups.repositories.contains_key(key) || self.name_of(key.owner()).is_some()
@@ -242,6 +243,10 @@ impl Change<'_> {
                 repository.maintained(*task, failure.as_deref(), now)
             }
             RepositoryReport::Damage(why) => repository.set_damage(why.as_deref(), now),
+            RepositoryReport::Skipped { item, at } => {
+                let status = repository.objects.entry(*item).or_default();
+                status.vanished_at = status.vanished_at.max(Some(*at));
+            }
             RepositoryReport::Broken(snapshots) => repository.set_broken(snapshots, now),
             RepositoryReport::Removed { locked_until: None } => {
                 if let Some(number) = state.copy_in_target(key) {

@@ -47,7 +47,7 @@ pub struct ChosenBackup {
     pub app: Option<Subject>,
     /// The object's newest restore point in any target, if it is later.
     pub later: Option<Timestamp>,
-    /// The instant of a newer backup that has disappeared from the target.
+    /// The instant of a newer backup that is damaged, or has disappeared from the target.
     pub vanished: Option<Timestamp>,
 }
 
@@ -123,10 +123,13 @@ impl<'a> Sources<'a> {
         let backup = with_files.or_else(|| self.best(subject, to).map(|it| chosen(&it, it.entry, None)))?;
         let later = self.points(subject, to).iter().map(|it| it.at).max().filter(|at| *at > backup.at);
         let history = self.histories.iter().find(|it| *it.key == backup.repository)?;
-        let newest = history.intact(subject).last()?.backup.at;
-        let listed = history.entries(subject).last().map(|it| it.backup.at);
+        let ancestor = self.state.backups.lineage.ancestor(backup.entry.backup.city);
+        let limit = to.or(ancestor.and_then(|it| it.restored_to));
+        let newest = history.point(subject, to).map(|it| it.at);
+        let broken = history.entries(subject).iter().filter(|it| history.repository.is_broken(&it.snapshot));
         let status = history.repository.objects.get(&backup.entry.backup.item.subject);
-        let vanished = status.and_then(|it| it.vanished_at).max(listed).filter(|at| *at > newest);
+        let unusable = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
+        let vanished = unusable.filter(|at| Some(*at) > newest && limit.is_none_or(|to| *at <= to)).max();
         Some(ChosenBackup { later, vanished, ..backup })
     }
 
@@ -143,6 +146,15 @@ impl<'a> Sources<'a> {
         })
     }
 
+    /// Whether a backup of the object has become unusable.
+    fn had_backup(&self, subject: Subject) -> bool {
+        let item = self.state.backup_item_of(subject).unwrap_or(subject);
+        self.histories.iter().any(|it| {
+            it.intact(item).is_empty()
+                && it.repository.objects.get(&item).is_some_and(|it| it.vanished_at.is_some())
+        })
+    }
+
     fn source(&self, subject: Subject) -> RecoverySource {
         let chosen = self.choose(subject);
         if let Some(key) = self.unlisted(chosen.as_ref().map(|it| &it.repository)) {
@@ -152,7 +164,9 @@ impl<'a> Sources<'a> {
         match (chosen, subject) {
             (Some(backup), _) => RecoverySource::Backup(backup),
             (None, Subject::Resource(key))
-                if unwritten.contains(&key) && self.points(subject, self.choice.to).is_empty() =>
+                if unwritten.contains(&key)
+                    && !self.had_backup(subject)
+                    && self.points(subject, self.choice.to).is_empty() =>
             {
                 RecoverySource::Empty(key)
             }

@@ -172,7 +172,7 @@ impl Recovery<'_> {
         let (state, now) = (self.run.call.state.clone(), self.run.call.cluster().now());
         match &object.source {
             RecoverySource::Missing => {
-                Outcome::Failed("it has no backup for the chosen time and target".into())
+                Outcome::Failed("it has no intact backup for the chosen time and target".into())
             }
             RecoverySource::Empty(key) => match object::restart_empty(self.run, *key).await {
                 Ok(()) => Outcome::Done,

@@ -78,7 +78,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     }
     if let Some(at) = backup.vanished {
         run.say(format!(
-            "warning: a newer backup of {title}, of {}, has disappeared from {target}",
+            "warning: a newer backup of {title}, of {}, is damaged or missing in {target}",
             Time(at)
         ));
     }
@@ -147,6 +147,10 @@ fn note_the_rest(run: &Run) {
             let title = title(state, Subject::Vm(vm.id));
             run.say(format!("warning: {title} is stopped: its disk was ephemeral, and has no backup"));
         }
+    }
+    for (key, _) in state.backups.repositories.iter().filter(|(_, it)| it.status.damage.is_some()) {
+        let (owner, target) = (state.title(key.owner()), &key.target);
+        run.say(format!("warning: some backups of {owner} in {target} are damaged, perhaps the newest"));
     }
     for (id, name) in state.deleted_projects_with_backups() {
         if state.backups.of_project(id).any(|(_, it)| it.status.sealed_password.is_some()) {

@@ -66,6 +66,7 @@ found() {
     join_servers n2 n3
     eventually eval 'json status | jq -e ".survives >= 1"'
     scpctl overcommit set --disk 3200
+    scpctl project quota default --disk unlimited
     scpctl external-network create public --range 10.77.0.128/28
     scpctl user create ana --grant default=manager --password-file password
 }

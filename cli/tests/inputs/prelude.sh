@@ -96,3 +96,4 @@ within() {
 . "$HERE/exit.sh"
 . "$HERE/vault.sh"
 . "$HERE/operations.sh"
+. "$HERE/backups.sh"

@@ -213,7 +213,7 @@ rebuild() {
     counted disaster_commands scpctl init --from-backup "${source[@]}" --recovery-code-file recovery-code --disk "$(cat n4.disk)" --yes
     join_servers n5 n6
     [ "$TARGET" != partner ] || host_vault counted disaster_partner_commands
-    counted disaster_commands scpctl restore city --wait >&2
+    counted disaster_commands scpctl restore city >&2
     eventually site /
     eventually sql 'SELECT 1'
     eventually guest true

@@ -24,7 +24,7 @@ pub fn measure() -> Result<Vec<Value>> {
     let script = cargo::root().join("tools/acceptance/src/bench/backup/steps.sh");
     let (binaries, mut measures) = (super::release_binaries()?, Vec::new());
     for size in sizes.split(',') {
-        let mib = size.parse::<u64>().ok().filter(|mib| *mib >= 8 && mib % 4 == 0);
+        let mib = size.parse::<u64>().ok().filter(|mib| *mib >= 8 && mib.is_multiple_of(4));
         let mib = mib.context("SCP_BENCH_BACKUP_MIB must list multiples of 4, from 8 on")?;
         let printed = City::build(&binaries, &Options { count: 1, libvirt: true })?.run(|city| {
             demo::found_quietly(city)?;

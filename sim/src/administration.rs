@@ -197,6 +197,7 @@ fn labelled(rng: &mut SplitMix, subject: Subject) -> Command {
         annotations: None,
         fence: None,
         protects: false,
+        restores: None,
     }))
 }
 

@@ -34,6 +34,8 @@ pub enum Target {
     Folder { path: String, repository: Digest },
     /// The node answers at a database's floating IP in an external network, and its tenant networks are in order.
     Entrance { external: ResourceId, address: Ipv4Addr },
+    /// The guest's agent answers. It freezes the guest's file systems for a moment, so it is only for test restores.
+    GuestAgent(VmId),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -50,8 +50,6 @@ pub trait OpenBackup: Send + Sync {
     fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize>;
     /// The data from `cursor` on, and the amount of data before it.
     fn volume(&self, volume: ResourceId, cursor: u64) -> io::Result<(u64, Extents)>;
-    /// Holes read as zeros. The result is short only at the end of the volume.
-    async fn read_volume_at(&self, volume: ResourceId, offset: u64, length: u64) -> io::Result<Bytes>;
     /// The UEFI variables and the TPM state, for the VM with this key.
     async fn firmware(&self, vm: KeyName) -> io::Result<FirmwareStores>;
     fn database(&self) -> io::Result<DatabaseDescription>;

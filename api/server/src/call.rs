@@ -356,6 +356,7 @@ impl Call {
             annotations,
             fence,
             protects,
+            restores: None,
         })))
     }
 
@@ -370,6 +371,7 @@ impl Call {
             annotations: self.annotations.take(),
             fence: self.fence,
             protects: false,
+            restores: None,
         };
         self.commit(Command::Amend(Box::new(amend))).await
     }

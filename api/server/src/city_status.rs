@@ -47,6 +47,7 @@ pub(crate) async fn status(
     reading: Reading,
     audience: Audience,
 ) -> v1::Status {
+    let state = &state.without_restores();
     let in_grace = view::in_grace(state, cluster.now());
     let servers_there = async {
         match in_grace.is_empty() {

@@ -5,7 +5,7 @@ mod environment;
 use std::{collections::BTreeMap, net::IpAddr};
 
 use scp_model::{
-    ImageId, Level, Op, Report, Unit,
+    ImageId, Level, Op, Report, Subject, Unit,
     app::{
         InstanceKey, Template,
         order::{CardAddress, EnsureInstance, InstanceCard, InstanceFact, InstanceRun, Work},
@@ -13,6 +13,7 @@ use scp_model::{
         status::{Instance, Job},
     },
     op::OpSubject,
+    site::Route,
 };
 use scp_state::{State, apps::AppRecord};
 
@@ -106,7 +107,7 @@ pub fn environment_of(
     template: &Template,
 ) -> Option<BTreeMap<String, String>> {
     let (app, instance) = state.app(key.app).zip(state.instance(key))?;
-    Some(environment::of(state, app, template, instance, &state.routes_of(&app.spec.site)))
+    Some(environment::of(state, app, template, instance, &routes_seen_by(state, app)))
 }
 
 fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instance) -> Option<EnsureInstance> {
@@ -125,7 +126,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
             (work, task.cron.as_ref().map(|job| format!("cron.{job}")))
         }
     };
-    let routes = state.routes_of(&app.spec.site);
+    let routes = routes_seen_by(state, app);
     let mut hosts: Vec<String> = routes.iter().map(|route| route.host.clone()).collect();
     hosts.dedup();
     // A build is used again with other databases and shares, so it sees none.
@@ -153,7 +154,17 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         waits_for_services: is_live && template.has_services(),
         persistence,
         merge: merge.filter(|_| !matches!(instance.job, Job::Task(_))),
+        is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
     })
+}
+
+/// A test restore has no host name, and its code may accept only those of its original.
+fn routes_seen_by(state: &State, app: AppRecord<'_>) -> Vec<Route> {
+    let original = match state.proof_of(Subject::Resource(app.resource.key())).map(|it| it.work.subject()) {
+        Some(Subject::Resource(key)) => state.app(key.id),
+        Some(_) | None => None,
+    };
+    state.routes_of(original.map_or(&app.spec.site, |it| &it.spec.site))
 }
 
 fn card(state: &State, app: AppRecord<'_>, instance: &Instance) -> Option<InstanceCard> {

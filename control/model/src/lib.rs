@@ -58,6 +58,7 @@ pub mod resource;
 pub mod root;
 pub mod routing;
 pub mod sandbox;
+pub mod saved;
 pub mod secret;
 pub mod settings;
 mod shared;

@@ -22,6 +22,10 @@ use crate::{
 
 /// An operation fails at its next claim after this many, so that work that crashes its runner ends.
 pub const ATTEMPTS_MAX: u32 = 10;
+/// The [kind](Workflow::kind) of a restore from a backup target.
+pub const RESTORE_KIND: &str = "backup_restore";
+/// The kind of a test restore. It is undone even if it succeeds.
+pub const PROOF_KIND: &str = "backup_proof";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -43,7 +47,8 @@ pub struct Operation {
     pub drained: Option<SetNodeSchedulable>,
     /// The database whose upgrade the operation has ordered. An undo cancels it, and the new version publishes the operation.
     pub upgraded: Option<ResourceId>,
-    /// The ids of the [database files](crate::database::fetched) that its runners have fetched.
+    /// The ids of the [database files](crate::database::fetched) that its runners have fetched. After a proof also those of its
+    /// databases, whose own backups are removed with these files.
     pub fetched: Vec<ResourceId>,
     /// The result may be in use, so the operation is neither cancelled nor undone any more.
     pub is_published: bool,
@@ -160,6 +165,15 @@ impl Work {
     /// Whether it restores all lost objects of the city.
     pub fn is_recovery(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
+    }
+
+    pub fn is_proof(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == PROOF_KIND)
+    }
+
+    /// Whether it creates objects from the [settings](crate::saved) in backups.
+    pub fn recreates(&self) -> bool {
+        self.is_proof() || matches!(self, Self::Workflow(it) if it.kind == RESTORE_KIND)
     }
 
     /// Whether the two must not run at the same time.

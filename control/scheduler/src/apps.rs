@@ -17,7 +17,7 @@ pub(crate) mod persistent;
 use std::cmp::Reverse;
 
 use scp_model::{
-    Command, Epoch, NodeId, Resources, Timestamp, Unit,
+    Command, Epoch, NodeId, Resources, Subject, Timestamp, Unit,
     app::{
         InstanceKey, PLACEMENT_MINUTES_MAX, Template,
         cron::{MINUTE_MS, Schedule},
@@ -242,6 +242,7 @@ impl<'a> Plan<'_, 'a> {
 
     fn has_data(&self, release: u64) -> bool {
         self.app.status.releases.get(&release).is_some_and(|it| self.round.state.awaited_data(it).is_none())
+            && !self.round.state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
     }
 
     fn place(&self, board: &mut Board<'a>, release: u64, job: Job) -> Option<AppStep> {

@@ -5,7 +5,7 @@
 //! own allocation is released first, so its node is feasible unless something changed.
 
 use scp_model::{
-    ResourceId, ResourceKey, Timestamp, VmId,
+    ResourceId, ResourceKey, Subject, Timestamp, VmId,
     app::status::{Job, ReleasePhase},
     database::MemberPhase,
     explain::{CopiesExplanation, Explanation, NodeVerdict, Obstacle},
@@ -222,11 +222,10 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         let node = &node.profile.name;
         return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
-    if let Some(fill) = state.fill_of_vm(vm.id) {
-        return format!(
-            "{name} waits for the restore of its disks: scpctl operation show {}",
-            fill.operation
-        );
+    let subject = Subject::Vm(vm.id);
+    let holder = state.restorer_of(subject).filter(|_| state.is_held_by_restore(subject)).map(|it| it.id);
+    if let Some(operation) = state.fill_of_vm(vm.id).map(|it| it.operation).or(holder) {
+        return format!("{name} waits for the restore of its disks: scpctl operation show {operation}");
     }
     if let Some(node) = state.old_copy_on(vm.id) {
         let node = &node.profile.name;

@@ -88,7 +88,10 @@ impl State {
         command: &Command,
         now: Timestamp,
     ) -> Result<Vec<u64>, Box<ApprovalNeed>> {
-        if self.tenancy.approvers.is_empty() || matches!(actor, Actor::Node(_) | Actor::Leader(_)) {
+        if self.tenancy.approvers.is_empty()
+            || matches!(actor, Actor::Node(_) | Actor::Leader(_))
+            || self.is_blind_restore(command)
+        {
             return Ok(Vec::new());
         }
         let fence = if let Command::Amend(it) = command { it.fence } else { None };
@@ -100,6 +103,16 @@ impl State {
             Some(_) | None => Err(Box::new(need)),
         };
         self.approval_needs(actor, unamended(command)).into_iter().map(covering).collect()
+    }
+
+    /// Whether it is a step of a proof, or of the restore that has created its project. Those show their actor no data, and nobody
+    /// could approve them in time.
+    fn is_blind_restore(&self, command: &Command) -> bool {
+        let Command::Amend(amend) = command else { return false };
+        let operation = amend.fence.and_then(|it| self.operations.running.get(&it.operation));
+        operation.zip(self.project_of_command(unamended(command))).is_some_and(|(it, project)| {
+            it.work.is_proof() || it.work.recreates() && it.created.contains(&Subject::Project(project))
+        })
     }
 
     fn need(

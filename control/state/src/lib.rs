@@ -61,6 +61,7 @@ pub mod residency;
 pub mod resources;
 mod retired_ids;
 pub mod roots;
+mod saved;
 mod secrets;
 pub mod snapshot;
 mod tags;

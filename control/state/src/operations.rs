@@ -67,7 +67,8 @@ impl State {
             Work::CopyImage(it) => it.visibility,
             Work::SnapshotVm(_) | Work::Workflow(_) => Visibility::Private,
         };
-        work.project().and_then(|it| feasibility::ban_of_new_image(self, it, visibility, node)).is_none()
+        let project = work.project().or_else(|| self.project_of(work.subject()));
+        project.and_then(|it| feasibility::ban_of_new_image(self, it, visibility, node)).is_none()
             && work.source().is_none_or(|source| self.forbids_transit(source, node, self.time).is_none())
     }
 }

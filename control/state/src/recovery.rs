@@ -19,6 +19,7 @@ impl State {
         self.compute.images.values().filter(move |image| {
             image.owner().filter(|it| self.tenancy.projects.contains_key(it)) == project
                 && image.pending.is_none()
+                && self.restorer_of(Subject::Image(image.id)).is_none()
                 && (!image.is_archive || used.contains(&image.id))
         })
     }

@@ -29,6 +29,10 @@ fn is_retired_with(subject: Subject, has_project: bool) -> bool {
 impl State {
     /// Refuses a command that creates an object with the id of a deleted one.
     pub(crate) fn takes_no_retired_id(&self, command: &Command) -> Result<(), Rejection> {
+        // A restored object may inherit its own logs and metrics.
+        if matches!(command, Command::Amend(it) if it.restores.is_some()) {
+            return Ok(());
+        }
         let command = unamended(command);
         let Some((_, project)) = created(command).filter(|_| self.level >= Level::FOURTH) else {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Queries on placed units of any kind: their grants, their capacity, and the nodes that must still remove them.
 
 use scp_model::{
-    Epoch, NodeId, Resources, Unit, VmId,
+    Epoch, NodeId, Resources, Subject, Unit, VmId,
     node::Node,
     unit::Eviction,
     vm::{Vm, VmPhase},
@@ -126,5 +126,6 @@ impl State {
             && self.holdout(vm.id).is_none()
             && self.lost_volume(vm.id).is_none()
             && self.old_copy_on(vm.id).is_none()
+            && !self.is_held_by_restore(Subject::Vm(vm.id))
     }
 }

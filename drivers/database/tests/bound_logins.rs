@@ -49,6 +49,7 @@ fn binding() -> Binding {
         password: PASSWORD.into(),
         schema,
         accepts_any_login: true,
+        former_hosts: Vec::new(),
         scheme: None,
     }
 }

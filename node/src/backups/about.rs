@@ -19,7 +19,7 @@ use scp_model::{
 };
 use serde::{Deserialize, Serialize};
 
-pub const SETTINGS: &str = "settings.json";
+pub const SETTINGS: &str = scp_model::saved::SETTINGS_FILE;
 /// As [`crate::backup::write`] writes it.
 pub const STATE: &str = "state.backup";
 /// An array of [`ProjectPassword`].

@@ -15,10 +15,12 @@ mod index;
 pub(crate) mod job;
 mod maintain;
 mod probe;
+pub mod reader;
 pub mod rebuild;
 pub mod rebuild_state;
 mod run;
 pub mod service;
+pub mod settings;
 pub(crate) mod setup;
 mod volumes;
 

@@ -128,6 +128,7 @@ impl Member {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
             jobs: start_jobs(&start, &core, &backups).await,
+            restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
             ..Options::default()
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
@@ -138,17 +139,16 @@ impl Member {
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
         core.spawn(api.run_operations(core.stopping()));
         let finder = Arc::new(Finder::new(mesh.clone(), proposer.clone()));
-        let (directory, identity) = (start.directory.clone(), start.identity.clone());
         let renewal = Renewal {
             proposer: proposer.clone(),
             issuer: issuer.clone(),
-            directory,
+            directory: start.directory.clone(),
             mesh: mesh.clone(),
             cities: cities.clone(),
             https,
             fresh: core.fresh.clone(),
         };
-        core.start_service(renewal.into_service(identity));
+        core.start_service(renewal.into_service(start.identity.clone()));
         core.start_service(cities.service().reporting_to(core.contacts.clone()));
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());

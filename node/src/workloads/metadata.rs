@@ -131,6 +131,7 @@ async fn store_password(proposer: &Proposer, vm: VmId, body: Incoming) -> Status
         annotations,
         fence: None,
         protects: false,
+        restores: None,
     };
     match proposer.command(Actor::Leader(proposer.me()), Command::Amend(Box::new(amend))).await {
         Ok(answer) if answer.result.is_ok() => StatusCode::OK,

@@ -447,6 +447,8 @@ impl Connections for TenantNetworks {
         for (router, address) in addresses {
             match timeout(CONNECT_WITHIN, self.driver.connect(router, SocketAddr::new(address, port))).await {
                 Ok(Ok(stream)) => return Ok(stream),
+                // A refusal shows that the guest is up, so it says more than the failure of a further address.
+                _ if why.contains("Connection refused") => {}
                 Ok(Err(error)) => why = format!("{address}: {error}"),
                 Err(_) => why = format!("{address} does not answer"),
             }

@@ -1,21 +1,21 @@
 //! Steps that start a database from [fetched files](scp_model::database::fetched). A later attempt may repeat each of them.
 //!
 //! ```text
-//!   register_files ─▶ the node stores them ─▶ restore_in_place or create ─▶ await_start
+//!   register_files ─▶ the node stores them ─▶ restore_in_place ─▶ await_start
 //! ```
 
 use std::time::Duration;
 
 use scp_cluster::Consistency;
 use scp_model::{
-    Command, Digest, Kind, Name, ProjectId, ResourceId, ResourceKey, Timestamp,
-    command::{CreateResource, DatabaseStep, StepDatabase},
+    Command, Kind, Name, ProjectId, ResourceId, ResourceKey, Timestamp,
+    command::{DatabaseStep, StepDatabase},
     database::{
         Database, MemberPhase,
         fetched::{DatabaseDescription, FetchedFiles, RESTORE_REFUSED},
     },
     operation::OperationUpdate,
-    resource::{Of, Resource, Spec},
+    resource::Resource,
 };
 use tokio::time::{Instant, sleep};
 
@@ -24,28 +24,14 @@ use crate::{
     Code,
     authorize::{Action, Scope},
     call::{Call, derived},
-    invalid::{Invalid, valid},
-    routes::resource::{Look, Made, Served},
-    v1::{self, Problem},
+    routes::resource::Served,
+    v1::Problem,
 };
 
 /// A restore fails when no member has worked on it for this long. The build of the engine's root does not count.
 const IDLE_MAX: Duration = Duration::from_secs(10 * 60);
 /// Engines report no progress of a recovery. It gets this long and a second for each MiB of its disk, as a test restore does.
 const WITHIN_MIN: Duration = Duration::from_secs(12 * 3600);
-
-/// A database to create from a backup. An absent size or network is that of the original.
-pub struct NewDatabase {
-    /// The same in every attempt.
-    pub id: ResourceId,
-    pub name: Name,
-    pub project: ProjectId,
-    /// Of a user with the new database's name. None: it has only the users of the original.
-    pub password: Option<String>,
-    pub members: Option<u8>,
-    pub storage_mib: Option<u64>,
-    pub network: Option<ResourceId>,
-}
 
 /// Records that this node stores files of the chain that started at `chain`, and returns their id. `database` is the one to
 /// start from them.
@@ -88,78 +74,6 @@ pub async fn abandon(run: &mut Run, database: ResourceId) -> Result<(), Problem>
     commit_step(run, database, DatabaseStep::AbandonRestore).await
 }
 
-impl NewDatabase {
-    /// Fails as [`Self::create`] would, so that nothing is fetched for a database that a quota or a name rules out.
-    pub fn check(
-        &self,
-        call: &Call,
-        original: &DatabaseDescription,
-        files: FetchedFiles,
-    ) -> Result<(), Problem> {
-        self.command(call, original, files)?.map_or(Ok(()), |command| call.try_out(command))
-    }
-
-    /// Creates the database. The undo of the operation deletes it.
-    pub async fn create(
-        &self,
-        run: &mut Run,
-        original: &DatabaseDescription,
-        files: FetchedFiles,
-    ) -> Result<(), Problem> {
-        let Some(command) = self.command(&run.call, original, files)? else { return Ok(()) };
-        run.commit(command).await
-    }
-
-    /// None: an earlier attempt has created the database.
-    fn command(
-        &self,
-        call: &Call,
-        original: &DatabaseDescription,
-        files: FetchedFiles,
-    ) -> Result<Option<Command>, Problem> {
-        call.may(Action::ResourceManage, Scope::Project(self.project))?;
-        let source = call.state.spec_of::<Database>(self.id).and_then(|it| it.from.as_ref());
-        if source.is_some_and(|it| it.of == files.id) {
-            return Ok(None);
-        }
-        let look = Look { state: &call.state, project: Some(self.project) };
-        let is_usable = |id: &ResourceId| look.find(Kind::Network, &id.to_string()).is_ok();
-        let body = v1::DatabaseCreate {
-            name: self.name.to_string(),
-            engine: original.engine.word().into(),
-            version: Some(original.version.clone()),
-            members: self.members.or(Some(original.members)),
-            vcpus: Some(original.resources.vcpus),
-            memory_mib: Some(original.resources.memory_mib),
-            storage_mib: self.storage_mib.or(Some(original.resources.disk_mib)),
-            network: self.network.or(original.network.filter(is_usable)).map(|id| id.to_string()),
-            password: self.password.clone().unwrap_or_else(|| Digest(rand::random()).to_string()),
-            ..v1::DatabaseCreate::default()
-        };
-        let mut invalid = Invalid::default();
-        let spec = Database::asked(&look, &body, &mut invalid);
-        invalid.finish()?;
-        let empty = valid(spec.as_ref().and_then(Database::of));
-        let mut users = original.users.clone();
-        if self.password.is_some() {
-            users.extend(empty.users.clone());
-        }
-        let spec = Spec::Database(Database {
-            users,
-            durability: original.durability,
-            schemas: original.schemas.clone(),
-            main_schema: original.main_schema.clone(),
-            extensions: original.extensions.clone(),
-            locale: original.locale.clone(),
-            settings: original.settings.clone(),
-            from: Some(files.source()),
-            ..empty.clone()
-        });
-        let create = CreateResource { id: self.id, name: self.name.clone(), project: look.project, spec };
-        Ok(Some(Command::CreateResource(Box::new(create))))
-    }
-}
-
 /// Returns when the primary serves the restored data. Its replicas are copied afterwards.
 pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
     let (started_at, mut active_at) = (Instant::now(), Instant::now());
@@ -185,6 +99,14 @@ pub async fn await_start(run: &mut Run, id: ResourceId) -> Result<(), Problem> {
         }
         let why = primary.and_then(|it| it.message.clone()).or(view.build_failure).or(view.obstacle);
         let why = why.as_deref().unwrap_or("the server of its primary is down");
+        if status.members.is_empty() && active_at.elapsed() > IDLE_MAX {
+            return Err(Problem::new(
+                Code::NoRoom,
+                format!("no server has taken database {}", resource.name),
+            )
+            .reason(why)
+            .remedy("Check the servers, and repeat the restore: scpctl node list"));
+        }
         if why.starts_with(RESTORE_REFUSED) || active_at.elapsed() > IDLE_MAX {
             return Err(not_started(resource, why));
         }

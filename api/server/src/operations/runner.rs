@@ -48,7 +48,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The attempts after a takeover span about four minutes, which outlasts the failover of their source.
 const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
 /// A workflow starts again after a failover of its database, but not for ever if its own dump crashes the engine.
-const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
+pub(super) const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
 /// Without progress, a runner still reports once in so many intervals, so that the scheduler keeps it.
 const SILENT_INTERVALS_MAX: u64 = 6;
 /// Each operation writes to the system disk as fast as it can. Further ones wait.
@@ -87,6 +87,8 @@ impl Runners {
 /// When it stops, so do the tasks. Their operations continue after a restart, or on another node.
 pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
     let _stops_tasks = server.shared.runners.stop.clone().drop_guard();
+    let proofs = super::restore::proof::start_due(server.clone());
+    tokio::spawn(server.shared.runners.stop.clone().run_until_cancelled_owned(proofs));
     let mut applied = server.shared.cluster.applied();
     applied.mark_changed();
     while let Some(Ok(())) = stop.run_until_cancelled(applied.changed()).await {

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use axum::response::Response;
+use futures::FutureExt;
 use scp_cluster::Cluster;
 use scp_model::{
     ImageId, Kind, Name, OperationId, ProjectId, Subject,
-    operation::{OperationUpdate, Work, Workflow},
+    operation::{OperationUpdate, PROOF_KIND, RESTORE_KIND, Work, Workflow},
     secret::key_of,
 };
 use scp_workflow::{Request, dump::DatabaseLogin};
@@ -97,6 +98,9 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<(), Proble
 }
 
 async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    if [RESTORE_KIND, PROOF_KIND].contains(&work.kind.as_str()) {
+        return super::restore::execute(run, work).boxed().await;
+    }
     if work.kind == vm_import::KIND {
         return Box::pin(vm_import::execute(run, work)).await;
     }

@@ -126,6 +126,8 @@ fn backup_targets() -> OpenApiRouter<Server> {
         .routes(routes!(backup_target::files::read_backup_files))
         .routes(routes!(backup_target::catalog::list_service_backups))
         .routes(routes!(backup_target::catalog::forget_backups))
+        .routes(routes!(backup_target::restore::restore_backup))
+        .routes(routes!(backup_target::restore::prove_backup))
 }
 
 fn vaults() -> OpenApiRouter<Server> {

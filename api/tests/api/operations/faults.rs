@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::{
+    backups::serve_fills,
     footprint::{Changes, UNFINISHED, added, changes, footprint},
     jobs::FakeJobs,
     kinds::{COPIES, DATABASE_PASSWORD, Kind, Request, WORKFLOWS, add_services, city, with_working_services},
@@ -49,6 +50,10 @@ struct Run {
     jobs: FakeJobs,
     proposals: mpsc::Receiver<Intercepted>,
     runners: JoinSet<()>,
+    /// Outlives the runners.
+    scheduler: JoinSet<()>,
+    /// The number of proposals that [`Self::pass`] has applied.
+    passed: usize,
 }
 
 impl Run {
@@ -56,7 +61,15 @@ impl Run {
         let (cluster, (sender, proposals)) = (Arc::new(started.fork()), mpsc::channel(8));
         cluster.interceptor.set(sender).expect("the cluster is new");
         cluster.seen_as.get_or_init(|| with_working_services);
-        let mut run = Self { cluster, jobs: FakeJobs::new(1), proposals, runners: JoinSet::new() };
+        let mut run = Self {
+            cluster,
+            jobs: FakeJobs::new(1),
+            proposals,
+            runners: JoinSet::new(),
+            scheduler: JoinSet::new(),
+            passed: 0,
+        };
+        run.scheduler.spawn(serve_fills(run.cluster.clone()));
         run.add_runner();
         run
     }
@@ -74,6 +87,7 @@ impl Run {
         for _ in 0..count {
             let (proposal, reply) = timeout(SILENCE, self.proposals.recv()).await.ok()??;
             let _ = reply.send(Ok(self.cluster.apply(proposal)));
+            self.passed += 1;
         }
         timeout(SILENCE, self.proposals.recv()).await.ok()?
     }
@@ -151,7 +165,7 @@ impl Baseline {
         let found = [result, "archive operation-file", "cordon", "user export", UNFINISHED];
         let expected = [count, i32::from(kind.ends_with("export")), 0, 0, 0];
         assert_eq!(found.map(|it| added(&complete, it)), expected, "{complete:?}");
-        let steps = (run.cluster.snapshot().index - started.snapshot().index) as usize;
+        let steps = run.passed;
         assert!(steps >= 3, "it has only {steps} steps");
         Self { request, started, before, complete, steps }
     }

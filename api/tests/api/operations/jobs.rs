@@ -22,6 +22,7 @@ use scp_workflow::{
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
+use super::backups::FakeRestores;
 use crate::city::{CHEAP, TestCluster};
 
 pub const ROW: &str = "INSERT INTO citizen VALUES ('Ana');\n";
@@ -66,8 +67,12 @@ impl FakeJobs {
 
     /// The API of a node that runs these jobs.
     pub fn api(&self, cluster: &Arc<TestCluster>) -> Api {
-        let options =
-            Options { password_cost: CHEAP, jobs: Some(Arc::new(self.clone())), ..Options::default() };
+        let options = Options {
+            password_cost: CHEAP,
+            jobs: Some(Arc::new(self.clone())),
+            restores: Some(Arc::new(FakeRestores(cluster.clone()))),
+            ..Options::default()
+        };
         Api::new(cluster.clone(), options)
     }
 

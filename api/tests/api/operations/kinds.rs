@@ -42,7 +42,7 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 10] = [
+pub const WORKFLOWS: [Kind; 11] = [
     ("push", "release", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
@@ -51,6 +51,7 @@ pub const WORKFLOWS: [Kind; 10] = [
     ("db_upgrade", "upgrade to 11.8", 1),
     ("project_import", "data in result", 2),
     ("project_export", "archive", 1),
+    ("backup_restore", "VM result", 1),
     ("openstack_servers", "VM result", 2),
     ("openstack_copy", "volume snapshot result", 1),
 ];
@@ -211,6 +212,10 @@ impl Request {
             "db_upgrade" => to("/v1/databases/ledger/upgrade", json!({ "to": "11.8" })),
             "project_import" => workflow(project_import(city).await),
             "project_export" => workflow(json!({ "name": "ledger", "database": "ledger", "user": "export" })),
+            "backup_restore" => {
+                super::backups::back_up(&city.cluster);
+                to("/v1/backups/restore", json!({ "kind": "vm", "name": "web", "as": "result" }))
+            }
             "openstack_servers" => to("/compute/v2.1/servers", servers(city).await),
             "openstack_copy" => {
                 let volume = city.get("member", "/v1/volumes/data").await.ok();

@@ -1,10 +1,12 @@
 //! Operations and their files. A new kind needs an entry in `kinds.rs`.
 
 mod admission;
+mod backups;
 mod faults;
 mod footprint;
 mod jobs;
 mod kinds;
+mod restores;
 
 use std::time::Duration;
 

@@ -52,6 +52,8 @@ pub enum Command {
     List(catalog::List),
     /// Delete the backups of a deleted object from the targets
     Forget(catalog::Forget),
+    /// Restore a service's newest backup into an isolated network, test it, and remove it
+    Prove(super::restore::object::Prove),
     /// Set labels of a schedule, or remove them: team=water owner=
     Label(label::Set),
     /// Everything about a schedule: what was saved when, and what failed
@@ -100,6 +102,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Schedule(order) => volumes::schedule(order, app).await,
         Command::Target(command) => target::run(command, app).await,
         Command::List(order) => catalog::list(order, app).await,
+        Command::Prove(args) => super::restore::object::prove(args, app).await,
         Command::Forget(order) => catalog::forget(order, app).await,
         Command::Label(order) => resource::run::<BackupSchedule>(&Verb::Label(order.clone()), app).await,
         Command::Show { name } => {

@@ -340,4 +340,7 @@ pub struct Binding {
     pub accepts_any_login: bool,
     /// Of `DATABASE_URL`; none: `postgresql` or `mysql`.
     pub scheme: Option<String>,
+    /// The host names of the databases that this one is a restored copy of. In the sandbox they stand for `localhost`.
+    #[serde(default, with = "Since::<4>")]
+    pub former_hosts: Vec<String>,
 }

@@ -49,6 +49,9 @@ pub struct EnsureInstance {
     /// How the release is merged into the persistent files first. None: they are used as they are.
     #[serde(default)]
     pub merge: Option<Conflicts>,
+    /// It is a test restore, and reaches neither the mail relay nor the router.
+    #[serde(default)]
+    pub is_isolated: bool,
 }
 
 impl EnsureInstance {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Command;
 use crate::{
     Since, Subject, annotation::AnnotationChange, label::LabelChanges, operation::OperationFence,
-    released::command::Amended,
+    released::command::Amended, saved::Restoration,
 };
 
 /// Labels something, changes it on a condition, or makes it with labels. All of it or nothing.
@@ -28,4 +28,7 @@ pub struct Amend {
     /// The subject is protected against deletion in the same commit.
     #[serde(default, with = "Since::<4>")]
     pub protects: bool,
+    /// The command creates its subject from a backup.
+    #[serde(default, with = "Since::<4>")]
+    pub restores: Option<Box<Restoration>>,
 }

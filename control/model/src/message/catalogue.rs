@@ -43,6 +43,7 @@ catalogue! {
 
     // Restores of volumes.
     volume_is_restoring(operation) = "the volume is being restored; wait for that: scpctl operation wait {operation}";
+    root_disk_taken(vm) = "the volume that {vm} booted from is in use elsewhere; restore the VM under another name";
     volume_not_lost(volume) = "{volume} is not lost, so a restore would overwrite its data; restore it under another name";
     restored_volume_in_use(volume, vm) =
         "{volume} is attached to VM {vm}, which is on a server; detach it first: scpctl volume detach {volume}";

@@ -41,7 +41,10 @@ fn amend(it: &Amend, change: &mut Change<'_>) -> Verdict {
     let is_there = change.state.name_of(it.subject).is_some();
     change.whole(|change| {
         if let Some(command) = command {
-            effect(command).apply(change)?;
+            match &it.restores {
+                Some(restoration) => change.recreate(it, command, restoration)?,
+                None => effect(command).apply(change)?,
+            }
             // It was made before, and may have other labels by now.
             if is_there && audit::created(command).is_some() {
                 return Ok(());

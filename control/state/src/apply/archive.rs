@@ -1,7 +1,7 @@
 //! Archives: packages, results of builds and runtimes, which are stored and replicated as images are.
 
 use scp_model::{
-    Actor, ImageId, Level, ProjectId, Rejection, Subject, UserId,
+    Actor, ImageId, Level, ProjectId, Rejection, Subject, Timestamp, UserId,
     command::{CreateArchive, DeleteArchive},
     holding::Holding,
     image::{IMAGE_BYTES_MAX, Image, ReplicaStatus},
@@ -40,6 +40,27 @@ impl Effect for DeleteArchive {
         }
         change.forget_image(self.id);
         Ok(())
+    }
+}
+
+pub(super) fn record(create: &CreateArchive, created_at: Timestamp) -> Image {
+    let CreateArchive { id, project, name, visibility, content, held_by } = create.clone();
+    Image {
+        id,
+        name,
+        project,
+        visibility,
+        content,
+        replicas: [(held_by, ReplicaStatus::Held)].into(),
+        created_at,
+        snapshot: None,
+        is_deleted: true,
+        is_archive: true,
+        uploaded_by: None,
+        pending: None,
+        source: None,
+        checksums: None,
+        settings: Default::default(),
     }
 }
 
@@ -84,23 +105,8 @@ impl Change<'_> {
             return Err(unfit(format!("the package of {name}"), node, obstacle));
         }
         room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
-        let archive = Image {
-            id,
-            name,
-            project,
-            visibility,
-            content,
-            replicas: [(held_by, ReplicaStatus::Held)].into(),
-            created_at: self.now(),
-            snapshot: None,
-            is_deleted: true,
-            is_archive: true,
-            uploaded_by: user_of(self.actor).filter(|_| self.state.level >= Level::FOURTH),
-            pending: None,
-            source: None,
-            checksums: None,
-            settings: Default::default(),
-        };
+        let uploaded_by = user_of(self.actor).filter(|_| self.state.level >= Level::FOURTH);
+        let archive = Image { uploaded_by, ..record(asked, self.now()) };
         self.state.compute.images.insert(id, archive);
         self.state.begin_holding(Holding::Image(id), held_by);
         derived::settle_copy(self.state, id, held_by);

@@ -190,7 +190,8 @@ impl State {
             .of_project(project)
             .filter(|(key, it)| subject == key.owner() || it.objects.contains_key(&subject));
         let keys: Vec<RepositoryKey> = known.map(|(key, _)| key.clone()).collect();
-        if keys.is_empty() || self.saved_object(subject).is_none() {
+        // After the undo of a restore, the earlier deletion still counts.
+        if keys.is_empty() || self.saved_object(subject).is_none() || self.is_held_by_restore(subject) {
             return;
         }
         let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));

@@ -109,7 +109,7 @@ pub(super) fn may_exist(state: &State, spec: &VmSpec) -> Verdict {
     if scp_mutant::on("quota-ignored") {
         return Ok(());
     }
-    quota_suffices(quota, state.usage_of(spec.project), spec.resources)
+    quota_suffices(quota, state.charged_usage(spec.project), spec.resources)
 }
 
 /// Whether a repeated request asks for what was created. What changes later (power, reboots) and what

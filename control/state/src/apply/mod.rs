@@ -87,6 +87,7 @@ mod permit;
 mod placement;
 mod project;
 mod recovery;
+mod recreate;
 mod remove_node;
 mod report;
 mod residency;

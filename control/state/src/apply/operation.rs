@@ -9,7 +9,10 @@
 
 use scp_model::{
     Command, Epoch, Kind, NodeId, OperationId, Rejection, ResourceId, ResourceKey, Subject,
-    command::{ChangeResource, DeleteArchive, DeleteImage, DeleteKeypair, DeleteResource, DeleteVm},
+    command::{
+        ChangeResource, DeleteArchive, DeleteDepartment, DeleteImage, DeleteKeypair, DeleteProject,
+        DeleteResource, DeleteVm,
+    },
     database::Database,
     message,
     operation::{
@@ -102,7 +105,10 @@ fn updated(
             }
         }
         OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
-        OperationUpdate::Publish => operation.is_published = true,
+        OperationUpdate::Publish => {
+            change.release_held(&operation);
+            operation.is_published = true;
+        }
         OperationUpdate::Succeed(report) => {
             (operation.report, operation.phase) = (report, OperationPhase::Succeeded)
         }
@@ -123,6 +129,11 @@ impl State {
                 granted: other.map_or(self.index, |it| it.epoch.0),
             }),
         }
+    }
+
+    fn goes_with_its_vm(&self, key: ResourceKey) -> bool {
+        let vm = self.resources.get(&key).and_then(|it| self.compute.vms.get(&it.made_for?));
+        vm.is_some_and(|it| it.is_deleting())
     }
 
     fn operation_of(&self, id: OperationId, epoch: Epoch, runner: NodeId) -> Result<Operation, Rejection> {
@@ -230,6 +241,7 @@ impl Change<'_> {
         operation.changed_at = self.now();
         if matches!(operation.phase, OperationPhase::Failed(_) | OperationPhase::Cancelled)
             && !operation.is_published
+            || operation.phase == OperationPhase::Succeeded && operation.work.is_proof()
         {
             self.undo(&mut operation);
         }
@@ -258,7 +270,15 @@ impl Change<'_> {
     }
 
     /// Deletes the operation's objects, the newest first. An object that somebody uses or has protected stays in its list.
-    fn undo(&mut self, operation: &mut Operation) {
+    pub(super) fn undo(&mut self, operation: &mut Operation) {
+        for subject in operation.created.iter().filter(|_| operation.work.recreates()) {
+            self.unprotect_restored(*subject);
+            if let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject
+                && operation.work.is_proof()
+            {
+                operation.fetched.push(*id);
+            }
+        }
         for subject in std::mem::take(&mut operation.created).into_iter().rev() {
             if !self.delete_created(subject) {
                 operation.created.insert(0, subject);
@@ -277,9 +297,12 @@ impl Change<'_> {
             Subject::Image(id) => {
                 DeleteArchive { id }.apply(self).or_else(|_| DeleteImage { id }.apply(self))
             }
+            Subject::Resource(key) if key.kind == Kind::Volume && self.state.goes_with_its_vm(key) => Ok(()),
             Subject::Resource(key) => DeleteResource { key }.apply(self),
             Subject::Vm(vm) => DeleteVm { vm }.apply(self),
             Subject::Keypair(id) => DeleteKeypair { id }.apply(self),
+            Subject::Project(id) => DeleteProject { id }.apply(self),
+            Subject::Department(id) => DeleteDepartment { id }.apply(self),
             _ => return false,
         };
         matches!(deleted, Ok(()) | Err(Rejection::NotFound { .. }))

@@ -148,7 +148,9 @@ impl State {
     /// That a project may have one more of a kind, under this name.
     pub(super) fn may_add(&self, kind: Kind, project: Option<ProjectId>, name: &Name) -> Verdict {
         if let Some(project) = project {
-            let (limit, used) = (self.quota_of(project, kind), self.count_of(project, kind));
+            let temporary = self.proof_objects(project).filter(|it| it.kind() == kind.word()).count() as u64;
+            let (limit, used) =
+                (self.quota_of(project, kind), self.count_of(project, kind).saturating_sub(temporary));
             self.known_project(project)?;
             QuotaRow { resource: QuotaResource::Of(kind), limit, used, asked: 1 }.check()?;
         }

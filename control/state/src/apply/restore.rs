@@ -111,7 +111,12 @@ impl Change<'_> {
     }
 
     /// Changes a resource that outlived a VM, unless it is gone, is used otherwise, or the change is not allowed any more.
-    fn reattach(&mut self, project: ProjectId, key: ResourceKey, change: impl FnOnce(Spec) -> Option<Spec>) {
+    pub(super) fn reattach(
+        &mut self,
+        project: ProjectId,
+        key: ResourceKey,
+        change: impl FnOnce(Spec) -> Option<Spec>,
+    ) {
         let Ok(before) = self.state.known_resource(key) else { return };
         let Some(spec) = change(before.spec.clone()).filter(|_| before.project == Some(project)) else {
             return;
@@ -125,7 +130,7 @@ impl Change<'_> {
 }
 
 /// A port or volume that no VM has, as this VM's.
-fn attached_to(vm: VmId, spec: Spec) -> Option<Spec> {
+pub(super) fn attached_to(vm: VmId, spec: Spec) -> Option<Spec> {
     match spec {
         Spec::Port(port) if port.vm.is_none() => Some(Spec::Port(Port { vm: Some(vm), ..port })),
         Spec::Volume(volume) if volume.vm.is_none() => Some(Spec::Volume(Volume { vm: Some(vm), ..volume })),

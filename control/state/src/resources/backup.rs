@@ -94,7 +94,9 @@ impl State {
             schedule.volume.filter(|_| schedule.has_all_disks).and_then(|id| self.spec_of::<Volume>(id)?.vm);
         self.each::<Volume>().filter(move |(it, volume)| {
             let is_named = schedule.volume.is_none_or(|named| named == it.id);
-            it.project == project && (is_named || vm.is_some() && volume.vm == vm)
+            it.project == project
+                && (is_named || vm.is_some() && volume.vm == vm)
+                && self.proof_of(Subject::Resource(it.key())).is_none()
         })
     }
 

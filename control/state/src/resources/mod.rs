@@ -38,7 +38,7 @@ use scp_model::{
     resource::{Of, Resource, Spec},
 };
 
-use crate::{NameScope, State};
+use crate::{NameScope, State, Usage};
 
 /// A resource that is asked for, or its change.
 pub(crate) struct Draft<'a> {
@@ -124,7 +124,7 @@ pub fn quota_suffices(state: &State, project: Option<ProjectId>, asked: Resource
     let Some(project) = project.and_then(|project| state.tenancy.projects.get(&project)) else {
         return Ok(());
     };
-    let (limit, used) = (&project.quota, state.usage_of(project.id).resources);
+    let (limit, used) = (&project.quota, state.charged_usage(project.id).resources);
     let rows = [
         (QuotaResource::Vcpus, limit.vcpus, used.vcpus, asked.vcpus),
         (QuotaResource::MemoryMib, limit.memory_mib, used.memory_mib, asked.memory_mib),
@@ -206,6 +206,25 @@ impl State {
             _ => kind.about().quota,
         };
         self.tenancy.resource_quotas.get(&(project, kind)).copied().unwrap_or(default)
+    }
+
+    /// A project's usage without that of its proofs.
+    pub(crate) fn charged_usage(&self, project: ProjectId) -> Usage {
+        let mut usage = self.usage_of(project);
+        for subject in self.proof_objects(project) {
+            let takes = match subject {
+                Subject::Vm(id) => {
+                    usage.vms = usage.vms.saturating_sub(1);
+                    self.compute.vms.get(&id).map(|vm| self.counts(vm))
+                }
+                Subject::Resource(key) => self.resources.get(&key).filter(|it| !it.is_trashed()).map(|it| {
+                    self.without_shared_vcpus(index::takes_of(&it.spec), index::members_of(&it.spec))
+                }),
+                _ => None,
+            };
+            usage.resources = usage.resources.minus(takes.unwrap_or_default());
+        }
+        usage
     }
 
     /// How many of a kind a project has.

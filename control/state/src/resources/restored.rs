@@ -1,13 +1,15 @@
-//! What a resource is when it returns from the trash. It gets its former addresses where they are still free, and others
-//! where they are not.
+//! What a resource is when it returns from the trash or from a backup. It gets its former addresses where they are still free,
+//! and others where they are not.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey,
+    app::App,
     database::{Database, Outside},
     network::spec::{FloatingIp, Port},
     resource::Spec,
+    site::{Front, LoadBalancer},
     volume::Volume,
 };
 
@@ -69,6 +71,42 @@ pub(crate) fn entry(
         Some(Outside { external: Some(external), address: Some(address), ..outside })
     });
     Ok(Spec::Database(Database { addresses, outside, ..database }))
+}
+
+/// A resource from a backup, without its references to what is gone.
+pub(crate) fn from_backup(
+    state: &State,
+    key: ResourceKey,
+    project: ProjectId,
+    mut spec: Spec,
+) -> Result<Spec, Rejection> {
+    let has = |kind, id| has(state, project, kind, id);
+    match &mut spec {
+        Spec::Router(router) => {
+            router.networks.retain(|id| has(Kind::Network, *id) && state.router_of(*id).is_none());
+            router.options.interfaces.retain(|subnet, _| has(Kind::Subnet, *subnet));
+        }
+        Spec::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }) => {
+            *site = super::site::restored(state, key, project, site.clone());
+        }
+        _ => {}
+    }
+    entry(state, key, project, part(state, project, spec.clone()).unwrap_or(spec))
+}
+
+/// Gives a new resource the free addresses that [`from_backup`] has chosen, and that a request cannot choose.
+pub(crate) fn keep_addresses(created: &mut Spec, chosen: Spec) {
+    let subdomain = chosen.site().and_then(|it| it.subdomain.clone());
+    match (created, chosen) {
+        (Spec::Database(created), Spec::Database(chosen)) => created.addresses = chosen.addresses,
+        (
+            Spec::App(App { site, .. }) | Spec::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }),
+            _,
+        ) => {
+            site.subdomain = subdomain.or(site.subdomain.take());
+        }
+        _ => {}
+    }
 }
 
 /// A part of a VM, without its references to what is gone. None: it cannot be recreated.

@@ -23,6 +23,7 @@ fn a_link_holds_no_totp_secret_and_no_blob() {
         annotations: None,
         fence: None,
         protects: false,
+        restores: None,
     };
     let entry = Some(Entry::Policy(StoredPolicy { r#type: "text/plain".into(), blob: Blob("x".repeat(20)) }));
     let store = ChangeDirectory { key: EntryKind::Policy.key("1"), version: None, entry };

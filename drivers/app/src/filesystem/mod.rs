@@ -182,6 +182,9 @@ fn write_etc(spec: &Spec, root: &Tree) -> io::Result<()> {
     for host in spec.order.hosts.iter().filter(is_name).filter(|host| *host != "localhost") {
         hosts += &format!("{OWN_ADDRESS} {host}\n");
     }
+    for host in spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name) {
+        hosts += &format!("127.0.0.1 {host}\n");
+    }
     let mut resolver = String::new();
     if let Some(card) = &spec.order.card {
         resolver.extend(card.addresses.iter().map(|it| format!("nameserver {}\n", it.gateway)));

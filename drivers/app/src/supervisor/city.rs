@@ -20,7 +20,9 @@ const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 const IMAGE_BUNDLE: &str = "image-certificates.crt";
 
 pub(super) fn read(instance: &Instance) -> City {
-    read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default()
+    let mut city: City = read_json(&instance.spec.config.city()).ok().flatten().unwrap_or_default();
+    city.mail.take_if(|_| instance.spec.order.is_isolated);
+    city
 }
 
 /// Writes the files now, and again whenever the settings change.

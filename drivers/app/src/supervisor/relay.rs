@@ -72,7 +72,7 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
     // An image binds its ports on all addresses, so they have to stay free.
     let exposed = files.image.as_ref().map(|image| image.tcp_ports()).unwrap_or_default();
     for (scheme, port) in [("http", 80), ("https", 443)] {
-        if !order.hosts.is_empty() && !exposed.contains(&port) {
+        if !order.hosts.is_empty() && !order.is_isolated && !exposed.contains(&port) {
             // With the id, the router refuses other tenants' hosts, whose applications would trust this address.
             let greeting = format!("{scheme} 127.0.0.1 {}\n", order.key.app);
             let router = target("router", &config.router_socket, greeting);

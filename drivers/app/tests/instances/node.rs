@@ -147,6 +147,7 @@ impl Node {
             waits_for_services: false,
             persistence: None,
             merge: None,
+            is_isolated: false,
         };
         App { order, inputs: Inputs { code: file, mtu: 1400, ..Inputs::default() } }
     }

@@ -125,6 +125,7 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
             password: "pw".into(),
             schema,
             accepts_any_login: true,
+            former_hosts: Vec::new(),
             scheme: None,
         };
         app.order.databases.insert(engine, binding);

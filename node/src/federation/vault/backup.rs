@@ -42,8 +42,10 @@ impl Run {
         self.link.list(Some(Timestamp(0))).await?;
         let state = self.state();
         let projects = self.projects_to_send();
-        let is_sent =
-            |it: &Resource| it.project.is_some_and(|project| projects.binary_search(&project).is_ok());
+        let is_sent = |it: &Resource| {
+            it.project.is_some_and(|project| projects.binary_search(&project).is_ok())
+                && state.restorer_of(Subject::Resource(it.key())).is_none()
+        };
         let mut by_vm = BTreeMap::<Option<VmId>, Vec<ResourceId>>::new();
         let mut empty = Vec::new();
         for (resource, volume) in state.each::<Volume>().filter(|(it, _)| is_sent(it)) {

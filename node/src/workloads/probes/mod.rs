@@ -48,6 +48,9 @@ async fn run(engines: &Engines, target: Target) -> Result<Outcome> {
                 "the guest has not written yet"
             );
         }
+        Target::GuestAgent(vm) => {
+            engines.hypervisor.freeze(vm).await.context("no guest agent answers")?.thaw().await;
+        }
         Target::Share(id) => return apps()?.probe_share(id).await.map(Outcome::Share),
         Target::Guests(vms) => return Ok(halted_guests(engines, vms).await),
         Target::Folder { path, repository } => {

@@ -12,7 +12,7 @@ use scp_cluster::{
     restore::{BackupReader, OpenBackup, Restores, VolumeSize},
 };
 use scp_model::{
-    Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Timestamp, VmId,
+    Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Subject, Timestamp, VmId,
     backup_target::{CatalogEntry, RepositoryKey},
     command::ControlVm,
     database::Database,
@@ -260,7 +260,8 @@ pub async fn fill_vm(
     renew(run).await?;
     let state = run.call.state.clone();
     let found = state.compute.vms.get(&vm).ok_or_else(|| Problem::not_found("vm", &vm.to_string()))?;
-    if state.root_of(vm).is_some_and(|root| volume_lacks_data(&state, root)) {
+    let is_new = state.is_held_by_restore(Subject::Vm(vm));
+    if is_new || state.root_of(vm).is_some_and(|root| volume_lacks_data(&state, root)) {
         let stores = source.backup.firmware(found.key_name()).await.map_err(unreadable)?;
         if !(stores.variables.contents.0.is_empty() && stores.tpm.contents.0.is_empty()) {
             let action = VmAction::RestoreFirmware(Box::new(stores));

@@ -1,4 +1,225 @@
-//! Restores from backup targets.
+//! Restores from backup targets, and proofs of them.
+//!
+//! ```text
+//! load the settings ─▶ select, adapt ─▶ rehearse on a copy of the state ─▶ create as lost ─▶ fill ─▶ publish ─▶ verify
+//! ```
+//!
+//! # Guarantees
+//! - Only new and lost objects are filled.
+//! - Names, quotas and space are checked before anything is created.
+//! - A new VM or application starts with the publication. A failure before it deletes all new objects.
+//! - A proof is never published, and its end deletes its objects.
+//!
+//! # Caveats
+//! A lost object that has been filled keeps its data after a failure.
 
+mod adapt;
 pub(super) mod city;
+mod create;
 pub mod data;
+mod fill;
+mod load;
+pub(crate) mod proof;
+mod select;
+mod verify;
+
+use scp_model::{
+    Name, ProjectId, Subject, Timestamp,
+    backup_target::{RepositoryKey, SavedKind, SavedObject},
+    command::Access,
+    operation::{OperationUpdate, PROOF_KIND, RESTORE_KIND, Workflow},
+};
+use scp_state::{State, backup_targets::RestorePoint};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+pub(crate) use self::fill::lost_parts;
+use self::{create::Creation, fill::Fills, load::Loaded, select::Selection};
+use super::{Run, workflow};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    call::Call,
+    v1::{self, Problem},
+    view::project_reference,
+};
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// Fills what is lost, and creates what was deleted.
+    Return,
+    Copy(Name),
+    Proof,
+}
+
+/// The parameters of the operation.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Request {
+    target: Name,
+    project: ProjectId,
+    object: SavedObject,
+    purpose: Purpose,
+    point: Point,
+    /// The parts that have points of their own. The first point with a share or a database decides its instant.
+    services: Vec<Point>,
+}
+
+/// A restore point. Every attempt reads the same snapshots, although newer ones arrive.
+#[derive(Serialize, Deserialize)]
+struct Point {
+    subject: Subject,
+    at: Timestamp,
+    /// The first one contains the object.
+    snapshots: Vec<String>,
+}
+
+impl Point {
+    fn new(point: &RestorePoint<'_>) -> Self {
+        let snapshots = [&point.entry].into_iter().chain(&point.used).map(|it| it.snapshot.to_string());
+        Self { subject: point.object.subject, at: point.at, snapshots: snapshots.collect() }
+    }
+}
+
+impl Request {
+    pub(crate) fn new(
+        state: &State,
+        point: &RestorePoint<'_>,
+        to: Option<Timestamp>,
+        purpose: Purpose,
+    ) -> Self {
+        // A database goes back to the instant of its application's files only if those are restored too.
+        let keeps_files = |app: &RestorePoint<'_>| {
+            let files = app.entry.backup.item.subject;
+            let is_intact = state.saved_object(files).is_some() && !fill::lacks_data(state, files);
+            app.object.kind == SavedKind::App && purpose == Purpose::Return && is_intact
+        };
+        let history = state.backup_history(point.repository);
+        let subjects: Vec<Subject> = match point.object.kind {
+            SavedKind::Project => history.iter().flat_map(|it| it.objects()).map(|it| it.subject).collect(),
+            _ if keeps_files(point) => point.object.uses.clone(),
+            _ => Vec::new(),
+        };
+        let others = subjects.into_iter().filter(|it| *it != point.object.subject);
+        let mut services: Vec<_> = others.filter_map(|it| history.as_ref()?.point(it, to)).collect();
+        services.sort_by_key(|it| (keeps_files(it), it.object.kind));
+        Self {
+            target: point.repository.target.clone(),
+            project: point.repository.project.expect("only the repositories of projects have restore points"),
+            object: point.object.clone(),
+            purpose,
+            point: Point::new(point),
+            services: services.iter().map(Point::new).collect(),
+        }
+    }
+
+    fn repository(&self) -> RepositoryKey {
+        RepositoryKey { target: self.target.clone(), project: Some(self.project) }
+    }
+
+    fn is_of_project(&self) -> bool {
+        self.object.kind == SavedKind::Project
+    }
+
+    /// The operation's record, without its parameters. It belongs to the city if it creates a project.
+    pub(crate) fn work(&self, call: &Call) -> Workflow {
+        let (owner, SavedObject { subject, name, kind, .. }) = (Subject::Project(self.project), &self.object);
+        let restore = |name: &Name| workflow::new(call, RESTORE_KIND, owner, name.clone());
+        let (mut work, lock) = match &self.purpose {
+            Purpose::Return => (restore(name), format!("restore {}", subject.id())),
+            Purpose::Copy(new) => (restore(new), format!("restore {} {} {new}", self.project, kind.word())),
+            Purpose::Proof => {
+                let original = if call.state.name_of(*subject).is_some() { *subject } else { owner };
+                (workflow::new(call, PROOF_KIND, original, name.clone()), format!("proof {}", self.project))
+            }
+        };
+        work.project.take_if(|_| self.is_of_project() && self.purpose != Purpose::Return);
+        Workflow { lock: Some(lock), target: Some(self.target.clone()), ..work }
+    }
+}
+
+pub(crate) fn authorize(call: &Call, work: &Workflow) -> Result<(), Problem> {
+    let Some(project) = work.project else { return call.may(Action::ProjectManage, Scope::City) };
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    call.may(Action::VmManage, Scope::Project(project))
+}
+
+pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    let request: Request = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+    authorize(&run.call, work)?;
+    let outcome = steps(run, &request).await;
+    let duration_ms = run.call.cluster().now().since_ms(run.call.made(run.record())?.started_at);
+    let subject = match request.purpose {
+        Purpose::Proof => {
+            proof::record(run, &request, outcome.map(drop), duration_ms).await?;
+            request.object.subject
+        }
+        Purpose::Return | Purpose::Copy(_) => outcome?,
+    };
+    let state = &run.call.state;
+    Ok(json!(v1::BackupRestored {
+        kind: request.object.kind.word().into(),
+        id: subject.id(),
+        name: state.name_of(subject).unwrap_or(&work.name).to_string(),
+        project: project_reference(state, state.project_of(subject).unwrap_or(request.project)),
+        at: v1::Time(request.point.at),
+        target: request.target.to_string(),
+        duration_ms,
+    }))
+}
+
+/// Returns the restored object.
+async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
+    let (owner, is_proof) = (Subject::Project(request.project), request.purpose == Purpose::Proof);
+    let state = &run.call.state;
+    if !is_proof && state.name_of(owner).is_some() && state.restorer_of(owner).is_none() {
+        run.call.look(Access::Content, owner).await?;
+    }
+    waiting(run, Some(format!("the backups in {}", request.target)));
+    let loaded = Loaded::read(&run.call, request).await?;
+    data::renew(run).await?;
+    let selection = Selection::new(run, request, &loaded)?;
+    let mut changed = vec![selection.root];
+    if run.record().is_some_and(|it| !it.is_published) {
+        let Creation { commands, trial } = Creation::rehearse(run, &selection, &loaded)?;
+        let fills = Fills::find(run, &trial, request, &selection, &loaded).await?;
+        if request.is_of_project()
+            && selection.new.is_empty()
+            && fills.is_empty()
+            && run.record().is_some_and(|it| it.attempts == 1)
+        {
+            let name = &request.object.name;
+            return Err(Problem::new(
+                Code::NameTaken,
+                format!("project {name} has all that the backup could restore"),
+            )
+            .reason("a restore never overwrites data")
+            .remedy(format!("Restore a copy: scpctl restore project {name} --as {name}-restored")));
+        }
+        waiting(run, None);
+        for command in commands {
+            run.commit(command).await?;
+        }
+        changed.extend(fills.execute(run).await?);
+        if !is_proof {
+            run.update(OperationUpdate::Publish).await?;
+        }
+    }
+    let data_bytes = loaded.data_bytes();
+    // Ends restic.
+    drop(loaded);
+    changed.extend(run.call.made(run.record())?.created.iter().copied());
+    verify::all(run, request, changed, data_bytes).await?;
+    Ok(selection.root)
+}
+
+/// Adds a note, unless an earlier attempt has.
+fn note(run: &Run, text: String) {
+    let is_known = run.live.borrow().report.notes.contains(&text);
+    if !is_known {
+        run.say(text);
+    }
+}
+
+fn waiting(run: &Run, text: Option<String>) {
+    run.live.send_modify(|it| it.report.waiting_for = text);
+}

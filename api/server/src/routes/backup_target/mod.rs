@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 pub(crate) mod files;
 pub(crate) mod recovery;
+pub(crate) mod restore;
 mod setup;
 
 use std::time::Duration;

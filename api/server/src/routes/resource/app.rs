@@ -269,6 +269,7 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
         schema: schema?,
         accepts_any_login: asked.any_login.or(before.map(|it| it.accepts_any_login)).unwrap_or(false),
         scheme,
+        former_hosts: before.map(|it| it.former_hosts.clone()).unwrap_or_default(),
     };
     template.databases.insert(database.engine, binding);
     Some(())

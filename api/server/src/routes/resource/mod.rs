@@ -42,6 +42,7 @@ use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+pub(crate) use self::volume::may_mount_foreign;
 pub use self::{
     group_rules::{loose_range, parse_rule, rule_view},
     network_settings::mac_text,

@@ -146,7 +146,7 @@ const fn format_name(format: ReplicaFormat) -> &'static str {
 }
 
 /// A server's kernel mounts a share, and a crafted file system can attack a kernel.
-fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
+pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
     })

@@ -82,7 +82,16 @@ fn amended(world: &mut World, line: &Line<'_>) -> Option<(Command, Actor)> {
     let now = world.state.tag(subject);
     let tag = line.setting("tag").map(|tag| if tag == "read" { now.unwrap_or_default() } else { 1 });
     Some((
-        Command::Amend(Box::new(Amend { subject, tag, labels, command, annotations, fence, protects })),
+        Command::Amend(Box::new(Amend {
+            subject,
+            tag,
+            labels,
+            command,
+            annotations,
+            fence,
+            protects,
+            restores: None,
+        })),
         actor,
     ))
 }

@@ -1,0 +1,352 @@
+//! Changes saved settings into those of a returning object, a copy or a proof.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::take,
+    net::Ipv4Addr,
+};
+
+use scp_model::{
+    Digest, ImageId, Kind, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    app::{App, HealthKind, Scale},
+    database::Encryption,
+    hardware::CdDrive,
+    network::{
+        IpRange,
+        node::{Mac, Rule, Source},
+        spec::{Port, PortForward, SecurityGroup, Subnet},
+    },
+    resource::Spec,
+    sandbox::Power,
+    saved::{SavedRecord, SavedSpec},
+    site::{Front, Site},
+    vm::VmSpec,
+    volume::Flattening,
+};
+
+use super::{Purpose, Request, data::unreadable, load::Loaded, note, select::title};
+use crate::{call::derived, operations::Run, v1::Problem};
+
+pub(super) struct Adapter<'a> {
+    pub run: &'a Run,
+    pub request: &'a Request,
+    pub loaded: &'a Loaded,
+    pub ids: &'a BTreeMap<Subject, Subject>,
+    pub operation: OperationId,
+}
+
+impl Adapter<'_> {
+    fn is_proof(&self) -> bool {
+        self.request.purpose == Purpose::Proof
+    }
+
+    /// Whether a copy is in the networks of its original.
+    fn shares_networks(&self) -> bool {
+        !self.is_proof() && !self.request.is_of_project()
+    }
+
+    fn say(&self, text: String) {
+        if !self.is_proof() {
+            note(self.run, text);
+        }
+    }
+
+    fn saved(&self, kind: Kind, id: ResourceId) -> Option<&SavedRecord> {
+        self.loaded.records.get(&Subject::Resource(ResourceKey { kind, id }))
+    }
+
+    /// `market-files` becomes `market-old-files`, and `ledger` becomes `market-old-ledger`.
+    fn name_of_copy(&self, record: &SavedRecord) -> Result<Name, Problem> {
+        let (old, root) = (record.name.as_str(), &self.request.object);
+        let text = match &self.request.purpose {
+            Purpose::Copy(new) if record.subject == root.subject => new.to_string(),
+            Purpose::Copy(new) if self.shares_networks() => match old.strip_prefix(root.name.as_str()) {
+                Some(rest) => format!("{new}{rest}"),
+                None => format!("{new}-{old}"),
+            },
+            Purpose::Copy(_) | Purpose::Return => old.to_owned(),
+            Purpose::Proof => format!("proof-{:08x}-{old}", self.operation.0.as_u128() as u32),
+        };
+        // The longest names have no room for more.
+        let name = Name::new(text).or_else(|_| Name::new(self.present(record.subject).id()));
+        name.map_err(|error| Problem::invalid_field("as", error.to_string()))
+    }
+
+    pub fn make_copy(&self, record: &mut SavedRecord) -> Result<(), Problem> {
+        (record.name, record.is_protected) = (self.name_of_copy(record)?, false);
+        // Load balancers and scripts select by labels.
+        record.labels.retain(|_, _| self.request.is_of_project());
+        let (name, subject) = (&record.name, record.subject);
+        match &mut record.spec {
+            SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
+            SavedSpec::Vm { spec, control } => {
+                control.is_locked = false;
+                self.copy_vm(name, spec);
+            }
+            SavedSpec::Resource(Spec::App(app)) => self.copy_app(name, app),
+            SavedSpec::Resource(Spec::Port(port)) if self.shares_networks() => self.copy_port(port),
+            SavedSpec::Resource(Spec::Network(network)) => network.external = None,
+            SavedSpec::Resource(Spec::Subnet(subnet)) => self.unbridge(subject, subnet),
+            SavedSpec::Resource(Spec::Volume(volume)) => {
+                volume.share.iter_mut().filter(|_| self.shares_networks()).for_each(|it| it.address = None);
+                if self.is_proof() {
+                    // A running VM outlasts the undo, and then takes its disks along.
+                    let vm = volume.vm.filter(|vm| Subject::Vm(*vm) == self.request.object.subject);
+                    (volume.replicas, record.made_for) = (1, vm);
+                }
+            }
+            SavedSpec::Resource(Spec::Database(database)) => {
+                database.outside = None;
+                database.addresses.retain(|_| !self.shares_networks());
+                database.members = if self.is_proof() { 1 } else { database.members };
+                self.say(format!(
+                    "Database {name} has the users, passwords and inner databases of its original."
+                ));
+            }
+            SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
+                Front::Http(site) => *site = Site { allows_http: site.allows_http, ..Site::default() },
+                Front::Tcp(port) => *port = None,
+                Front::Private(_) | Front::Closed => {}
+            },
+            SavedSpec::Resource(_) => {}
+        }
+        Ok(())
+    }
+
+    fn other_mac(&self, old: Mac) -> Mac {
+        let id = derived(self.operation.0, &[old.as_slice()]);
+        let mut mac: Mac = *id.as_bytes().last_chunk().expect("an id has 16 bytes");
+        // Locally administered, unicast.
+        mac[0] = (mac[0] & 0xfc) | 0x02;
+        mac
+    }
+
+    fn copy_vm(&self, name: &Name, spec: &mut VmSpec) {
+        (spec.name, spec.mac) = (name.clone(), self.other_mac(spec.mac));
+        spec.power = if self.is_proof() { Power::Running } else { Power::Stopped };
+        if !self.request.is_of_project() {
+            (spec.affinity, spec.anti_affinity) = (None, None);
+        }
+        self.say(format!(
+            "VM {name} stays stopped, because it would run the jobs of its original: scpctl vm start {name}"
+        ));
+    }
+
+    fn copy_port(&self, port: &mut Port) {
+        port.mac = port.mac.map(|it| self.other_mac(it));
+        port.addresses.clear();
+        port.options.address_pairs.clear();
+        port.options.has_exact_addresses = false;
+    }
+
+    /// Only a bridged network may have the range of a LAN. Its copy gets one that RFC 2544 reserves for tests.
+    fn unbridge(&self, subject: Subject, subnet: &mut Subnet) {
+        let network = self.saved(Kind::Network, subnet.network).map(|it| &it.spec);
+        if subnet.range.is_ipv4()
+            && matches!(network, Some(SavedSpec::Resource(Spec::Network(it))) if it.external.is_some())
+        {
+            let number = self.ids.range(..subject).count() as u8;
+            let range =
+                IpRange::new(Ipv4Addr::new(198, 18, number, 0).into(), 24).expect("it has no host bits");
+            self.say(format!(
+                "warning: the copy is not bridged to {}, and has {range} instead",
+                subnet.range
+            ));
+            *subnet = Subnet { network: subnet.network, range, gateway: None, options: Default::default() };
+        }
+    }
+
+    fn copy_app(&self, name: &Name, app: &mut App) {
+        // An application that had no host name gets none.
+        let omits_default_route =
+            self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
+        app.site = Site { allows_http: app.site.allows_http, omits_default_route, ..Site::default() };
+        for (job, it) in take(&mut app.cron) {
+            self.say(format!(
+                "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",
+                it.schedule
+            ));
+        }
+        if self.is_proof() {
+            (app.scale, app.power) = (Scale { min: 1, max: 1 }, Power::Running);
+        } else if app.template.program.health.kind == HealthKind::Process {
+            app.power = Power::Stopped;
+            self.say(format!("App {name} is a worker, and stays stopped: scpctl app start {name}"));
+        }
+        let project = self.loaded.records.get(&Subject::Project(self.request.project));
+        for binding in app.template.databases.values_mut() {
+            let Some((database, project)) = self.saved(Kind::Database, binding.database).zip(project) else {
+                continue;
+            };
+            let host = format!("{}.db", database.name);
+            binding.former_hosts.extend([format!("{host}.{}.internal", project.name), host]);
+        }
+    }
+
+    /// The changes for every new object.
+    pub fn prepare(&self, record: &mut SavedRecord) -> Result<(), Problem> {
+        let (state, subject, title) = (&self.run.call.state, record.subject, title(record));
+        let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
+        if state.name_of(subject).is_some() {
+            record.class = state.residency.data_classes.get(&subject).copied();
+        }
+        if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {
+            self.say(format!("The trash has {title} as it was at its deletion: scpctl trash list"));
+        }
+        if let Some(annotations) = &mut record.annotations {
+            annotations.display_name.take_if(|it| it.stands_for != record.name);
+        }
+        match (&mut record.spec, subject) {
+            // cloud-init takes a VM with another id for a new one, and would set it up again.
+            (SavedSpec::Vm { spec, control }, _)
+                if control.root.is_some_and(|id| {
+                    (self.present(subject), self.id(Kind::Volume, id)) != (subject, id)
+                }) =>
+            {
+                spec.setup.root_password_hash = None;
+                if !take(&mut spec.user_data).is_empty() {
+                    self.say(format!(
+                        "warning: {title} has a new id and no user data, which cloud-init would run again"
+                    ));
+                }
+            }
+            (SavedSpec::Resource(Spec::Port(port)), _) => port.vm = None,
+            (SavedSpec::Resource(Spec::Volume(volume)), Subject::Resource(key)) => {
+                let saved = source.and_then(|it| it.volumes().remove(&key.id));
+                volume.size_mib = volume.size_mib.max(saved.map_or(0, |it| it.size_bytes.div_ceil(1 << 20)));
+                (volume.vm, volume.is_root, volume.flattening) = (None, false, Flattening::Off);
+                volume.is_encrypted |= state.keys.is_enabled();
+            }
+            (SavedSpec::Resource(Spec::Database(database)), _) => {
+                let saved = self.run.call.made(source)?.database().map_err(unreadable)?;
+                database.resources.disk_mib = database.resources.disk_mib.max(saved.resources.disk_mib);
+                database.secret = Digest(rand::random());
+                database.encryption =
+                    if state.keys.is_enabled() { Encryption::FromCreation } else { Encryption::Off };
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn present(&self, saved: Subject) -> Subject {
+        self.ids.get(&saved).copied().unwrap_or(saved)
+    }
+
+    pub fn project(&self) -> ProjectId {
+        let saved = self.request.project;
+        if let Subject::Project(id) = self.present(Subject::Project(saved)) { id } else { saved }
+    }
+
+    fn id(&self, kind: Kind, id: ResourceId) -> ResourceId {
+        let saved = Subject::Resource(ResourceKey { kind, id });
+        if let Subject::Resource(key) = self.present(saved) { key.id } else { id }
+    }
+
+    fn ids(&self, kind: Kind, all: &BTreeSet<ResourceId>) -> BTreeSet<ResourceId> {
+        all.iter().map(|id| self.id(kind, *id)).collect()
+    }
+
+    fn vm(&self, saved: VmId) -> VmId {
+        if let Subject::Vm(id) = self.present(Subject::Vm(saved)) { id } else { saved }
+    }
+
+    fn image(&self, saved: ImageId) -> ImageId {
+        if let Subject::Image(id) = self.present(Subject::Image(saved)) { id } else { saved }
+    }
+
+    pub fn replace_ids(&self, record: &mut SavedRecord) {
+        let saved = record.subject;
+        record.subject = self.present(saved);
+        record.made_for = record.made_for.map(|it| self.vm(it));
+        record.code = record.code.map(|it| self.image(it));
+        match &mut record.spec {
+            SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => {}
+            SavedSpec::Vm { spec, control } => {
+                (spec.project, spec.image) = (self.project(), self.image(spec.image));
+                if let CdDrive::Loaded(image) = &mut spec.hardware.cd_drive {
+                    *image = self.image(*image);
+                }
+                control.root = control.root.map(|id| self.id(Kind::Volume, id));
+                control.devices.retain(|it| self.ids.contains_key(&Subject::Resource(*it)));
+                control.devices.iter_mut().for_each(|it| it.id = self.id(it.kind, it.id));
+            }
+            SavedSpec::Resource(spec) => self.replace_ids_in(spec),
+        }
+        // OpenStack's API finds a rule by its id alone.
+        if let (SavedSpec::Resource(Spec::SecurityGroup(group)), true) =
+            (&mut record.spec, record.subject != saved)
+        {
+            let other = |id: ResourceId| ResourceId(derived(id.0, &[self.operation.0.as_bytes().as_slice()]));
+            group.rules_by_id =
+                take(&mut group.rules_by_id).into_iter().map(|(id, it)| (other(id), it)).collect();
+        }
+    }
+
+    fn replace_ids_in(&self, spec: &mut Spec) {
+        let (network, port) = (|id| self.id(Kind::Network, id), |id| self.id(Kind::Port, id));
+        match spec {
+            Spec::Subnet(it) => it.network = network(it.network),
+            Spec::Router(it) => {
+                it.networks = self.ids(Kind::Network, &it.networks);
+                let interfaces = take(&mut it.options.interfaces).into_iter();
+                it.options.interfaces =
+                    interfaces.map(|(subnet, at)| (self.id(Kind::Subnet, subnet), at.map(port))).collect();
+            }
+            Spec::SecurityGroup(it) => self.replace_peers(it),
+            Spec::Port(it) => {
+                (it.network, it.groups) = (network(it.network), self.ids(Kind::SecurityGroup, &it.groups))
+            }
+            Spec::FloatingIp(it) => {
+                it.port = it.port.map(port);
+                it.forwards =
+                    it.forwards.iter().map(|it| PortForward { port: port(it.port), ..*it }).collect();
+            }
+            Spec::Volume(it) => {
+                it.image = it.image.map(|id| self.image(id));
+                it.share.iter_mut().for_each(|it| it.network = it.network.map(network));
+            }
+            Spec::Database(it) => it.network = it.network.map(network),
+            Spec::App(it) => {
+                it.network = it.network.map(network);
+                it.groups = it.groups.as_ref().map(|all| self.ids(Kind::SecurityGroup, all));
+                let template = &mut it.template;
+                template.package = self.image(template.package);
+                template
+                    .databases
+                    .values_mut()
+                    .for_each(|it| it.database = self.id(Kind::Database, it.database));
+                template.mounts.iter_mut().for_each(|it| it.share = self.id(Kind::Volume, it.share));
+                template.persistence.iter_mut().for_each(|it| it.share = self.id(Kind::Volume, it.share));
+            }
+            Spec::LoadBalancer(it) => {
+                it.members = it.members.iter().map(|id| self.vm(*id)).collect();
+                if let Front::Private(front) = &mut it.front {
+                    front.network = network(front.network);
+                }
+            }
+            Spec::IscsiExport(it) => {
+                (it.volume, it.network) = (self.id(Kind::Volume, it.volume), it.network.map(network))
+            }
+            Spec::ExternalNetwork(_)
+            | Spec::Network(_)
+            | Spec::Treaty(_)
+            | Spec::Alert(_)
+            | Spec::BackupSchedule(_)
+            | Spec::Certificate(_)
+            | Spec::AppSettings(_)
+            | Spec::ServerGroup(_) => {}
+        }
+    }
+
+    fn replace_peers(&self, group: &mut SecurityGroup) {
+        let peer = |saved: Source| match saved {
+            Source::Range(_) => saved,
+            Source::Group(id) => Source::Group(self.id(Kind::SecurityGroup, id)),
+            Source::GroupIn(id, family) => Source::GroupIn(self.id(Kind::SecurityGroup, id), family),
+        };
+        group.rules =
+            group.rules.iter().map(|it| Rule { from: peer(it.from), protocol: it.protocol }).collect();
+        group.rules_by_id.values_mut().for_each(|it| it.peer = it.peer.map(peer));
+    }
+}

@@ -1,0 +1,268 @@
+//! Builds the commands that create a restore's objects, and applies them to a copy of the state first.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Command, DepartmentId, Kind, Name, ResourceKey, Subject,
+    annotation::{AnnotationChange, Annotations},
+    command::{
+        Amend, ChangeResource, CreateArchive, CreateDepartment, CreateImage, CreateKeypair, CreateProject,
+        CreateResource, CreateVm,
+    },
+    image::Visibility,
+    network::spec::FloatingIp,
+    operation::OperationFence,
+    resource::Spec,
+    saved::{Restoration, RestoredDetails, SavedRecord, SavedSpec},
+};
+use scp_state::{NameScope, audit::subject_of};
+
+use super::{
+    load::Loaded,
+    note,
+    select::{Selection, title},
+};
+use crate::{
+    Code,
+    call::{Call, derived},
+    errors::internal,
+    naming::Asked,
+    operations::Run,
+    routes::resource::Made,
+    v1::Problem,
+};
+
+pub(super) struct Creation {
+    /// Without those that an earlier attempt has committed.
+    pub commands: Vec<Command>,
+    /// Its state has them applied.
+    pub trial: Call,
+}
+
+/// A lack of addresses, or a port that is taken, must not keep data from its owner.
+fn is_optional(record: &SavedRecord) -> bool {
+    match &record.spec {
+        SavedSpec::Project(_) | SavedSpec::Vm { .. } => false,
+        SavedSpec::Keypair(_) => true,
+        SavedSpec::Image(it) => !it.is_archive,
+        SavedSpec::Resource(it) => matches!(
+            it.kind(),
+            Kind::Router | Kind::FloatingIp | Kind::LoadBalancer | Kind::Certificate | Kind::IscsiExport
+        ),
+    }
+}
+
+fn annotated(saved: &Annotations) -> Box<AnnotationChange> {
+    let attributes = saved.attributes.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
+    let change = AnnotationChange { attributes, ..AnnotationChange::default() }
+        .display_name(saved.display_name.as_ref().map(|it| it.text.clone()))
+        .description(Some(saved.description.clone()));
+    Box::new(change.replace_metadata(saved.metadata.clone()).replace_tags(saved.tags.clone()))
+}
+
+/// The addresses and host names by which clients know a resource.
+fn addresses(spec: &Spec) -> Vec<String> {
+    let (inner, other) = match spec {
+        Spec::Port(it) => (Some(&it.addresses), None),
+        Spec::Database(it) => (Some(&it.addresses), it.outside.as_ref().and_then(|it| it.address)),
+        Spec::Volume(it) => (None, it.share.and_then(|it| it.address)),
+        Spec::FloatingIp(it) => (None, it.address),
+        _ => (None, None),
+    };
+    let mut all: Vec<String> = inner.into_iter().flatten().map(ToString::to_string).collect();
+    all.extend(other.map(|it| it.to_string()));
+    if let Some(site) = spec.site() {
+        all.extend(site.routes.iter().map(ToString::to_string).chain(site.subdomain.clone()));
+    }
+    all
+}
+
+impl Creation {
+    pub fn rehearse(run: &Run, selection: &Selection, loaded: &Loaded) -> Result<Self, Problem> {
+        let mut creation = Self { commands: Vec::new(), trial: run.step() };
+        for record in selection.new.iter().filter(|it| run.call.state.name_of(it.subject).is_none()) {
+            let Err(problem) = creation.create(record, selection, loaded) else { continue };
+            let why = problem.reason.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
+            let detail = format!("{} cannot be restored: {}", title(record), problem.detail);
+            if is_optional(record) {
+                note(run, format!("warning: {detail}{why}"));
+            } else if problem.code == Code::NameTaken.text() {
+                return Err(Problem { detail, ..problem }.remedy("Choose another name with --as."));
+            } else {
+                return Err(Problem { detail, ..problem });
+            }
+        }
+        for record in selection.new.iter().chain(&selection.existing) {
+            if let Some(change) = creation.late_change(record, selection)
+                && let Err(problem) =
+                    creation.add(creation.amended(Command::ChangeResource(Box::new(change))))
+            {
+                note(run, format!("warning: {} is incomplete: {}", title(record), problem.detail));
+            }
+        }
+        for record in &selection.new {
+            for missing in creation.missing(record) {
+                note(
+                    run,
+                    format!("warning: {} returns without {missing}, which is in use or gone", title(record)),
+                );
+            }
+        }
+        Ok(creation)
+    }
+
+    fn amended(&self, command: Command) -> Amend {
+        Amend {
+            subject: subject_of(&command),
+            tag: None,
+            labels: Default::default(),
+            command: Some(command),
+            annotations: None,
+            fence: self.trial.fence,
+            protects: false,
+            restores: None,
+        }
+    }
+
+    fn add(&mut self, amend: Amend) -> Result<(), Problem> {
+        let name = amend.command.as_ref().and_then(|it| Asked::of(&self.trial.state, it));
+        name.as_ref().map_or(Ok(()), |it| it.is_free_in_any_case(&self.trial.state))?;
+        let (actor, command) = (self.trial.actor(), Command::Amend(Box::new(amend)));
+        let applied = Arc::make_mut(&mut self.trial.state).rehearse(actor, &command);
+        applied.map_err(|rejection| self.trial.refused(name.as_ref(), None, rejection))?;
+        self.commands.push(command);
+        Ok(())
+    }
+
+    fn create(
+        &mut self,
+        record: &SavedRecord,
+        selection: &Selection,
+        loaded: &Loaded,
+    ) -> Result<(), Problem> {
+        let original = selection.original(record.subject);
+        // A disk that was never written is not in the backup, and equals its image.
+        let fills = matches!((original, loaded.sources.get(&original)),
+            (Subject::Resource(key), Some((source, _))) if source.backup.volumes().contains_key(&key.id));
+        let (mut command, details) = self.command(record, selection)?;
+        if let Command::CreateResource(create) = &mut command {
+            match &mut create.spec {
+                Spec::Network(it) => it.may_be_made(&self.trial)?,
+                Spec::Subnet(it) => it.may_be_made(&self.trial)?,
+                Spec::LoadBalancer(it) => it.may_be_made(&self.trial)?,
+                Spec::Volume(it) if fills => {
+                    it.image.take_if(|id| self.trial.state.usable_image(*id, selection.project).is_err());
+                }
+                _ => {}
+            }
+        }
+        self.add(Amend {
+            labels: record.labels.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
+            annotations: record.annotations.as_ref().map(annotated),
+            fence: self.trial.fence.map(|it| OperationFence { fills, ..it }),
+            protects: record.is_protected,
+            restores: Some(Box::new(Restoration { class: record.class, details })),
+            ..self.amended(command)
+        })
+    }
+
+    fn command(
+        &mut self,
+        record: &SavedRecord,
+        selection: &Selection,
+    ) -> Result<(Command, RestoredDetails), Problem> {
+        let (name, project) = (record.name.clone(), selection.project);
+        let (visibility, held_by) = (Visibility::Private, self.trial.cluster().node());
+        Ok(match (record.subject, record.spec.clone()) {
+            (Subject::Project(id), SavedSpec::Project(saved)) => {
+                let create = CreateProject {
+                    id,
+                    department: self.department(&saved.department)?,
+                    name,
+                    quota: saved.quota,
+                };
+                (Command::CreateProject(create), RestoredDetails::Project(saved))
+            }
+            (Subject::Keypair(id), SavedSpec::Keypair(key)) => {
+                let create = CreateKeypair { id, project, name, public_key: key.into() };
+                (Command::CreateKeypair(create), RestoredDetails::None)
+            }
+            (Subject::Image(id), SavedSpec::Image(saved)) if saved.is_archive => {
+                let create = CreateArchive { id, project, name, visibility, content: saved.content, held_by };
+                (Command::CreateArchive(Box::new(create)), RestoredDetails::None)
+            }
+            (Subject::Image(id), SavedSpec::Image(saved)) => {
+                let (content, firmware, origin) = (saved.content, saved.firmware, saved.origin);
+                let create =
+                    CreateImage { id, project, name, visibility, content, held_by, firmware, origin };
+                (Command::CreateImage(Box::new(create)), RestoredDetails::Image(saved.settings))
+            }
+            (Subject::Vm(id), SavedSpec::Vm { spec, control }) => {
+                let owned = selection.new.iter().filter_map(|it| match it.subject {
+                    Subject::Resource(key) if it.made_for == Some(id) => Some(key),
+                    _ => None,
+                });
+                let create = CreateVm { id, spec, attachments: None, volumes: Vec::new() };
+                (Command::CreateVm(Box::new(create)), RestoredDetails::Vm { control, owned: owned.collect() })
+            }
+            (Subject::Resource(key), SavedSpec::Resource(spec)) => {
+                let create = CreateResource { id: key.id, name, project: Some(project), spec };
+                let details = RestoredDetails::Resource { made_for: record.made_for, code: record.code };
+                (Command::CreateResource(Box::new(create)), details)
+            }
+            _ => return Err(internal("the settings in a backup do not match their object's kind")),
+        })
+    }
+
+    fn department(&mut self, name: &Name) -> Result<DepartmentId, Problem> {
+        if let Some(Subject::Department(id)) = self.trial.state.named(NameScope::Departments, name.as_str()) {
+            return Ok(id);
+        }
+        let id = DepartmentId(derived(self.trial.made(self.trial.fence)?.operation.0, &[b"department"]));
+        self.add(self.amended(Command::CreateDepartment(CreateDepartment { id, name: name.clone() })))?;
+        Ok(id)
+    }
+
+    /// References to objects that were created later: the rules of a new security group, and the new ports of an unused floating IP.
+    fn late_change(&self, record: &SavedRecord, selection: &Selection) -> Option<ChangeResource> {
+        let (Subject::Resource(key), SavedSpec::Resource(saved)) = (record.subject, &record.spec) else {
+            return None;
+        };
+        let (state, present) = (&self.trial.state, self.trial.state.resources.get(&key)?);
+        let is_new = |kind, id| {
+            selection.new.iter().any(|it| it.subject == Subject::Resource(ResourceKey { kind, id }))
+        };
+        let spec = match (saved.clone(), &present.spec) {
+            (Spec::SecurityGroup(mut group), _) if is_new(key.kind, key.id) => {
+                group.forget_groups(|id| !state.resources.contains_key(&ResourceKey { id, ..key }));
+                Spec::SecurityGroup(group)
+            }
+            (Spec::FloatingIp(mut saved), Spec::FloatingIp(now)) if now.port.is_none() => {
+                saved.forwards.retain(|it| is_new(Kind::Port, it.port));
+                let (port, forwards) =
+                    (saved.port.filter(|id| is_new(Kind::Port, *id)), &saved.forwards | &now.forwards);
+                Spec::FloatingIp(FloatingIp { port, forwards, ..now.clone() })
+            }
+            _ => return None,
+        };
+        (spec != present.spec).then_some(ChangeResource { id: key.id, basis: present.generation, spec })
+    }
+
+    /// The addresses, host names and devices that an object has not got back.
+    fn missing(&self, record: &SavedRecord) -> Vec<String> {
+        let state = &self.trial.state;
+        match (record.subject, &record.spec) {
+            (Subject::Resource(key), SavedSpec::Resource(saved)) => {
+                let present = addresses(state.resources.get(&key).map_or(saved, |it| &it.spec));
+                addresses(saved).into_iter().filter(|it| !present.contains(it)).collect()
+            }
+            (Subject::Vm(id), SavedSpec::Vm { control, .. }) => {
+                let devices = state.volumes_of(id).map(|it| it.0).chain(state.ports_of(id).map(|it| it.0));
+                let present: Vec<ResourceKey> = devices.map(|it| it.key()).collect();
+                let missing = control.devices.iter().filter(|it| !present.contains(it));
+                missing.map(|it| state.title(Subject::Resource(*it))).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Finds a backup for each part of a restored object that lacks its data, checks the space, and fills them.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    ImageId, Kind, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId, backup_target::SavedKind,
+    database::Database, image::Visibility,
+};
+use scp_state::{State, feasibility};
+
+use super::{
+    Request,
+    data::{self, Source},
+    load::Loaded,
+    note,
+    select::Selection,
+};
+use crate::{
+    Code,
+    call::Call,
+    operations::Run,
+    routes::resource::may_mount_foreign,
+    v1::{Problem, Time},
+};
+
+enum Destination {
+    Firmware(VmId),
+    Image(ImageId),
+    Volume { saved: ResourceId, id: ResourceId },
+    Database(ResourceId, Timestamp),
+}
+
+struct Fill {
+    subject: Subject,
+    destination: Destination,
+    source: Source,
+    data_bytes: u64,
+}
+
+pub(super) struct Fills(Vec<Fill>);
+
+pub(super) fn lacks_data(state: &State, subject: Subject) -> bool {
+    match subject {
+        Subject::Image(id) => state.compute.images.get(&id).is_some_and(|it| it.is_lost()),
+        Subject::Vm(id) => state.volumes_of(id).any(|(it, _)| data::volume_lacks_data(state, it.id)),
+        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => data::volume_lacks_data(state, id),
+        Subject::Resource(ResourceKey { kind: Kind::Database, id }) => {
+            state.storage.databases.get(&id).is_some_and(|it| it.is_lost() || it.is_restoring)
+        }
+        _ => false,
+    }
+}
+
+/// The images, VMs, volumes and databases of an object that lack their data, in that order. So firmware precedes the disks whose
+/// return starts a VM, and databases admit clients as late as possible.
+pub(crate) fn lost_parts(state: &State, subject: Subject) -> Vec<Subject> {
+    let Some(project) = state.project_of(subject) else { return Vec::new() };
+    let parts = state.saved_settings(project).around(&[subject], |_| true).objects;
+    let mut lost: Vec<Subject> =
+        parts.iter().map(|it| it.subject).filter(|it| lacks_data(state, *it)).collect();
+    lost.sort();
+    lost
+}
+
+impl Fills {
+    /// `trial` has the new objects.
+    pub async fn find(
+        run: &Run,
+        trial: &Call,
+        request: &Request,
+        selection: &Selection,
+        loaded: &Loaded,
+    ) -> Result<Self, Problem> {
+        let (state, operation, mut fills) = (&*trial.state, run.call.made(run.record())?.id, Vec::new());
+        may_be_here(trial, selection)?;
+        let mut lost = lost_parts(state, selection.root);
+        lost.retain(|it| state.restorer_of(*it).is_none_or(|it| it.id == operation));
+        // A new VM needs its firmware even if its disks have outlived it.
+        lost.extend(selection.new.iter().map(|it| it.subject).filter(|it| matches!(it, Subject::Vm(_))));
+        lost.sort();
+        lost.dedup();
+        for subject in lost {
+            let fill = match subject {
+                Subject::Image(id) => {
+                    let content = &trial.made(state.compute.images.get(&id))?.content;
+                    let source = loaded.with_image(state, request, content.digest).await?;
+                    let (destination, data_bytes) = (Destination::Image(id), content.size_bytes);
+                    source.map(|source| Fill { subject, destination, source, data_bytes })
+                }
+                _ => of_service(trial, subject, selection.original(subject), loaded)?,
+            };
+            let why = format!("the backups of that time in {} lack {}", request.target, state.title(subject));
+            match fill {
+                Some(fill) => fills.push(fill),
+                None if matches!(subject, Subject::Vm(_)) => {}
+                None if request.is_of_project() && state.restorer_of(subject).is_none() => {
+                    note(run, format!("warning: {why}, which stays lost"));
+                }
+                None => {
+                    return Err(Problem::new(Code::NotFound, why)
+                        .remedy("Choose another backup with --to or --from: scpctl backup list"));
+                }
+            }
+        }
+        Ok(Self(fills))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the filled objects.
+    pub async fn execute(self, run: &mut Run) -> Result<Vec<Subject>, Problem> {
+        run.expect_bytes(self.0.iter().map(|it| it.data_bytes).sum());
+        for Fill { subject, destination, source, .. } in &self.0 {
+            let title = run.call.state.title(*subject);
+            let announce = |run: &Run, at| note(run, format!("Restoring {title} as of {}.", Time(at)));
+            match *destination {
+                Destination::Firmware(vm) => {
+                    if source.entry.backup.consistency.is_none() && source.entry.backup.parts.len() > 1 {
+                        note(run, format!("warning: the disks of {title} were not saved at one instant"));
+                    }
+                    data::fill_vm(run, source, vm, &BTreeMap::new()).await?;
+                }
+                Destination::Image(id) => data::fill_image(run, source, id).await?,
+                Destination::Volume { saved, id } => {
+                    announce(run, source.entry.backup.at);
+                    data::fill_volume(run, source, saved, id).await?;
+                }
+                Destination::Database(id, at) => {
+                    announce(run, at);
+                    data::fill_database(run, source, id, at).await?;
+                }
+            }
+        }
+        run.live.send_modify(|it| it.progress = Default::default());
+        Ok(self.0.iter().map(|it| it.subject).collect())
+    }
+}
+
+/// The rules of a deleted project were unknown when the runner was chosen.
+fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
+    let here = trial.made(trial.state.nodes.get(&trial.cluster().node()))?;
+    let ban = feasibility::ban_of_new_image(&trial.state, selection.project, Visibility::Private, here);
+    let Some(obstacle) = ban else { return Ok(()) };
+    Err(Problem::new(Code::DataForbidden, format!("{} {obstacle}", here.profile.name))
+        .remedy("Repeat the restore with --node and a server where the data may be: scpctl node list"))
+}
+
+/// None: the backups lack it.
+fn of_service(
+    trial: &Call,
+    subject: Subject,
+    saved: Subject,
+    loaded: &Loaded,
+) -> Result<Option<Fill>, Problem> {
+    let Some((source, at)) = loaded.sources.get(&saved).cloned() else { return Ok(None) };
+    let (destination, data_bytes) = match (subject, saved) {
+        (Subject::Vm(id), _) => (Destination::Firmware(id), 0),
+        (Subject::Resource(ResourceKey { kind: Kind::Database, id }), _) => {
+            check_member(trial, subject, id)?;
+            (Destination::Database(id, at), source.entry.backup.data_bytes)
+        }
+        (Subject::Resource(ResourceKey { id, .. }), Subject::Resource(saved)) => {
+            let Some(size) = source.backup.volumes().remove(&saved.id) else { return Ok(None) };
+            data::check_space(trial, id, size)?;
+            // A guest may have written the volume before it became a share.
+            if trial.state.is_share_in_use(id) && source.entry.backup.item.kind != SavedKind::Share {
+                may_mount_foreign(trial)?;
+            }
+            (Destination::Volume { saved: saved.id, id }, size.data_bytes)
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(Fill { subject, destination, source, data_bytes }))
+}
+
+/// Checks that some server has the memory and the disk for a database's primary.
+fn check_member(trial: &Call, subject: Subject, id: ResourceId) -> Result<(), Problem> {
+    let state = &trial.state;
+    let needs = Resources { vcpus: 0, ..trial.made(state.spec_of::<Database>(id))?.resources };
+    let is_placed = state.storage.databases.get(&id).is_some_and(|it| !it.members.is_empty());
+    if is_placed || state.nodes_up().any(|node| state.free(node).holds(needs)) {
+        return Ok(());
+    }
+    let (Resources { memory_mib, disk_mib, .. }, title) = (needs, state.title(subject));
+    let why = format!("no server has {memory_mib} MiB of memory and {disk_mib} MiB of disk free for {title}");
+    Err(Problem::new(Code::NoRoom, why).remedy("Free some, or add a server: scpctl node list"))
+}

@@ -1,0 +1,146 @@
+//! Opens the backups of a request, and merges their settings.
+
+use std::{collections::BTreeMap, io};
+
+use futures::TryStreamExt;
+use scp_model::{
+    Digest, Subject, Timestamp,
+    backup_target::CatalogEntry,
+    saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings},
+};
+use scp_state::State;
+use serde::Deserialize;
+
+use super::{
+    Point, Request,
+    data::{Repository, Source, unreadable},
+};
+use crate::{call::Call, v1::Problem};
+
+/// An image is looked for in this many backups of its project, the nearest first.
+const SEARCHED_MAX: usize = 8;
+
+pub(super) struct Loaded {
+    repository: Repository,
+    pub records: BTreeMap<Subject, SavedRecord>,
+    /// The backup of each service, and the instant that it returns to.
+    pub sources: BTreeMap<Subject, (Source, Timestamp)>,
+}
+
+fn invalid(why: String) -> Problem {
+    unreadable(io::Error::other(why))
+}
+
+fn entries(state: &State, request: &Request) -> Vec<CatalogEntry> {
+    let catalog = state.backups.repositories.get(&request.repository()).map(|it| &it.catalog);
+    catalog.into_iter().flat_map(|it| it.values()).map(|it| CatalogEntry::clone(it)).collect()
+}
+
+async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
+    #[derive(Deserialize)]
+    struct Header {
+        version: u32,
+    }
+    let (mut file, mut json) = (source.backup.file(SETTINGS_FILE).map_err(unreadable)?, Vec::<u8>::new());
+    while let Some(bytes) = file.try_next().await.map_err(unreadable)? {
+        json.extend_from_slice(&bytes);
+    }
+    // The parser's message could quote a secret.
+    let malformed = |error: serde_json::Error| {
+        invalid(format!("{SETTINGS_FILE} is invalid at column {}", error.column()))
+    };
+    let Header { version } = serde_json::from_slice(&json).map_err(malformed)?;
+    if version != SETTINGS_VERSION {
+        return Err(invalid(format!("{SETTINGS_FILE} has version {version}, which needs a newer release")));
+    }
+    serde_json::from_slice(&json).map_err(malformed)
+}
+
+impl Loaded {
+    pub async fn read(call: &Call, request: &Request) -> Result<Self, Problem> {
+        let (state, repository) = (&*call.state, Repository::connect(call, &request.repository()).await?);
+        let mut loaded = Self { repository, records: BTreeMap::new(), sources: BTreeMap::new() };
+        if !request.is_of_project() {
+            for point in &request.services {
+                loaded.add(state, request, point).await?;
+            }
+        }
+        loaded.add(state, request, &request.point).await?;
+        for point in &request.services {
+            let is_part =
+                loaded.records.contains_key(&point.subject) || super::fill::lacks_data(state, point.subject);
+            if is_part && !loaded.sources.contains_key(&point.subject) {
+                loaded.add(state, request, point).await?;
+            }
+        }
+        // An older backup must not bring back withdrawn roles, or weaker rules.
+        let (owner, mut project) = (Subject::Project(request.project), state.saved_project(request.project));
+        if project.is_none() {
+            let newest = call.made(entries(state, request).into_iter().max_by_key(|it| it.backup.at))?;
+            let objects = settings(&loaded.repository.open(&newest).await?).await?.objects;
+            project = objects.into_iter().find(|it| it.subject == owner);
+        }
+        loaded.records.extend(project.map(|it| (owner, it)));
+        Ok(loaded)
+    }
+
+    /// A service gets the settings from the instant of its data. Other objects keep the first settings that were read.
+    async fn add(&mut self, state: &State, request: &Request, point: &Point) -> Result<(), Problem> {
+        let (repository, mut sources) = (state.backups.repositories.get(&request.repository()), Vec::new());
+        for text in &point.snapshots {
+            let entry = repository.and_then(|it| it.catalog.get(&text.parse::<Digest>().ok()?));
+            let entry =
+                entry.ok_or_else(|| invalid(format!("snapshot {text} has left the target meanwhile")))?;
+            sources.push(self.repository.open(entry).await?);
+        }
+        let objects = settings(&sources[0]).await?.around(&[point.subject], |_| true).objects;
+        if !objects.iter().any(|it| it.subject == point.subject) {
+            return Err(invalid(format!("it lacks the settings of {}", point.subject)));
+        }
+        let is_of_service = !matches!(point.subject, Subject::Project(_));
+        for record in objects {
+            let subject = record.subject;
+            let source = sources.iter().find(|it| it.entry.backup.objects().any(|it| it.subject == subject));
+            match source
+                .filter(|_| is_of_service && record.is_service() && !self.sources.contains_key(&subject))
+            {
+                Some(source) => {
+                    self.sources.insert(subject, (source.clone(), point.at.min(source.entry.backup.at)));
+                    self.records.insert(subject, record);
+                }
+                None => {
+                    self.records.entry(subject).or_insert(record);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A backup of the project that has the image.
+    pub async fn with_image(
+        &self,
+        state: &State,
+        request: &Request,
+        digest: Digest,
+    ) -> Result<Option<Source>, Problem> {
+        let mut nearest = entries(state, request);
+        nearest.retain(|it| it.backup.item.subject == Subject::Project(request.project));
+        nearest.sort_by_key(|it| it.backup.at.0.abs_diff(request.point.at.0));
+        // The newest has the present release of a lost application.
+        let newest = nearest.iter().max_by_key(|it| it.backup.at).cloned();
+        nearest.truncate(SEARCHED_MAX);
+        nearest.extend(newest);
+        for entry in &nearest {
+            let source = self.repository.open(entry).await?;
+            if source.has_image(digest) {
+                return Ok(Some(source));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The size of the largest backup.
+    pub fn data_bytes(&self) -> u64 {
+        self.sources.values().map(|it| it.0.entry.backup.data_bytes).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,106 @@
+//! Starts the proofs that are due, and records the result of a proof.
+
+use std::time::Duration;
+
+use scp_cluster::Consistency;
+use scp_model::{
+    Actor, Command, Digest, Subject, Timestamp,
+    backup_target::{DAY_MS, ReportTarget, RepositoryReport, SavedKind, TargetReport},
+    operation::{OperationUpdate, Work},
+};
+use scp_state::State;
+use tokio::time::sleep;
+
+use super::{Purpose, Request, data};
+use crate::{
+    Code, Server,
+    call::Call,
+    operations::{Prefer, Run, run::propose, runner::WORKFLOW_ATTEMPTS_MAX, workflow},
+    v1::Problem,
+};
+
+/// The search for due proofs reads the whole catalog.
+const INTERVAL: Duration = Duration::from_secs(300);
+
+/// While this node leads, it starts one proof at a time. The proof acts as this server's root.
+pub(crate) async fn start_due(server: Server) {
+    loop {
+        sleep(INTERVAL).await;
+        if let Err(problem) = start_next(&server).await {
+            tracing::warn!(code = problem.code, detail = problem.detail, "a test restore cannot start");
+        }
+    }
+}
+
+async fn start_next(server: &Server) -> Result<(), Problem> {
+    let cluster = &server.shared.cluster;
+    if cluster.leader() != Some(cluster.node()) {
+        return Ok(());
+    }
+    let state = cluster.read(Consistency::Stale).await?.state;
+    let Some(request) = next(&state, cluster.now()) else { return Ok(()) };
+    let mut call = Call::of_operation(server, state, Actor::Local(cluster.node()))?;
+    let work = request.work(&call);
+    workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await.map(drop)
+}
+
+/// No proof competes with a restore for room. One that has ended without a result, as by a cancellation, waits for a day.
+fn next(state: &State, now: Timestamp) -> Option<Request> {
+    if state.backups.targets.is_empty() || state.operations.running.values().any(|it| it.work.recreates()) {
+        return None;
+    }
+    let point = state.proofs_due(now).into_iter().find(|point| {
+        let ended = state.operations.ended.values();
+        !ended.filter(|it| it.work.is_proof() && now.since_ms(it.changed_at) < DAY_MS).any(|it| {
+            matches!(&it.work, Work::Workflow(it)
+                if it.subject == point.object.subject && it.target.as_ref() == Some(&point.repository.target))
+        })
+    })?;
+    Some(Request::new(state, &point, None, Purpose::Proof))
+}
+
+/// Records the outcome unless another attempt follows, and returns it.
+pub(super) async fn record(
+    run: &Run,
+    request: &Request,
+    outcome: Result<(), Problem>,
+    duration_ms: u64,
+) -> Result<(), Problem> {
+    let is_last = run.record().is_some_and(|it| it.attempts >= WORKFLOW_ATTEMPTS_MAX);
+    if !is_last && outcome.as_ref().is_err_and(data::is_temporary) {
+        return outcome;
+    }
+    // The report has no fence, and a cancellation is no failure of the backup.
+    run.update(OperationUpdate::Progress(Default::default())).await?;
+    let outcome = outcome.map_err(|it| match it.code == Code::NoRoom.text() {
+        true => Problem { detail: format!("the city has no room for the test: {}", it.detail), ..it },
+        false => it,
+    });
+    let failure = outcome.as_ref().err().map(|it| match &it.reason {
+        Some(reason) => format!("{}: {reason}", it.detail),
+        None => it.detail.clone(),
+    });
+    let (state, cluster) = (&run.call.state, run.call.cluster());
+    let mut objects = vec![request.object.subject];
+    // A failure is the application's, and raises one warning.
+    if failure.is_none() && request.object.kind == SavedKind::App {
+        objects.extend(items(state, request));
+    }
+    let report = RepositoryReport::Proved { objects, duration_ms, failure };
+    let report = ReportTarget {
+        node: cluster.node(),
+        target: request.target.clone(),
+        identity: run.call.made(state.backups.targets.get(&request.target))?.access.identity.clone(),
+        report: TargetReport::Repository(Some(request.project), report),
+    };
+    propose(cluster, &run.live, Command::ReportTarget(Box::new(report))).await?;
+    outcome
+}
+
+/// The shares and databases of an application's restore point.
+fn items(state: &State, request: &Request) -> Vec<Subject> {
+    let repository = state.backups.repositories.get(&request.repository());
+    let item =
+        |text: &String| Some(repository?.catalog.get(&text.parse::<Digest>().ok()?)?.backup.item.subject);
+    request.point.snapshots.iter().filter_map(item).filter(|it| matches!(it, Subject::Resource(_))).collect()
+}

@@ -1,0 +1,221 @@
+//! Decides which saved objects a restore creates, and their ids. Every attempt reaches the same result.
+//!
+//! A deleted object returns with its id, so its backups continue and a guest sees the same machine. It gets a new one if the trash
+//! or a server still has the original.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    ImageId, KeypairId, Kind, ProjectId, ResourceId, ResourceKey, Subject, VmId,
+    operation::Operation,
+    saved::{SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
+};
+use scp_state::{NameScope, State, apply::root_volume_id};
+use uuid::Uuid;
+
+use super::{Purpose, Request, adapt::Adapter, fill::lacks_data, load::Loaded, note};
+use crate::{call::derived, operations::Run, v1::Problem};
+
+/// A guest sees this much of a volume's id as the disk's serial number.
+const SERIAL_BYTES: usize = 10;
+
+pub(super) struct Selection {
+    /// The restored object.
+    pub root: Subject,
+    pub project: ProjectId,
+    /// The present id of each saved object.
+    pub ids: BTreeMap<Subject, Subject>,
+    /// The objects to create, with their present ids and names, each after those that it needs.
+    pub new: Vec<SavedRecord>,
+    /// The saved settings of the objects that exist, with the present ids.
+    pub existing: Vec<SavedRecord>,
+}
+
+struct Selector<'a> {
+    state: &'a State,
+    operation: &'a Operation,
+    request: &'a Request,
+}
+
+fn volume(id: ResourceId) -> Subject {
+    Subject::Resource(ResourceKey { kind: Kind::Volume, id })
+}
+
+pub(super) fn title(record: &SavedRecord) -> String {
+    format!("{} {}", record.subject.kind().replace('_', " "), record.name)
+}
+
+impl Selection {
+    pub fn new(run: &Run, request: &Request, loaded: &Loaded) -> Result<Self, Problem> {
+        let (state, operation, root) =
+            (&*run.call.state, run.call.made(run.record())?, request.object.subject);
+        let selector = Selector { state, operation, request };
+        let (mut ids, mut new, mut existing) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for record in selector.needed(loaded) {
+            match selector.existing(&record) {
+                Some(present) => {
+                    ids.insert(record.subject, present);
+                    existing.push(record);
+                }
+                None => new.push(record),
+            }
+        }
+        let is_in_place = !request.is_of_project() && ids.contains_key(&root);
+        new.retain(|it| !is_in_place && selector.is_wanted(it));
+        leave_out_unsaved(run, loaded, &mut new);
+        selector.assign_ids(&new, &mut ids);
+        for it in
+            existing.iter().filter(|it| it.is_service() && it.subject != root && !request.is_of_project())
+        {
+            if operation.attempts == 1 && !lacks_data(state, it.subject) {
+                note(run, format!("warning: {} exists, and keeps its present data", title(it)));
+            }
+        }
+        existing.retain(|it| selector.is_wanted(it));
+        new.sort_by_key(rank);
+        let adapter = Adapter { run, request, loaded, ids: &ids, operation: operation.id };
+        for record in &mut new {
+            if !selector.is_shared(record) {
+                adapter.make_copy(record)?;
+            }
+            adapter.prepare(record)?;
+        }
+        new.iter_mut().chain(&mut existing).for_each(|it| adapter.replace_ids(it));
+        let (root, project) = (*run.call.made(ids.get(&root))?, adapter.project());
+        Ok(Self { root, project, ids, new, existing })
+    }
+
+    /// The id that an object has in the backups.
+    pub fn original(&self, present: Subject) -> Subject {
+        self.ids.iter().find(|it| *it.1 == present).map_or(present, |it| *it.0)
+    }
+}
+
+/// The order of creation. Ports precede databases and shares, which could take their addresses.
+fn rank(record: &SavedRecord) -> (u8, Option<Kind>) {
+    let stage = match (record.subject, record.kind()) {
+        (Subject::Project(_), _) => 0,
+        (_, Some(Kind::Router | Kind::Volume | Kind::Database)) => 2,
+        (Subject::Vm(_), _) => 3,
+        (_, Some(Kind::FloatingIp | Kind::App | Kind::LoadBalancer | Kind::IscsiExport)) => 4,
+        _ => 1,
+    };
+    (stage, record.kind())
+}
+
+/// Removes a project's services that have no backup, and the parts of VMs that are not created.
+fn leave_out_unsaved(run: &Run, loaded: &Loaded, new: &mut Vec<SavedRecord>) {
+    new.retain(|it| {
+        let is_ephemeral = matches!(&it.spec, SavedSpec::Vm { control, .. } if control.root.is_none());
+        let is_saved = !it.is_service() || is_ephemeral || loaded.sources.contains_key(&it.subject);
+        if !is_saved {
+            note(
+                run,
+                format!("warning: {} is not restored: it has no complete backup by that time", title(it)),
+            );
+        }
+        is_saved
+    });
+    let subjects: BTreeSet<Subject> = new.iter().map(|it| it.subject).collect();
+    new.retain(|it| it.made_for.is_none_or(|vm| subjects.contains(&Subject::Vm(vm))));
+}
+
+impl Selector<'_> {
+    fn needed(&self, loaded: &Loaded) -> Vec<SavedRecord> {
+        let (root, mut objects) =
+            (self.request.object.subject, Vec::from_iter(loaded.records.values().cloned()));
+        for record in objects.iter_mut().filter(|_| !self.request.is_of_project()) {
+            record.made_for.take_if(|vm| Subject::Vm(*vm) != root);
+        }
+        let settings = SavedSettings { version: SETTINGS_VERSION, objects };
+        settings.around(&[root], |it| it.is_service() || self.existing(it).is_none()).objects
+    }
+
+    /// Whether the restore uses the object itself, and not a copy.
+    fn is_shared(&self, record: &SavedRecord) -> bool {
+        let is_private =
+            record.is_service() || record.made_for.is_some() || record.kind() == Some(Kind::Port);
+        match self.request.purpose {
+            Purpose::Return => true,
+            Purpose::Copy(_) => !self.request.is_of_project() && !is_private,
+            Purpose::Proof => matches!(record.subject, Subject::Project(_)),
+        }
+    }
+
+    /// A copy gets no public address, and a proof no router either.
+    fn is_wanted(&self, record: &SavedRecord) -> bool {
+        match record.kind() {
+            Some(Kind::FloatingIp | Kind::Certificate | Kind::IscsiExport) => {
+                self.request.purpose == Purpose::Return
+            }
+            Some(Kind::Router) => self.request.purpose != Purpose::Proof,
+            _ => true,
+        }
+    }
+
+    /// The object itself, or the one that has replaced it under its name.
+    fn existing(&self, record: &SavedRecord) -> Option<Subject> {
+        let (state, project, subject) = (self.state, self.request.project, record.subject);
+        let is_present = match &record.spec {
+            _ if record.is_service() => state.saved_object(subject).is_some(),
+            SavedSpec::Image(saved) => matches!(subject, Subject::Image(id)
+                if state.compute.images.get(&id).is_some_and(|it| saved.is_archive || !it.is_deleted)),
+            _ => true,
+        };
+        let scope = match &record.spec {
+            _ if record.made_for.is_some() || record.is_service() && !self.request.is_of_project() => None,
+            SavedSpec::Project(_) => None,
+            SavedSpec::Keypair(_) => Some(NameScope::Keypairs(project)),
+            SavedSpec::Image(it) => (!it.is_archive).then_some(NameScope::Images(project)),
+            SavedSpec::Vm { .. } => Some(NameScope::Vms(project)),
+            SavedSpec::Resource(it) => Some(NameScope::Resources(it.kind(), Some(project))),
+        };
+        let itself = (is_present && state.project_of(subject) == Some(project)).then_some(subject);
+        let found = itself.or_else(|| state.named(scope?, record.name.as_str()));
+        found.filter(|it| self.is_shared(record) && !self.operation.created.contains(it))
+    }
+
+    fn assign_ids(&self, new: &[SavedRecord], ids: &mut BTreeMap<Subject, Subject>) {
+        ids.extend(new.iter().map(|it| (it.subject, self.id_for(it))));
+        for record in new {
+            let (Subject::Vm(old), Subject::Vm(vm)) = (record.subject, ids[&record.subject]) else {
+                continue;
+            };
+            let root = volume(root_volume_id(old));
+            if old != vm && new.iter().any(|it| it.subject == root) {
+                ids.insert(root, volume(root_volume_id(vm)));
+            }
+        }
+    }
+
+    fn id_for(&self, record: &SavedRecord) -> Subject {
+        let (old, created) = (record.subject, &self.operation.created);
+        let other = |id: Uuid| derived(id, &[self.operation.id.0.as_bytes().as_slice()]);
+        let new = match old {
+            Subject::Project(id) => Subject::Project(ProjectId(other(id.0))),
+            Subject::Keypair(id) => Subject::Keypair(KeypairId(other(id.0))),
+            Subject::Image(id) => Subject::Image(ImageId(other(id.0))),
+            Subject::Vm(id) => Subject::Vm(VmId(other(id.0))),
+            Subject::Resource(ResourceKey { kind, id }) => {
+                let mut bytes = other(id.0).into_bytes();
+                // A guest may mount by the serial number. A single volume may be attached beside its original.
+                if kind == Kind::Volume && old != self.request.object.subject {
+                    bytes[..SERIAL_BYTES].copy_from_slice(&id.0.as_bytes()[..SERIAL_BYTES]);
+                }
+                Subject::Resource(ResourceKey { kind, id: ResourceId(Uuid::from_bytes(bytes)) })
+            }
+            _ => old,
+        };
+        // A VM in the trash has the ids of its parts.
+        let is_taken = record
+            .made_for
+            .map(Subject::Vm)
+            .into_iter()
+            .chain([old])
+            .any(|it| self.state.name_of(it).is_some() && !created.contains(&it));
+        let is_free =
+            !is_taken && !matches!(old, Subject::Vm(id) if self.state.evictions_of(id).next().is_some());
+        let keeps = created.contains(&old) || self.is_shared(record) && is_free && !created.contains(&new);
+        if keeps { old } else { new }
+    }
+}

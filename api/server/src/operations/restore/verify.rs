@@ -1,0 +1,208 @@
+//! Waits until restored services work.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use scp_cluster::{
+    Cluster,
+    probe::{Outcome, Recency, Target},
+    requests::{GetVmStats, QUICK},
+};
+use scp_model::{
+    Kind, NodeId, ResourceId, ResourceKey, Subject, VmId, app::order::InstanceRun, backup_target::SavedKind,
+    sandbox::Power, vm::VmPhase,
+};
+use scp_state::apps::AppRecord;
+use tokio::time::{Instant, sleep};
+
+use super::{Purpose, Request, data, note, waiting};
+use crate::{
+    Code,
+    operations::{POLL_INTERVAL, Run},
+    probes::{Prober, plan},
+    v1::{Problem, ServiceState, Time},
+};
+
+/// Covers the build of a runtime, and the file system check of a guest.
+const WORKS_WITHIN: Duration = Duration::from_secs(15 * 60);
+/// A database answers once a replica has copied it. The wait allows for this rate.
+const RESYNC_BYTES_PER_S: u64 = 1 << 20;
+/// A VM that no server has taken for this long has no room.
+const PLACED_WITHIN: Duration = Duration::from_secs(120);
+/// Failed starts of an application in a row.
+const FAILURES_MAX: u32 = 3;
+const SSH_PORT: u16 = 22;
+
+/// Why a service does not work.
+enum Obstacle {
+    Unplaced(String),
+    Starting(String),
+    Failed(String),
+}
+
+pub(super) async fn all(
+    run: &mut Run,
+    request: &Request,
+    mut subjects: Vec<Subject>,
+    data_bytes: u64,
+) -> Result<(), Problem> {
+    // Applications follow their shares and databases.
+    subjects.sort();
+    subjects.dedup();
+    data::renew(run).await?;
+    for subject in subjects {
+        match subject {
+            Subject::Resource(ResourceKey { kind: Kind::Volume, id })
+                if request.purpose == Purpose::Proof && request.object.kind == SavedKind::Volume =>
+            {
+                read_completely(run, id).await?
+            }
+            Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
+                await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
+            }
+            Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
+                let health_s =
+                    run.call.state.app(id).map_or(0, |it| it.spec.template.program.health.timeout_s);
+                await_service(run, request, subject, health_s.into()).await?;
+                let state = &run.call.state;
+                if let Some(route) =
+                    state.app(id).and_then(|it| state.routes_of(&it.spec.site).into_iter().next())
+                {
+                    note(run, format!("The host name of {} is {route}", state.title(subject)));
+                }
+            }
+            Subject::Vm(_) | Subject::Resource(ResourceKey { kind: Kind::Volume, .. }) => {
+                await_service(run, request, subject, 0).await?
+            }
+            _ => {}
+        }
+    }
+    waiting(run, None);
+    Ok(())
+}
+
+async fn await_service(
+    run: &mut Run,
+    request: &Request,
+    subject: Subject,
+    extra_s: u64,
+) -> Result<(), Problem> {
+    let (started_at, limit) = (Instant::now(), WORKS_WITHIN + Duration::from_secs(extra_s));
+    let (title, unplaced_max) = (
+        run.call.state.title(subject),
+        if let Subject::Vm(_) = subject { PLACED_WITHIN } else { WORKS_WITHIN },
+    );
+    let (code, why) = loop {
+        match obstacle(run, &request.purpose, subject).await {
+            None => return Ok(()),
+            Some(Obstacle::Failed(why)) => break (Code::Failed, why),
+            Some(Obstacle::Unplaced(why)) if started_at.elapsed() > unplaced_max => {
+                break (Code::NoRoom, why);
+            }
+            Some(Obstacle::Starting(why)) if started_at.elapsed() > limit => break (Code::Failed, why),
+            Some(Obstacle::Unplaced(why) | Obstacle::Starting(why)) => {
+                waiting(run, Some(format!("{title}: {why}")))
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+        data::renew(run).await?;
+    };
+    let detail = format!(
+        "the data of {} is restored, but {title} was not seen to work: {why}",
+        Time(request.point.at)
+    );
+    Err(Problem::new(code, detail).remedy(match request.purpose {
+        Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help",
+        Purpose::Return | Purpose::Copy(_) => {
+            "The restored objects stay. See what does not work: scpctl status"
+        }
+    }))
+}
+
+/// None: the service works. Outside a proof also: it is not meant to run.
+async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obstacle> {
+    let (state, cluster, is_proof) = (&*run.call.state, run.call.cluster(), *purpose == Purpose::Proof);
+    if state.saved_object(subject).is_none() {
+        return Some(Obstacle::Failed("it was deleted meanwhile".into()));
+    }
+    let service = match subject {
+        Subject::Vm(id) => {
+            let vm = state.compute.vms.get(&id).filter(|it| is_proof || it.spec.power == Power::Running)?;
+            let Some(node) = vm.node() else {
+                return Some(Obstacle::Unplaced("no server has taken it".into()));
+            };
+            if vm.status.phase != VmPhase::Running {
+                let why = vm.status.message.as_deref().unwrap_or("its guest is not running");
+                return Some(Obstacle::Starting(why.into()));
+            }
+            return if is_proof { boot_obstacle(run, id, node).await } else { None };
+        }
+        Subject::Resource(key) if key.kind == Kind::App => {
+            let app = state.app(key.id).filter(|it| is_proof || it.spec.power == Power::Running)?;
+            let found = app_obstacle(app);
+            // No router serves a proof.
+            if found.is_some() || is_proof {
+                return found;
+            }
+            plan::resource(state, key, cluster.now())?
+        }
+        Subject::Resource(key) => plan::resource(state, key, cluster.now())?,
+        _ => return None,
+    };
+    let checked = Prober::new(cluster, state, Recency::Now).check(vec![service]).await.pop()?;
+    // A share that reports its usage is mounted, even if it is full.
+    let works = checked.result.state == ServiceState::Working || checked.usage.is_some();
+    (!works).then_some(Obstacle::Starting(checked.result.reason))
+}
+
+fn app_obstacle(app: AppRecord<'_>) -> Option<Obstacle> {
+    let instances = &app.status.instances;
+    Some(match &app.status.failures {
+        _ if instances.values().any(|it| matches!(it.run, InstanceRun::Healthy(_))) => return None,
+        _ if app.status.newest().is_none() => Obstacle::Failed("its first release has failed".into()),
+        Some(failures) if failures.count >= FAILURES_MAX => Obstacle::Failed(failures.why.clone()),
+        Some(failures) => Obstacle::Starting(failures.why.clone()),
+        None if instances.is_empty() => Obstacle::Unplaced("no server has taken its instance".into()),
+        None => Obstacle::Starting("it has not passed its health check".into()),
+    })
+}
+
+async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
+    let cluster: &(dyn Cluster + 'static) = &*run.call.server.shared.cluster;
+    let answers = cluster
+        .connect(vm, SSH_PORT)
+        .await
+        .err()
+        .is_none_or(|it| it.to_string().contains("Connection refused"));
+    let stats = cluster.call(node, GetVmStats { vm }, QUICK).await.unwrap_or_default();
+    // Firmware can request an address too, and a boot loader can write.
+    let sign = if answers {
+        "it answers on the network"
+    } else if stats.net_tx_bytes > 0 && stats.disk_write_bytes > 0 {
+        "it uses the network, and writes to its disk"
+    } else {
+        let agent = (node, Target::GuestAgent(vm));
+        let evidence = Prober::new(cluster, &run.call.state, Recency::Now).gather(vec![agent.clone()]).await;
+        if evidence.get(&agent) != Some(&Outcome::Passed) {
+            let why = "it runs, but neither the network nor qemu-guest-agent shows that its guest has booted";
+            return Some(Obstacle::Starting(why.into()));
+        }
+        "its guest agent answers"
+    };
+    note(run, format!("The VM has booted: {sign}."));
+    None
+}
+
+async fn read_completely(run: &Run, id: ResourceId) -> Result<(), Problem> {
+    let failed = |why: String| {
+        Problem::new(Code::Failed, format!("the restored volume cannot be read: {why}"))
+            .remedy("Check the disks: scpctl storage list")
+    };
+    let (size_bytes, bytes) = run.call.cluster().read_volume(id).await?;
+    run.expect_bytes(size_bytes);
+    let (mut bytes, mut read_bytes) = (run.counted(bytes), 0);
+    while let Some(chunk) = bytes.try_next().await.map_err(|error| failed(error.to_string()))? {
+        read_bytes += chunk.len() as u64;
+    }
+    if read_bytes == size_bytes { Ok(()) } else { Err(failed(format!("it ends at byte {read_bytes}"))) }
+}

@@ -1,0 +1,137 @@
+//! Routes that start [restores and proofs](crate::operations::restore).
+
+use axum::http::StatusCode;
+use scp_model::{Name, ProjectId, Subject, backup_target::SavedKind, command::Access, operation::Work};
+use scp_state::backup_targets::{RestorePoint, RestoreQuery};
+
+use super::{catalog, find};
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    operations::{
+        Prefer,
+        restore::{Purpose, Request, authorize, lost_parts},
+        workflow,
+    },
+    v1::{self, Problem},
+    view,
+};
+
+/// Restore a lost or deleted object from a backup target, or create a copy of one. The response does not wait for the operation.
+#[utoipa::path(post, path = "/v1/backups/restore", tag = "resources", request_body = v1::BackupRestore,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn restore_backup(call: Call, Body(body): Body<v1::BackupRestore>) -> Answer {
+    let name = body.new_name.clone().map(Name::new).transpose();
+    let name = name.map_err(|error| Problem::invalid_field("as", error.to_string()))?;
+    start(call, body, name.map_or(Purpose::Return, Purpose::Copy)).await
+}
+
+/// Restore a service's newest backup into an isolated network, test it, and remove it. The response does not wait for the operation.
+#[utoipa::path(post, path = "/v1/backups/prove", tag = "resources", request_body = v1::BackupProve,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn prove_backup(call: Call, Body(body): Body<v1::BackupProve>) -> Answer {
+    let v1::BackupProve { kind, name, project, from } = body;
+    start(call, v1::BackupRestore { kind, name, project, from, to: None, new_name: None }, Purpose::Proof)
+        .await
+}
+
+async fn start(mut call: Call, body: v1::BackupRestore, purpose: Purpose) -> Answer {
+    let id = workflow::id(&call);
+    if call.state.operations.get(id).is_none() {
+        let (request, owner) = admit(&call, &body, purpose)?;
+        call.may_read(Access::Content, owner).await?;
+        let work = request.work(&call);
+        let started = workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await;
+        // The error of an operation that has failed immediately is in its record.
+        if call.state.operations.get(id).is_none() {
+            started?;
+        }
+    }
+    call.answer(
+        StatusCode::ACCEPTED,
+        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+    )
+}
+
+/// Also returns the project of the backup.
+fn admit(call: &Call, body: &v1::BackupRestore, purpose: Purpose) -> Result<(Request, Subject), Problem> {
+    let kind =
+        SavedKind::from_word(&body.kind).filter(|it| *it != SavedKind::Project || purpose != Purpose::Proof);
+    let kind = kind.ok_or_else(|| {
+        Problem::invalid_field("kind", "is app, vm, db, share or volume; for a restore also project")
+    })?;
+    let within = body.project.as_deref().filter(|_| kind != SavedKind::Project);
+    let (projects, others): (Vec<ProjectId>, Vec<ProjectId>) = catalog::projects(call, within)?
+        .into_keys()
+        .partition(|it| call.allowed(Action::ResourceManage, Scope::Project(*it)));
+    if projects.is_empty() {
+        call.may(Action::ResourceManage, others.first().copied().map_or(Scope::City, Scope::Project))?;
+    }
+    let (from, to) = (body.from.as_deref().map(|text| find(call, text)).transpose()?, body.to.map(|it| it.0));
+    let query = RestoreQuery { kind, name: &body.name, projects: &projects, to, from: from.as_ref() };
+    let point = catalog::restore_point(call, &query)?;
+    let request = Request::new(&call.state, &point, to, purpose.clone());
+    let work = request.work(call);
+    authorize(call, &work)?;
+    match purpose {
+        Purpose::Return => overwrites_nothing(call, &point, body)?,
+        Purpose::Proof if work.project.is_none() => {
+            return Err(Problem::new(Code::WrongState, "a service of a deleted project cannot be tested")
+                .remedy("Restore the project instead: scpctl restore project --help"));
+        }
+        Purpose::Copy(_) | Purpose::Proof => {}
+    }
+    let (work, target) = (Work::Workflow(work), &point.repository.target);
+    if !call.state.nodes_up().any(|node| call.state.may_run(&work, node)) {
+        return Err(Problem::new(
+            Code::WrongState,
+            format!("no server that may see the data reaches {target}"),
+        )
+        .remedy(format!(
+            "Choose another target with --from, or see why: scpctl backup target show {target}"
+        )));
+    }
+    Ok((request, point.repository.owner()))
+}
+
+/// Refuses a restore under the original name that would have to replace data.
+fn overwrites_nothing(
+    call: &Call,
+    point: &RestorePoint<'_>,
+    body: &v1::BackupRestore,
+) -> Result<(), Problem> {
+    let (state, object) = (&call.state, point.object);
+    let is_intact = |it: &Subject| state.saved_object(*it).is_some() && lost_parts(state, *it).is_empty();
+    let mut replaced = vec![object.subject];
+    // Without a time, a deleted application or VM returns to the stores that have outlived it.
+    if body.to.is_some() && state.saved_object(object.subject).is_none() {
+        match object.kind {
+            SavedKind::App => {
+                replaced.extend(object.uses.iter().copied().chain([point.entry.backup.item.subject]))
+            }
+            SavedKind::Vm => replaced.extend(point.entry.backup.parts.iter().map(|it| it.subject)),
+            _ => {}
+        }
+    }
+    replaced.retain(|it| !matches!(it, Subject::Project(_)));
+    let Some(intact) = replaced.into_iter().find(is_intact) else { return Ok(()) };
+    let options = [
+        ("--to", body.to.map(|it| it.to_string())),
+        ("--from", body.from.clone()),
+        ("--project", body.project.clone()),
+    ];
+    let options: String =
+        options.into_iter().filter_map(|(flag, value)| Some(format!(" {flag} {}", value?))).collect();
+    let command = ["scpctl restore", object.kind.word(), body.name.as_str()].join(" ");
+    Err(Problem::new(
+        Code::NameTaken,
+        format!("{} exists, and a restore never overwrites data", state.title(intact)),
+    )
+    .remedy(format!("Restore a copy beside it: {command}{options} --as {}-restored", object.name)))
+}

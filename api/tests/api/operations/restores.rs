@@ -1,0 +1,166 @@
+//! What restores and proofs create. `faults.rs` interrupts a restore.
+
+use std::{fs, path::Path, time::Duration};
+
+use scp_model::{
+    Command, Kind, NodeId, Subject,
+    app::{App, status::ReleasePhase},
+    backup_target::DAY_MS,
+    command::DeleteProject,
+    operation::OperationPhase,
+    saved::SavedSettings,
+};
+use scp_state::State;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::{
+    backups::{back_up, serve_fills},
+    footprint::footprint,
+    jobs::FakeJobs,
+    kinds::{DATABASE_PASSWORD, add_services, with_working_services},
+};
+use crate::{
+    apps::push,
+    city::{City, DEFAULT},
+    two_people::RULE,
+};
+
+const RESTORE: &str = "/v1/backups/restore";
+
+fn working_once_published(state: &mut State, node: NodeId) {
+    if state.operations.running.values().any(|it| it.is_published) {
+        with_working_services(state, node);
+    }
+}
+
+/// A city with the stopped application `shop`, which has a live release, a share and a database.
+async fn with_shop() -> City {
+    let city = add_services(City::risen().await, &FakeJobs::new(1)).await;
+    let settings = json!({
+        "running": false, "env": { "TOKEN": "s3cret" }, "add_routes": ["shop.example.org"],
+        "cron": { "cleanup": { "schedule": "0 2 * * *", "command": "true" } },
+        "mounts": [{ "path": "uploads", "share": "files" }],
+        "bind": [{ "database": "ledger", "user": "ledger", "schema": "ledger", "password": DATABASE_PASSWORD }],
+    });
+    push(&city, "member", "shop", settings).await.ok();
+    let mut state = city.cluster.snapshot();
+    let id = *state.apps.statuses.keys().next().expect("the shop");
+    let status = std::sync::Arc::make_mut(state.apps.statuses.get_mut(&id).expect("the shop"));
+    status.live = status.next.take();
+    status.releases.values_mut().for_each(|it| it.phase = ReleasePhase::Live);
+    city.cluster.reset(state);
+    city.cluster.seen_as.get_or_init(|| working_once_published);
+    tokio::spawn(serve_fills(city.cluster.clone()));
+    city
+}
+
+/// Returns the ended operation.
+async fn restore(city: &City, user: &str, request: Value) -> Value {
+    let started = city.post(user, RESTORE, request).await.expect(202);
+    sleep(Duration::from_secs(8)).await;
+    city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
+}
+
+fn settings(city: &City) -> Value {
+    json!(city.cluster.snapshot().saved_settings(DEFAULT))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_its_original() {
+    let city = with_shop().await;
+    back_up(&city.cluster);
+    let refused =
+        city.post("member", RESTORE, json!({ "kind": "app", "name": "shop" })).await.problem("name_taken");
+    assert!(refused.to_string().contains("restore app shop --as"), "{refused}");
+    let request = json!({ "kind": "app", "name": "shop", "as": "old" });
+    let done = restore(&city, "member", request.clone()).await;
+    assert_eq!(done["report"]["result"]["name"], "old", "{done}");
+    let state = city.cluster.snapshot();
+    let id = |kind, name: &str| state.find_resource(kind, Some(DEFAULT), name).expect("it was restored").id;
+    let copy = state.app(id(Kind::App, "old")).expect("it was restored");
+    let App { template, site, cron, .. } = copy.spec;
+    let binding = template.databases.values().next().expect("it is bound");
+    assert_eq!((binding.database, binding.schema.as_str()), (id(Kind::Database, "old-ledger"), "ledger"));
+    assert!(binding.former_hosts.iter().any(|it| it == "ledger.db"));
+    assert!(
+        template.shares().eq([id(Kind::Volume, "old-files")]) && site.routes.is_empty() && cron.is_empty()
+    );
+    assert_eq!((copy.status.live, copy.status.next), (Some(1), None));
+    assert!(!format!("{:?}", city.cluster.audit.lock().expect("no panic")).contains("s3cret"));
+    assert_eq!(restore(&city, "member", request).await["error"]["code"], "name_taken");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_not_at_all() {
+    let city = with_shop().await;
+    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
+    city.put("member", "/v1/databases/ledger/protection", json!({ "protected": true })).await.ok();
+    back_up(&city.cluster);
+    let (saved, request) = (settings(&city), json!({ "kind": "project", "name": "default" }));
+    city.post("admin", RESTORE, request.clone()).await.problem("approval_needed");
+    city.cluster.state.lock().expect("no panic").tenancy.approvers.clear();
+    city.put("member", "/v1/databases/ledger/protection", json!({ "protected": false })).await.ok();
+    for path in ["apps/shop", "databases/ledger", "volumes/files"] {
+        city.delete("admin", &format!("/v1/{path}?purge=true")).await.ok();
+    }
+    city.cluster.must(Command::DeleteProject(DeleteProject { id: DEFAULT }));
+
+    *city.cluster.is_disk_full.lock().expect("no panic") = true;
+    assert_eq!(restore(&city, "admin", request.clone()).await["error"]["code"], "disk_full");
+    assert_eq!(settings(&city)["objects"], json!([]));
+    *city.cluster.is_disk_full.lock().expect("no panic") = false;
+    let done = restore(&city, "admin", request).await;
+    assert_eq!(done["phase"], "succeeded", "{done}");
+    assert_eq!(settings(&city), saved);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing() {
+    let (city, jobs) = (City::risen().await, FakeJobs::new(1));
+    city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10 })).await.ok();
+    back_up(&city.cluster);
+    city.cluster.state.lock().expect("no panic").tenancy.resource_quotas.insert((DEFAULT, Kind::Volume), 1);
+    let before = footprint(&city.cluster, &jobs);
+    city.cluster.advance_ms(2 * DAY_MS);
+    tokio::spawn(serve_fills(city.cluster.clone()));
+    tokio::spawn(jobs.api(&city.cluster).run_operations(Default::default()));
+    sleep(Duration::from_secs(1000)).await;
+    let state = city.cluster.snapshot();
+    assert_eq!(
+        Vec::from_iter(state.operations.all().map(|it| it.phase.clone())),
+        [OperationPhase::Succeeded]
+    );
+    let objects = state.backups.repositories.values().flat_map(|it| it.objects.iter());
+    assert_eq!(
+        objects.filter(|(it, status)| matches!(it, Subject::Resource(_)) && status.proof.is_some()).count(),
+        1
+    );
+    assert_eq!(footprint(&city.cluster, &jobs), before);
+}
+
+/// Whether `new` has all that `old` has. It may have further fields.
+fn covers(new: &Value, old: &Value) -> bool {
+    match old {
+        Value::Object(fields) => {
+            fields.iter().all(|(key, old)| new.get(key).is_some_and(|new| covers(new, old)))
+        }
+        Value::Array(items) => items.iter().enumerate().all(|(at, old)| covers(&new[at], old)),
+        _ => new == old,
+    }
+}
+
+/// The first run for a format version writes its file, which then never changes.
+#[tokio::test]
+async fn stored_settings_stay_readable() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/operations/settings-1.json");
+    if !path.exists() {
+        let city = with_shop().await;
+        city.image("debian").await;
+        city.vm("web").await;
+        fs::write(&path, format!("{}\n", settings(&city))).expect("the folder is writable");
+    }
+    let text = fs::read_to_string(path).expect("the file exists");
+    let read: SavedSettings = serde_json::from_str(&text).expect("a field was renamed, or has no default");
+    assert!(covers(&json!(read), &serde_json::from_str(&text).expect("it is JSON")), "a field was renamed");
+}

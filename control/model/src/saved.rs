@@ -1,0 +1,205 @@
+//! `settings.json`: the settings that a backup contains, from which a restore creates objects again.
+//!
+//! The JSON is a stored format, which docs/backup-settings.md describes. It embeds the model's specs, so a renamed field or variant
+//! of those needs `#[serde(rename)]`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    ImageId, Kind, Name, ResourceId, ResourceKey, Subject, UserId, VmId,
+    annotation::Annotations,
+    image::{Firmware, ImageContent, ImageSettings, Origin},
+    label::Labels,
+    network::egress::Allowance,
+    residency::{DataClass, DataRules},
+    resource::Spec,
+    secret::{HasSecrets, Replace},
+    tenancy::{ProjectRole, Quota},
+    vm::VmSpec,
+};
+
+pub const SETTINGS_FILE: &str = "settings.json";
+/// Raised when an older release would restore the settings wrongly.
+pub const SETTINGS_VERSION: u32 = 1;
+
+/// In a backup its secrets are not sealed, so it does not implement `Debug`.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedSettings {
+    pub version: u32,
+    pub objects: Vec<SavedRecord>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedRecord {
+    pub subject: Subject,
+    pub name: Name,
+    pub labels: Labels,
+    pub annotations: Option<Annotations>,
+    pub class: Option<DataClass>,
+    pub is_protected: bool,
+    pub made_for: Option<VmId>,
+    /// The archive that an application's live release runs. The spec has the template of that release.
+    pub code: Option<ImageId>,
+    pub spec: SavedSpec,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub enum SavedSpec {
+    Project(SavedProject),
+    Keypair(String),
+    Image(SavedImage),
+    Vm { spec: VmSpec, control: SavedVmControl },
+    Resource(Spec),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedProject {
+    pub department: Name,
+    pub quota: Quota,
+    pub resource_quotas: BTreeMap<Kind, u64>,
+    pub egress: BTreeSet<Allowance>,
+    pub trash_retention_s: Option<u64>,
+    pub rules: Option<DataRules>,
+    pub roles: BTreeMap<UserId, ProjectRole>,
+    /// Of its own two-person rule.
+    pub approvers: Option<BTreeSet<UserId>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedImage {
+    pub content: ImageContent,
+    pub is_archive: bool,
+    pub firmware: Firmware,
+    pub origin: Option<Origin>,
+    pub settings: ImageSettings,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedVmControl {
+    /// The one in effect, which may be that of its image.
+    pub firmware: Firmware,
+    /// None: its disk is ephemeral.
+    pub root: Option<ResourceId>,
+    /// Its further volumes in the guest's order, and its ports.
+    pub devices: Vec<ResourceKey>,
+    pub is_locked: bool,
+    pub has_nesting: bool,
+    pub shutdown_timeout_s: Option<u32>,
+}
+
+/// [Amends](crate::command::Amend) a command that creates an object from a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restoration {
+    pub class: Option<DataClass>,
+    pub details: RestoredDetails,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoredDetails {
+    None,
+    Project(SavedProject),
+    Image(ImageSettings),
+    /// `owned`: the resources that are deleted with the VM.
+    Vm {
+        control: SavedVmControl,
+        owned: Vec<ResourceKey>,
+    },
+    Resource {
+        made_for: Option<VmId>,
+        code: Option<ImageId>,
+    },
+}
+
+fn resource(kind: Kind, id: ResourceId) -> Subject {
+    Subject::Resource(ResourceKey { kind, id })
+}
+
+impl SavedRecord {
+    /// None: it is no resource.
+    pub fn kind(&self) -> Option<Kind> {
+        if let Subject::Resource(key) = self.subject { Some(key.kind) } else { None }
+    }
+
+    /// Whether objects of its kind have restore points of their own.
+    pub fn is_service(&self) -> bool {
+        matches!(self.subject, Subject::Vm(_))
+            || matches!(self.kind(), Some(Kind::App | Kind::Database | Kind::Volume))
+    }
+
+    /// The objects that return with this one.
+    fn needs(&self) -> Vec<Subject> {
+        match &self.spec {
+            SavedSpec::Project(_)
+            | SavedSpec::Keypair(_)
+            | SavedSpec::Image(_)
+            | SavedSpec::Resource(Spec::Router(_)) => Vec::new(),
+            SavedSpec::Vm { control, .. } => {
+                let root = control.root.map(|id| resource(Kind::Volume, id));
+                control.devices.iter().copied().map(Subject::Resource).chain(root).collect()
+            }
+            SavedSpec::Resource(spec) => {
+                let package = if let Spec::App(app) = spec { Some(app.template.package) } else { None };
+                let archives = package.into_iter().chain(self.code).map(Subject::Image);
+                spec.uses().into_iter().map(Subject::Resource).chain(archives).collect()
+            }
+        }
+    }
+
+    /// The objects with which this one returns, although they do not refer to it.
+    fn serves(&self) -> Vec<Subject> {
+        match &self.spec {
+            SavedSpec::Resource(Spec::Subnet(it)) => vec![resource(Kind::Network, it.network)],
+            SavedSpec::Resource(Spec::Router(it)) => {
+                it.networks.iter().map(|id| resource(Kind::Network, *id)).collect()
+            }
+            SavedSpec::Resource(Spec::FloatingIp(it)) => {
+                let ports = it.forwards.iter().map(|it| it.port).chain(it.port);
+                ports.map(|id| resource(Kind::Port, id)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+impl SavedSettings {
+    /// The project, the `seeds`, and all that they need. A project needs everything. `follows` selects the objects whose needs count.
+    pub fn around(mut self, seeds: &[Subject], follows: impl Fn(&SavedRecord) -> bool) -> Self {
+        if seeds.iter().any(|it| matches!(it, Subject::Project(_))) {
+            return self;
+        }
+        let mut needs: BTreeMap<Subject, Vec<Subject>> =
+            self.objects.iter().filter(|it| follows(it)).map(|it| (it.subject, it.needs())).collect();
+        for record in &self.objects {
+            for served in record.serves() {
+                needs.entry(served).and_modify(|it| it.push(record.subject));
+            }
+        }
+        let (mut found, mut next) = (BTreeSet::new(), seeds.to_vec());
+        while let Some(subject) = next.pop() {
+            found.insert(subject);
+            next.extend(needs.remove(&subject).unwrap_or_default());
+        }
+        self.objects.retain(|it| found.contains(&it.subject) || matches!(it.subject, Subject::Project(_)));
+        self
+    }
+}
+
+impl HasSecrets for SavedSpec {
+    fn secrets(&self) -> Vec<&[u8]> {
+        match self {
+            Self::Vm { spec, .. } => spec.secrets(),
+            Self::Resource(spec) => spec.secrets(),
+            Self::Project(_) | Self::Keypair(_) | Self::Image(_) => Vec::new(),
+        }
+    }
+
+    fn replace_secrets(&mut self, replace: &mut Replace<'_>) {
+        match self {
+            Self::Vm { spec, .. } => spec.replace_secrets(replace),
+            Self::Resource(spec) => spec.replace_secrets(replace),
+            Self::Project(_) | Self::Keypair(_) | Self::Image(_) => {}
+        }
+    }
+}

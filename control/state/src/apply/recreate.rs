@@ -1,0 +1,294 @@
+//! Creates objects from the [settings](scp_model::saved) in a backup, as steps of a restore or a proof.
+//!
+//! An object gets its former addresses and host names where they are free, as one from the trash does. Images and databases start
+//! as lost, so the steps that fill lost objects also fill these.
+//!
+//! # Guarantees
+//! - An application's release is live from the start, so neither its build nor its release command runs.
+//! - Protection and locks do not prevent the undo.
+//! - A project returns in one commit with its data rules, its roles and its two-person rule.
+
+use std::sync::Arc;
+
+use scp_model::{
+    Actor, Command, EventKind, ImageId, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Resources,
+    Subject, VmId,
+    app::status::ReleasePhase,
+    command::{Amend, CreateArchive, CreateImage, CreateResource, CreateVm, SetDataClass, SetDataRules},
+    hardware::{BootDevice, CdDrive, StoreKind},
+    image::{Firmware, Image, ImageSettings},
+    message,
+    operation::Operation,
+    resource::{Resource, Spec},
+    saved::{Restoration, RestoredDetails, SavedProject, SavedVmControl},
+    tenancy::Quota,
+    vm::{VmPhase, VmSpec},
+    volume::Volume,
+};
+
+use super::{Change, Effect, Verdict, archive, check::room_for, create_vm, effect, restore::attached_to};
+use crate::{State, derived, limits::IMAGES_MAX, resources::restored};
+
+impl State {
+    /// Applies only the effect of a command, to a copy of the state on which an operation tries its steps.
+    pub fn rehearse(&mut self, actor: Actor, command: &Command) -> Result<(), Rejection> {
+        self.index += 1;
+        let index = self.index;
+        effect(command).apply(&mut Change::new(self, index, actor))
+    }
+
+    /// The state without the objects of proofs and of unpublished restores. Nobody uses those, so they must raise no warning.
+    pub fn without_restores(&self) -> Self {
+        let mut state = self.clone();
+        for operation in self.operations.running.values().filter(|it| it.work.recreates() && !it.is_published)
+        {
+            let mut change = Change::new(&mut state, self.index, operation.actor);
+            change.undo(&mut Operation::clone(operation));
+            let added =
+                |state: &Self| state.evictions.keys().find(|it| !self.evictions.contains_key(*it)).copied();
+            while let Some((node, unit)) = added(change.state) {
+                change.drop_eviction(node, unit);
+                change.settle(unit);
+            }
+        }
+        state
+    }
+}
+
+impl Change<'_> {
+    /// Must run inside [`Self::whole`].
+    pub(super) fn recreate(
+        &mut self,
+        amend: &Amend,
+        command: &Command,
+        restoration: &Restoration,
+    ) -> Verdict {
+        let subject = amend.subject;
+        let operation = amend.fence.and_then(|it| self.state.operations.running.get(&it.operation));
+        let work = operation.map(|it| &it.work).filter(|it| it.recreates());
+        let work = work.ok_or_else(|| message::unknown_operation().invalid("operation"))?;
+        if self.state.name_of(subject).is_some() {
+            return Err(Rejection::IdTaken { subject });
+        }
+        let create = |change: &mut Self| change.create_restored(command, &restoration.details);
+        match work.project().filter(|_| work.is_proof()) {
+            Some(project) => self.without_quota(project, create)?,
+            None => create(self)?,
+        }
+        let Some((class, project)) = restoration.class.zip(self.state.project_of(subject)) else {
+            return Ok(());
+        };
+        // Without a class of its own, the object has its project's most sensitive one.
+        let is_covered = class <= self.state.class_of_project(project);
+        let declared = SetDataClass { subject, class: Some(class) }.apply(self);
+        if is_covered { Ok(()) } else { declared }
+    }
+
+    fn without_quota(&mut self, id: ProjectId, create: impl FnOnce(&mut Self) -> Verdict) -> Verdict {
+        let mut project = self.state.known_project(id)?.clone();
+        let (tenancy, any) = (&mut self.state.tenancy, u64::MAX);
+        let before = (tenancy.projects.clone(), tenancy.resource_quotas.clone());
+        project.quota =
+            Quota { vms: any, vcpus: any, memory_mib: any, disk_mib: any, images: any, keypairs: any };
+        tenancy.projects.insert(id, project);
+        tenancy.resource_quotas.extend(Kind::ALL.map(|kind| ((id, kind), any)));
+        let created = create(self);
+        (self.state.tenancy.projects, self.state.tenancy.resource_quotas) = before;
+        created
+    }
+
+    fn create_restored(&mut self, command: &Command, details: &RestoredDetails) -> Verdict {
+        match (command, details) {
+            (Command::CreateProject(it), RestoredDetails::Project(saved)) => {
+                it.apply(self)?;
+                self.restore_policies(it.id, saved)
+            }
+            (Command::CreateArchive(it), _) => self.recreate_archive(it),
+            (Command::CreateImage(it), RestoredDetails::Image(settings)) => self.recreate_image(it, settings),
+            (Command::CreateVm(it), RestoredDetails::Vm { control, owned }) => {
+                self.recreate_vm(it, control)?;
+                self.attach_restored(it, control, owned)
+            }
+            (Command::CreateResource(it), RestoredDetails::Resource { made_for, code }) => {
+                self.recreate_resource(it, *made_for)?;
+                code.iter().for_each(|code| self.make_live(it.id, *code));
+                Ok(())
+            }
+            _ => effect(command).apply(self),
+        }
+    }
+
+    fn restore_policies(&mut self, id: ProjectId, saved: &SavedProject) -> Verdict {
+        let tenancy = &mut self.state.tenancy;
+        if let Some(project) = tenancy.projects.get_mut(&id) {
+            (project.egress, project.trash_retention_s) = (saved.egress.clone(), saved.trash_retention_s);
+        }
+        tenancy
+            .resource_quotas
+            .extend(saved.resource_quotas.iter().map(|(kind, limit)| ((id, *kind), *limit)));
+        for (user, role) in &saved.roles {
+            if let Some(user) = tenancy.users.get_mut(user) {
+                user.grants.insert(id, *role);
+            }
+        }
+        if let Some(mut approvers) = saved.approvers.clone() {
+            approvers.retain(|it| tenancy.users.contains_key(it));
+            tenancy.approvers.insert(Some(id), approvers);
+        }
+        let Some(rules) = saved.rules.clone() else { return Ok(()) };
+        SetDataRules { project: id, rules, moves_data: true }.apply(self)
+    }
+
+    fn recreate_archive(&mut self, create: &CreateArchive) -> Verdict {
+        self.state.known_project(create.project)?;
+        room_for("images", self.state.compute.images.len(), IMAGES_MAX)?;
+        let image = Image { replicas: Default::default(), ..archive::record(create, self.now()) };
+        self.state.compute.images.insert(create.id, image);
+        Ok(())
+    }
+
+    fn recreate_image(&mut self, create: &CreateImage, settings: &ImageSettings) -> Verdict {
+        self.add_image(create.id, create.project, &create.name, create.visibility)?;
+        let compute = &mut self.state.compute;
+        if let Some(image) = compute.images.get_mut(&create.id) {
+            (image.content, image.pending) = (create.content.clone(), None);
+            image.settings = ImageSettings { members: Default::default(), ..settings.clone() };
+        }
+        compute.origins.extend(create.origin.clone().map(|it| (create.id, it)));
+        compute.uefi_images.extend((create.firmware == Firmware::Uefi).then_some(create.id));
+        Ok(())
+    }
+
+    fn recreate_resource(&mut self, create: &CreateResource, made_for: Option<VmId>) -> Verdict {
+        let (key, mut spec) = (ResourceKey { kind: create.spec.kind(), id: create.id }, create.spec.clone());
+        let project = create.project.ok_or(Rejection::NotFound { subject: Subject::Resource(key) })?;
+        restored::forget_lost_networks(self.state, project, &mut spec);
+        self.fill_in_home(project, &mut spec)?;
+        let spec = restored::from_backup(self.state, key, project, spec)?;
+        let made_for = made_for.filter(|vm| self.state.compute.vms.contains_key(vm));
+        self.create_resource(CreateResource { spec: spec.clone(), ..create.clone() }, made_for)?;
+        let mut created = Resource::clone(&*self.state.known_resource(key)?);
+        restored::keep_addresses(&mut created.spec, spec);
+        self.replace_resource(created);
+        if key.kind == Kind::Database {
+            // With a generation and no members, it counts as lost.
+            self.database(key.id, |status| status.generation = 1);
+        }
+        Ok(())
+    }
+
+    fn make_live(&mut self, app: ResourceId, code: ImageId) {
+        let status = self.app_status(app);
+        status.live = status.next.take();
+        for release in status.releases.values_mut() {
+            (release.code, release.phase) = (Some(code), ReleasePhase::Live);
+        }
+    }
+
+    fn recreate_vm(&mut self, create: &CreateVm, control: &SavedVmControl) -> Verdict {
+        let (id, project, mut spec) = (create.id, create.spec.project, create.spec.clone());
+        let is_gone = |image: ImageId| self.state.usable_image(image, project).is_err();
+        if control.root.is_none() {
+            create_vm::image_fits(self.state, &spec)?;
+        } else if spec.base_image().is_some_and(is_gone) {
+            (spec.image, spec.has_blank_disk) = (ImageId::default(), true);
+            spec.hardware.firmware = Some(control.firmware);
+        }
+        if spec.hardware.cd_drive.image().is_some_and(is_gone) {
+            (spec.hardware.cd_drive, spec.hardware.boot) = (CdDrive::Empty, BootDevice::Disk);
+        }
+        // A root disk counts as a volume.
+        let root = Resources {
+            disk_mib: control.root.map_or(0, |_| spec.resources.disk_mib),
+            ..Resources::default()
+        };
+        create_vm::may_exist(self.state, &VmSpec { resources: spec.resources.minus(root), ..spec.clone() })?;
+        create_vm::insert(self, id, &spec);
+        if let Some(usage) = self.state.derived.usage.get_mut(&project) {
+            usage.resources = usage.resources.minus(root);
+        }
+        if spec.hardware.has_tpm {
+            self.reset_store(id, StoreKind::Tpm);
+        }
+        self.state.compute.nesting.extend(control.has_nesting.then_some(Subject::Vm(id)));
+        self.event(Subject::Vm(id), Some(project), EventKind::VmCreated { name: spec.name });
+        Ok(())
+    }
+
+    /// A further disk or a port that is in use elsewhere stays there.
+    fn attach_restored(
+        &mut self,
+        create: &CreateVm,
+        control: &SavedVmControl,
+        owned: &[ResourceKey],
+    ) -> Verdict {
+        let (id, root) = (create.id, control.root.map(|id| ResourceKey { kind: Kind::Volume, id }));
+        for key in root.iter().chain(&control.devices).copied() {
+            // A volume that is being filled refuses ordinary changes.
+            let is_new = key.kind == Kind::Volume && self.state.restorer_of(Subject::Resource(key)).is_some();
+            if !is_new {
+                self.reattach(create.spec.project, key, |spec| attached_to(id, spec));
+            }
+            let disk = self.state.spec_of::<Volume>(key.id).filter(|it| is_new || it.vm == Some(id)).copied();
+            if let Some(disk) = disk.filter(|_| key.kind == Kind::Volume) {
+                let spec = Spec::Volume(Volume { vm: Some(id), is_root: Some(key) == root, ..disk });
+                self.replace_resource(Resource {
+                    spec,
+                    ..Resource::clone(&*self.state.known_resource(key)?)
+                });
+                derived::settle_replicas(self.state, key.id);
+            }
+        }
+        if self.state.root_of(id) != control.root {
+            return Err(message::root_disk_taken(&create.spec.name).invalid("vm"));
+        }
+        for key in owned {
+            let Ok(part) = self.state.known_resource(*key) else { continue };
+            self.replace_resource(Resource { made_for: Some(id), ..Resource::clone(&part) });
+        }
+        // Otherwise it would get a port in the project's own network.
+        let has_no_port = self.state.ports_of(id).next().is_none();
+        if let Some(own) = self.state.compute.vms.get_mut(&id).map(|it| &mut it.control) {
+            let disks = control.devices.iter().filter(|it| it.kind == Kind::Volume);
+            (own.disk_slots, own.has_lost_port) = (disks.map(|it| Some(it.id)).collect(), has_no_port);
+            (own.is_locked, own.shutdown_timeout_s) = (control.is_locked, control.shutdown_timeout_s);
+        }
+        Ok(())
+    }
+
+    /// Before a restore is published. The time for which it has held a VM or an application does not count as a wait, and makes
+    /// no cron job due. The change also wakes the scheduler.
+    pub(super) fn release_held(&mut self, operation: &Operation) {
+        let now = self.now();
+        for subject in operation.created.iter().copied() {
+            match subject {
+                _ if !self.state.is_held_by_restore(subject)
+                    || self.state.saved_object(subject).is_none() => {}
+                Subject::Vm(id) => {
+                    self.revoke(id, VmPhase::Pending);
+                }
+                Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
+                    self.app_status(id).cron_handled.values_mut().for_each(|at| *at = now);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Removes the restored settings that would keep an undo from deleting an object.
+    pub(super) fn unprotect_restored(&mut self, subject: Subject) -> Option<()> {
+        match subject {
+            Subject::Vm(id) => {
+                let vm = self.state.compute.vms.get_mut(&id)?;
+                (vm.is_protected, vm.control.is_locked) = (false, false);
+            }
+            Subject::Image(id) => self.state.compute.images.get_mut(&id)?.settings.is_protected = false,
+            Subject::Resource(key) if matches!(key.kind, Kind::SecurityGroup | Kind::Port) => {
+                self.release(key)
+            }
+            Subject::Resource(key) => Arc::make_mut(self.state.resources.get_mut(&key)?).is_protected = false,
+            _ => {}
+        }
+        Some(())
+    }
+}

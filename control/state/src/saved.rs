@@ -1,0 +1,156 @@
+//! Collects the [settings](scp_model::saved) of backups, and finds the objects of running restores and proofs.
+
+use scp_model::{
+    Digest, Kind, ProjectId, Subject, Timestamp,
+    database::Encryption,
+    image::{Firmware, Image},
+    operation::Operation,
+    resource::{Resource, ResourceKey, Spec},
+    saved::{
+        SETTINGS_VERSION, SavedImage, SavedProject, SavedRecord, SavedSettings, SavedSpec, SavedVmControl,
+    },
+    vm::{Vm, VmSpec},
+};
+
+use crate::State;
+
+impl State {
+    /// The running restore or proof that has created an object.
+    pub fn restorer_of(&self, subject: Subject) -> Option<&Operation> {
+        let mut running = self.operations.running.values().map(|it| &**it);
+        running.find(|it| it.work.recreates() && it.created.contains(&subject))
+    }
+
+    /// The proof that an object is a temporary part of.
+    pub fn proof_of(&self, subject: Subject) -> Option<&Operation> {
+        self.restorer_of(subject).filter(|it| it.work.is_proof())
+    }
+
+    /// Whether a VM or an application must not start, because the failure of its restore would still delete it.
+    pub fn is_held_by_restore(&self, subject: Subject) -> bool {
+        self.restorer_of(subject).is_some_and(|it| !it.is_published && !it.work.is_proof())
+    }
+
+    /// The temporary objects of a project's proofs. They do not count against its quota.
+    pub(crate) fn proof_objects(&self, project: ProjectId) -> impl Iterator<Item = Subject> {
+        let running = self.operations.running.values();
+        let proofs = running.filter(move |it| it.work.is_proof() && it.work.project() == Some(project));
+        proofs.flat_map(|it| it.created.iter().copied()).filter(move |it| self.name_of(*it).is_some())
+    }
+
+    /// The settings for a backup of an item. Secrets are sealed.
+    pub fn settings_to_back_up(&self, item: Subject) -> Option<SavedSettings> {
+        let seeds: Vec<Subject> =
+            self.describe_backup(item, self.time)?.objects().map(|it| it.subject).collect();
+        let mut settings = self.saved_settings(self.project_of(item)?).around(&seeds, |_| true);
+        settings.objects.retain(|it| self.restorer_of(it.subject).is_none());
+        Some(settings)
+    }
+
+    /// All objects of a project, without its trash and its backup schedules.
+    pub fn saved_settings(&self, project: ProjectId) -> SavedSettings {
+        let mut objects = Vec::from_iter(self.saved_project(project));
+        for it in self.tenancy.keypairs.values().filter(|it| it.project == project) {
+            objects.extend(
+                self.saved_record(Subject::Keypair(it.id), SavedSpec::Keypair(it.public_key.to_string())),
+            );
+        }
+        objects
+            .extend(self.vms_of(project).filter(|it| !it.is_deleting()).filter_map(|it| self.saved_vm(it)));
+        let mut archives = Vec::new();
+        for kind in Kind::ALL.into_iter().filter(|it| *it != Kind::BackupSchedule) {
+            for record in self.resources_in(project, kind).filter_map(|it| self.saved_resource(it)) {
+                if let SavedSpec::Resource(Spec::App(app)) = &record.spec {
+                    archives.extend(record.code.into_iter().chain([app.template.package]));
+                }
+                objects.push(record);
+            }
+        }
+        let images = self.compute.images.values().filter(|it| it.project == project && it.pending.is_none());
+        let images = images.filter(|it| !it.is_deleted || archives.contains(&it.id));
+        objects.extend(images.filter_map(|it| self.saved_image(it)));
+        SavedSettings { version: SETTINGS_VERSION, objects }
+    }
+
+    fn saved_record(&self, subject: Subject, spec: SavedSpec) -> Option<SavedRecord> {
+        Some(SavedRecord {
+            subject,
+            name: self.name_of(subject)?.clone(),
+            labels: self.tenancy.labels.get(&subject).map(|it| (**it).clone()).unwrap_or_default(),
+            annotations: self.tenancy.annotations.get(&subject).map(|it| (**it).clone()),
+            class: self.residency.data_classes.get(&subject).copied(),
+            is_protected: false,
+            made_for: None,
+            code: None,
+            spec,
+        })
+    }
+
+    pub fn saved_project(&self, id: ProjectId) -> Option<SavedRecord> {
+        let (tenancy, project) = (&self.tenancy, self.tenancy.projects.get(&id)?);
+        let quota_of = |kind: Kind| Some((kind, *tenancy.resource_quotas.get(&(id, kind))?));
+        let saved = SavedProject {
+            department: tenancy.departments.get(&project.department)?.name.clone(),
+            quota: project.quota,
+            resource_quotas: Kind::ALL.into_iter().filter_map(quota_of).collect(),
+            egress: project.egress.clone(),
+            trash_retention_s: project.trash_retention_s,
+            rules: self.residency.projects.get(&id).map(|it| it.next.as_ref().unwrap_or(&it.rules).clone()),
+            roles: tenancy.users.values().filter_map(|it| Some((it.id, *it.grants.get(&id)?))).collect(),
+            approvers: tenancy.approvers.get(&Some(id)).cloned(),
+        };
+        self.saved_record(Subject::Project(id), SavedSpec::Project(saved))
+    }
+
+    fn saved_image(&self, image: &Image) -> Option<SavedRecord> {
+        let saved = SavedImage {
+            content: image.content.clone(),
+            is_archive: image.is_archive,
+            firmware: if self.compute.uefi_images.contains(&image.id) {
+                Firmware::Uefi
+            } else {
+                Firmware::Bios
+            },
+            origin: self.compute.origins.get(&image.id).cloned(),
+            settings: image.settings.clone(),
+        };
+        self.saved_record(Subject::Image(image.id), SavedSpec::Image(saved))
+    }
+
+    fn saved_vm(&self, vm: &Vm) -> Option<SavedRecord> {
+        let disks =
+            self.disk_slots(vm.id).into_iter().flatten().map(|id| ResourceKey { kind: Kind::Volume, id });
+        let control = SavedVmControl {
+            firmware: self.firmware_of(&vm.spec),
+            root: self.root_of(vm.id),
+            devices: disks.chain(self.ports_of(vm.id).map(|(port, _)| port.key())).collect(),
+            is_locked: vm.control.is_locked,
+            has_nesting: self.compute.nesting.contains(&Subject::Vm(vm.id)),
+            shutdown_timeout_s: vm.control.shutdown_timeout_s,
+        };
+        let spec = SavedSpec::Vm { spec: VmSpec { reboots: 0, ..VmSpec::clone(&vm.spec) }, control };
+        Some(SavedRecord { is_protected: vm.is_protected, ..self.saved_record(Subject::Vm(vm.id), spec)? })
+    }
+
+    fn saved_resource(&self, resource: &Resource) -> Option<SavedRecord> {
+        let (mut spec, mut code) = (resource.spec.clone(), None);
+        match &mut spec {
+            Spec::Port(_) if self.derived.instance_ports.contains_key(&resource.id) => return None,
+            Spec::App(app) => {
+                let status = self.apps.statuses.get(&resource.id)?;
+                if let Some(live) = status.live.and_then(|it| status.releases.get(&it)) {
+                    (app.template, code) = (live.template.clone(), live.code);
+                }
+            }
+            // A restored database has its own keys and history.
+            Spec::Database(it) => {
+                (it.secret, it.encryption, it.from) = (Digest::default(), Encryption::Off, None);
+                (it.former_versions, it.restored_at) = (Vec::new(), Timestamp(0));
+                it.main_schema = self.main_schema(resource.id).cloned();
+            }
+            _ => {}
+        }
+        let record = self.saved_record(Subject::Resource(resource.key()), SavedSpec::Resource(spec))?;
+        Some(SavedRecord { is_protected: resource.is_protected, made_for: resource.made_for, code, ..record })
+    }
+}

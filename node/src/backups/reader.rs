@@ -1,0 +1,194 @@
+//! Gives the steps of restores the contents of backups, and this node's drivers.
+
+use std::{collections::BTreeMap, fmt, io, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures::{
+    StreamExt, TryStreamExt,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
+use scp_backup::engine::{self, Backup, Error, Reader, SEGMENT_BYTES};
+use scp_cluster::{
+    ByteStream,
+    restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSink, VolumeSize},
+};
+use scp_database::Chain;
+use scp_drivers::firmware::backup::{FirmwareFiles, from_files};
+use scp_model::{
+    Digest, Epoch, ResourceId, Subject, Timestamp,
+    backup_target::RepositoryKey,
+    database::fetched::{DatabaseDescription, FetchedFiles},
+    hardware::FirmwareStores,
+    keys::KeyName,
+};
+use scp_volume::VolumeWriter;
+use tokio_util::io::StreamReader;
+
+use super::{
+    Backups,
+    about::{About, FIRMWARE, SavedDatabase, database_path},
+    connect::Connection,
+};
+use crate::secrets::Unreadable;
+
+/// A head is ready once its replicas are.
+const HEAD_READY_WITHIN: Duration = Duration::from_secs(120);
+
+pub struct NodeRestores(pub Backups);
+
+#[derive(Clone)]
+struct RepositoryReader {
+    backups: Backups,
+    connection: Connection,
+    reader: Reader,
+}
+
+struct Snapshot {
+    repository: RepositoryReader,
+    backup: Backup,
+}
+
+struct Sink(VolumeWriter);
+
+impl fmt::Debug for NodeRestores {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NodeRestores")
+    }
+}
+
+fn target_error(error: Error) -> io::Error {
+    let is_temporary = matches!(error, Error::Unreachable(_));
+    io::Error::new(if is_temporary { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other }, error)
+}
+
+/// A server that has just started is locked for a moment.
+fn node_error(error: anyhow::Error) -> io::Error {
+    let is_locked = error.downcast_ref::<Unreadable>() == Some(&Unreadable::Locked);
+    let kind = if is_locked { io::ErrorKind::HostUnreachable } else { io::ErrorKind::Other };
+    io::Error::new(kind, format!("{error:#}"))
+}
+
+#[async_trait]
+impl Restores for NodeRestores {
+    async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>> {
+        let open = self.0.open(repository).await.map_err(node_error)?;
+        let reader = open.connection.run(open.repository.reader()).await.map_err(target_error)?;
+        Ok(Arc::new(RepositoryReader { backups: self.0.clone(), connection: open.connection, reader }))
+    }
+
+    async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>> {
+        let volumes = self.0.engines.volumes.as_ref();
+        let volumes = volumes.ok_or_else(|| io::Error::other("this server has no volumes"))?;
+        Ok(Box::new(Sink(VolumeWriter::open(volumes.paths(), volume, head, HEAD_READY_WITHIN).await?)))
+    }
+}
+
+#[async_trait]
+impl VolumeSink for Sink {
+    async fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write(offset, data).await
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.0.flush().await
+    }
+}
+
+#[async_trait]
+impl BackupReader for RepositoryReader {
+    async fn open(&self, snapshot: Digest) -> io::Result<Arc<dyn OpenBackup>> {
+        let backup = self.connection.run(self.reader.open(snapshot)).await.map_err(target_error)?;
+        Ok(Arc::new(Snapshot { repository: self.clone(), backup }))
+    }
+}
+
+impl Snapshot {
+    /// Ends at the first error, or when the relay is refused.
+    fn supervised<T: Send + 'static>(
+        &self,
+        items: BoxStream<'static, engine::Result<T>>,
+    ) -> BoxStream<'static, io::Result<T>> {
+        let start = (self.repository.connection.clone(), items);
+        Box::pin(stream::try_unfold(start, |(connection, mut items)| async move {
+            let next = connection.run(items.try_next());
+            let item = next.await.map_err(target_error)?;
+            io::Result::Ok(item.map(|it| (it, (connection, items))))
+        }))
+    }
+
+    fn saved_database(&self) -> io::Result<(ResourceId, SavedDatabase)> {
+        let about = About::of(self.backup.manifest()).map_err(node_error)?;
+        match (about.backup.item.subject, about.database) {
+            (Subject::Resource(key), Some(database)) => Ok((key.id, database)),
+            _ => Err(io::Error::other("it is not the backup of a database")),
+        }
+    }
+
+    /// A new project has no key yet.
+    async fn await_key(&self, key: KeyName) -> io::Result<()> {
+        self.repository.backups.password(Some(key.project)).await.map(drop).map_err(node_error)
+    }
+}
+
+#[async_trait]
+impl OpenBackup for Snapshot {
+    fn file_bytes(&self, path: &str) -> Option<u64> {
+        self.backup.manifest().files.get(path).copied()
+    }
+
+    fn file(&self, path: &str) -> io::Result<ByteStream> {
+        let inner = |error: io::Error| error.downcast::<Error>().unwrap_or_else(Error::from);
+        Ok(self.supervised(self.backup.file(path).map_err(target_error)?.map_err(inner).boxed()))
+    }
+
+    fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize> {
+        let maps = self.backup.manifest().volumes.iter();
+        maps.map(|(id, it)| (*id, VolumeSize { size_bytes: it.size_bytes, data_bytes: it.data_bytes() }))
+            .collect()
+    }
+
+    fn volume(&self, volume: ResourceId, cursor: u64) -> io::Result<(u64, Extents)> {
+        let extents = self.backup.volume(volume, cursor).map_err(target_error)?;
+        let before = self.backup.manifest().volumes[&volume].segments_in(0..cursor / SEGMENT_BYTES);
+        Ok((before.len() as u64 * SEGMENT_BYTES, self.supervised(extents)))
+    }
+
+    async fn firmware(&self, vm: KeyName) -> io::Result<FirmwareStores> {
+        let mut files = FirmwareFiles::new();
+        for path in self.backup.manifest().files.keys() {
+            let Some((FIRMWARE, name)) = path.split_once('/') else { continue };
+            let read = self.repository.connection.run(self.backup.read_file(path));
+            files.insert(name.to_owned(), read.await.map_err(target_error)?.to_vec());
+        }
+        self.await_key(vm).await?;
+        from_files(&files, vm, &self.repository.backups.keyring())
+    }
+
+    fn database(&self) -> io::Result<DatabaseDescription> {
+        Ok(self.saved_database()?.1.description)
+    }
+
+    async fn fetch_database(
+        &self,
+        files: KeyName,
+        to: Option<Timestamp>,
+        counted: &(dyn Fn(ByteStream) -> ByteStream + Sync),
+    ) -> io::Result<FetchedFiles> {
+        let (id, saved) = self.saved_database()?;
+        let needed = Chain::select(&saved.chain.files, to).map_err(io::Error::other)?;
+        self.await_key(files).await?;
+        let databases = self.repository.backups.engines.databases.as_ref();
+        let databases = databases.ok_or_else(|| io::Error::other("this server has no databases"))?;
+        let fetched = databases.fetch_chain(files, &saved.description)?;
+        for file in fetched.prepare(needed).await? {
+            let bytes: ByteStream = match file.bytes {
+                0 => Box::pin(stream::empty()),
+                _ => counted(self.file(&database_path(id, &file.name))?),
+            };
+            let stored: BoxFuture<'_, _> = Box::pin(fetched.store_exact(&file, StreamReader::new(bytes)));
+            stored.await?;
+        }
+        Ok(fetched.files(to))
+    }
+}

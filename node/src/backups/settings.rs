@@ -1,0 +1,22 @@
+//! Writes [`settings.json`](scp_model::saved).
+
+use anyhow::{Context, Result};
+use scp_model::{Subject, secret};
+use scp_state::State;
+
+use super::Backups;
+use crate::secrets::{self, Unreadable};
+
+/// The settings of an item and of all that it needs. Secrets are in plain text, so the repository's password suffices to read them.
+pub async fn of(backups: &Backups, state: &State, item: Subject) -> Result<Vec<u8>> {
+    let mut settings = state.settings_to_back_up(item).context("it was deleted meanwhile")?;
+    let (keyring, key) = (backups.keyring(), secret::key_of(state.project_of(item)));
+    for record in &mut settings.objects {
+        let opened = secrets::opened(state, &keyring, key, &record.spec).await;
+        // A secret whose key is gone must not prevent the backup of the data.
+        if !matches!(opened, Err(Unreadable::Lost)) {
+            record.spec = opened?;
+        }
+    }
+    Ok(serde_json::to_vec(&settings)?)
+}

@@ -25,7 +25,7 @@ use scp_model::{
 };
 
 use super::{Purpose, Request, data::unreadable, load::Loaded, note, select::title};
-use crate::{call::derived, operations::Run, v1::Problem};
+use crate::{Code, call::derived, operations::Run, v1::Problem};
 
 pub(super) struct Adapter<'a> {
     pub run: &'a Run,
@@ -72,7 +72,32 @@ impl Adapter<'_> {
         name.map_err(|error| Problem::invalid_field("as", error.to_string()))
     }
 
+    /// Refuses a copy that would use a volume or database of its original, and a proof that would use its network.
+    fn check_separation(&self, record: &SavedRecord) -> Result<(), Problem> {
+        let mut used: BTreeSet<ResourceKey> = match &record.spec {
+            SavedSpec::Resource(spec) => spec.uses(),
+            SavedSpec::Vm { control, .. } => {
+                control.root.into_iter().map(|id| ResourceKey { kind: Kind::Volume, id }).collect()
+            }
+            SavedSpec::Project(_) | SavedSpec::Keypair(_) | SavedSpec::Image(_) => return Ok(()),
+        };
+        used.retain(|it| {
+            matches!(it.kind, Kind::Volume | Kind::Database) || it.kind == Kind::Network && self.is_proof()
+        });
+        let Some(shared) = used.into_iter().find(|it| self.id(it.kind, it.id) == it.id) else {
+            return Ok(());
+        };
+        Err(Problem::new(Code::NotFound, format!("{} cannot be copied", title(record)))
+            .reason(format!(
+                "it uses {} {}, which the backups of that time lack",
+                shared.kind.word(),
+                shared.id
+            ))
+            .remedy("Choose another backup with --to or --from: scpctl backup list"))
+    }
+
     pub fn make_copy(&self, record: &mut SavedRecord) -> Result<(), Problem> {
+        self.check_separation(record)?;
         (record.name, record.is_protected) = (self.name_of_copy(record)?, false);
         // Load balancers and scripts select by labels.
         record.labels.retain(|_, _| self.request.is_of_project());

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use scp_model::{
-    Command, Kind, NodeId, Subject,
+    Actor, Command, Kind, NodeId, Subject,
     app::{App, status::ReleasePhase},
     backup_target::DAY_MS,
     command::DeleteProject,
@@ -94,17 +94,22 @@ async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_it
 #[tokio::test(start_paused = true)]
 async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_not_at_all() {
     let city = with_shop().await;
-    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
     city.put("member", "/v1/databases/ledger/protection", json!({ "protected": true })).await.ok();
     back_up(&city.cluster);
+    // The backup lacks the rule.
+    city.put("manager", RULE, json!({ "approvers": ["manager", "auditor"] })).await.ok();
     let (saved, request) = (settings(&city), json!({ "kind": "project", "name": "default" }));
     city.post("admin", RESTORE, request.clone()).await.problem("approval_needed");
-    city.cluster.state.lock().expect("no panic").tenancy.approvers.clear();
+    let approvers = std::mem::take(&mut city.cluster.state.lock().expect("no panic").tenancy.approvers);
     city.put("member", "/v1/databases/ledger/protection", json!({ "protected": false })).await.ok();
     for path in ["apps/shop", "databases/ledger", "volumes/files"] {
         city.delete("admin", &format!("/v1/{path}?purge=true")).await.ok();
     }
-    city.cluster.must(Command::DeleteProject(DeleteProject { id: DEFAULT }));
+    let mut state = city.cluster.snapshot();
+    state.tenancy.approvers = approvers;
+    let deletion = Command::DeleteProject(DeleteProject { id: DEFAULT });
+    state.rehearse(Actor::Local(city.cluster.node), &deletion).expect("the project is empty");
+    city.cluster.reset(state);
 
     *city.cluster.is_disk_full.lock().expect("no panic") = true;
     assert_eq!(restore(&city, "admin", request.clone()).await["error"]["code"], "disk_full");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{HOUR_MS, MINUTE_MS};
-use crate::{Digest, NodeId, Timestamp};
+use crate::{Digest, NodeId, Timestamp, saved::SavedProject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepositoryStatus {
@@ -23,6 +23,8 @@ pub struct RepositoryStatus {
     pub locked_until: Option<Timestamp>,
     /// For a project whose key the restored state lacks. It is sealed with the city's key.
     pub sealed_password: Option<String>,
+    /// The project at its last deletion. Its roles and rules may be newer than any backup.
+    pub deleted_project: Option<Box<SavedProject>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use scp_model::{
         WEEK_MS,
     },
     message::{self, Message},
+    saved::SavedSpec,
 };
 
 use super::{Change, Effect, Verdict, check::coded_bytes_within, time::each};
@@ -195,15 +196,14 @@ impl State {
             return;
         }
         let deleted_at = Some(self.time).filter(|_| !self.has_lost_data(subject));
+        let may_return = subject == Subject::Project(project) && !self.is_being_erased(project);
+        let last = if may_return { self.saved_project(project).map(|it| it.spec) } else { None };
         for key in keys {
-            self.backups
-                .repositories
-                .entry(key)
-                .or_default()
-                .objects
-                .entry(subject)
-                .or_default()
-                .deleted_at = deleted_at;
+            let repository = self.backups.repositories.entry(key).or_default();
+            repository.objects.entry(subject).or_default().deleted_at = deleted_at;
+            if let Some(SavedSpec::Project(saved)) = &last {
+                repository.status.deleted_project = Some(Box::new(saved.clone()));
+            }
         }
     }
 

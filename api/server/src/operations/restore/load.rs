@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use scp_model::{
     Digest, Subject, Timestamp,
     backup_target::CatalogEntry,
-    saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings},
+    saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
 };
 use scp_state::State;
 use serde::Deserialize;
@@ -79,6 +79,16 @@ impl Loaded {
             let newest = call.made(entries(state, request).into_iter().max_by_key(|it| it.backup.at))?;
             let objects = settings(&loaded.repository.open(&newest).await?).await?.objects;
             project = objects.into_iter().find(|it| it.subject == owner);
+            let last = state
+                .backups
+                .of_project(request.project)
+                .find_map(|(_, it)| it.status.deleted_project.as_deref());
+            if let (Some(SavedRecord { spec: SavedSpec::Project(saved), .. }), Some(last)) =
+                (&mut project, last)
+            {
+                (saved.roles, saved.approvers, saved.rules) =
+                    (last.roles.clone(), last.approvers.clone(), last.rules.clone());
+            }
         }
         loaded.records.extend(project.map(|it| (owner, it)));
         Ok(loaded)

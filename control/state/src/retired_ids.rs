@@ -40,6 +40,8 @@ impl State {
         let (subject, retired) = (subject_of(command), &self.tenancy.retired_ids);
         let is_retired = match subject {
             _ if matches!(command, Command::CreateProject(CreateProject { id: CITY_KEY, .. })) => true,
+            // The new project would own the backups, without their rules.
+            Subject::Project(id) if self.backups.of_project(id).next().is_some() => true,
             _ if !is_retired_with(subject, project.is_some()) => false,
             // Applications and load balancers share the directory of their logs.
             Subject::Resource(ResourceKey { id, .. }) => Kind::ALL

@@ -212,7 +212,7 @@ impl Adapter<'_> {
     pub fn prepare(&self, record: &mut SavedRecord) -> Result<(), Problem> {
         let (state, subject, title) = (&self.run.call.state, record.subject, title(record));
         let source = self.loaded.sources.get(&subject).map(|it| &it.0.backup);
-        if state.name_of(subject).is_some() {
+        if state.project_of(subject) == Some(self.request.project) {
             record.class = state.residency.data_classes.get(&subject).copied();
         }
         if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {

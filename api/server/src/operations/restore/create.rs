@@ -80,7 +80,9 @@ fn addresses(spec: &Spec) -> Vec<String> {
 impl Creation {
     pub fn rehearse(run: &Run, selection: &Selection, loaded: &Loaded) -> Result<Self, Problem> {
         let mut creation = Self { commands: Vec::new(), trial: run.step() };
-        for record in selection.new.iter().filter(|it| run.call.state.name_of(it.subject).is_none()) {
+        // An id that another project has taken is refused, and not mistaken for the work of an earlier attempt.
+        let is_created = |subject| run.call.state.project_of(subject) == Some(selection.project);
+        for record in selection.new.iter().filter(|it| !is_created(it.subject)) {
             let Err(problem) = creation.create(record, selection, loaded) else { continue };
             let why = problem.reason.as_ref().map(|it| format!(" ({it})")).unwrap_or_default();
             let detail = format!("{} cannot be restored: {}", title(record), problem.detail);

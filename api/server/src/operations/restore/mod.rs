@@ -171,7 +171,12 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<Value, Pro
 async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
     let (owner, is_proof) = (Subject::Project(request.project), request.purpose == Purpose::Proof);
     let state = &run.call.state;
-    if !is_proof && state.name_of(owner).is_some() && state.restorer_of(owner).is_none() {
+    if state.residency.erasures.contains_key(&request.project) {
+        return Err(Problem::new(Code::WrongState, "the project was erased meanwhile")
+            .remedy("See what has backups: scpctl backup list --all-projects"));
+    }
+    let has_created_project = run.record().is_some_and(|it| it.created.contains(&owner));
+    if !is_proof && state.name_of(owner).is_some() && !has_created_project {
         run.call.look(Access::Content, owner).await?;
     }
     waiting(run, Some(format!("the backups in {}", request.target)));

@@ -199,7 +199,7 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
         password: "password".into(),
         schema: name("app"),
         accepts_any_login: false,
-        former_hosts: Vec::new(),
+        former_hosts: line.setting("former-host").map(str::to_owned).into_iter().collect(),
         scheme: None,
     });
     let mount = line.setting("share").map(|share| Mount {

@@ -3,6 +3,8 @@
 use scp_model::{
     Command, Epoch, ImageId, Kind, Report, VmId,
     command::{ControlVm, VmSize},
+    hardware::{FirmwareStore, FirmwareStores, StoreContents},
+    keys::Wrapped,
     migration::{MigrateVm, MigrationReport, MigrationStep},
     network::spec::{NewPort, NewPortId},
     processor::Processor,
@@ -19,6 +21,11 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Command {
         "hard-reboot" => VmAction::HardReboot,
         "power-off" => VmAction::PowerOff,
         "slow-shutdown" => VmAction::SetShutdownTimeout(Some(3600)),
+        "restore-tpm" => {
+            let (contents, passphrase) = (StoreContents(vec![1_u8; 8].into()), Some(Wrapped(vec![2; 60])));
+            let tpm = FirmwareStore { contents, passphrase, ..Default::default() };
+            VmAction::RestoreFirmware(Box::new(FirmwareStores { tpm, ..Default::default() }))
+        }
         "lock" => VmAction::Lock,
         "unlock" => VmAction::Unlock,
         "rebuild" => {

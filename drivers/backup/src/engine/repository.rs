@@ -18,6 +18,11 @@ use crate::{
     restic::{self, Priority},
 };
 
+/// Makes restic reach an existing folder through a descriptor. After an unmount, it would otherwise recreate its directories in the
+/// empty mount point, and save the snapshot there. A child opens the folder, because a share can hang.
+const PIN_FOLDER: &str = r#"{ command exec 9<"${RESTIC_REPOSITORY#local:}"; } 2>/dev/null &&
+RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
+
 /// The first [`save`](Self::save) creates the repository.
 #[derive(Clone)]
 pub struct Repository {
@@ -90,7 +95,11 @@ impl Repository {
     }
 
     pub(super) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
-        let mut command = restic::command(priority, wrapper, &self.password);
+        let pin: &[&str] = match &*self.target.access.backend {
+            Backend::Folder(_) => &["setpriv", "--pdeathsig", "KILL", "sh", "-c", PIN_FOLDER, "sh"],
+            Backend::Sftp(_) | Backend::S3 { .. } | Backend::Rest { .. } => &[],
+        };
+        let mut command = restic::command(priority, &[pin, wrapper].concat(), &self.password);
         self.target.access.configure(&mut command, self.name);
         command.args(arguments).env("RESTIC_CACHE_DIR", self.cache());
         command

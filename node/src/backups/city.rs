@@ -76,6 +76,7 @@ impl Saver<'_> {
                 + contents.audit.iter().map(|it| it.size_bytes).sum::<u64>()
                 + contents.files.iter().map(|it| it.1.len() as u64).sum::<u64>();
             (about.backup.size_bytes, about.backup.data_bytes) = (bytes, bytes);
+            about.backup.images = images.values().map(|it| it.content.digest).collect();
             let mut tree = self.tree(state, &about).await?;
             for (path, bytes) in &contents.files {
                 tree.add_bytes(path, bytes.clone())?;

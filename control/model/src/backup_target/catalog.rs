@@ -1,5 +1,7 @@
 //! The catalog: an index of the complete snapshots in a target's repositories.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{CityId, Digest, Name, ProjectId, Subject, Timestamp, vm_snapshot::SnapshotConsistency};
@@ -45,6 +47,8 @@ pub struct BackupDescription {
     /// Without holes.
     pub data_bytes: u64,
     pub consistency: Option<SnapshotConsistency>,
+    /// The images and archives in the backup of a project or of the city.
+    pub images: BTreeSet<Digest>,
 }
 
 /// One full backup of a database, and the logs since.

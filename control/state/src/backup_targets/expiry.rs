@@ -5,6 +5,7 @@
 //! - The backups of a deleted object stay until the city's own backups from before the deletion have expired. That takes the whole
 //!   retention, and neither a pause nor a wrong clock shortens it.
 //! - A retained backup keeps the database chains, shares and project settings that its restore needs.
+//! - The last backup that has an image stays as long as the image, which may be lost or unreadable.
 //! - In a damaged repository, only snapshots that have lacked data for a week expire, and never the last backup of a lost object.
 
 use std::collections::BTreeSet;
@@ -96,6 +97,12 @@ impl State {
                 kept.extend(points.flat_map(|it| it.entries()));
             }
             kept.extend(history.point(subject, None).into_iter().flat_map(|it| it.entries()));
+        }
+        let with_images = history.intact(key.owner());
+        for image in self.images_to_back_up(key.project) {
+            kept.extend(
+                with_images.iter().copied().rfind(|it| it.backup.images.contains(&image.content.digest)),
+            );
         }
         let kept: BTreeSet<Digest> = kept.into_iter().map(|it| it.snapshot).collect();
         // An ancestor that still writes is alive, and expires its own backups.

@@ -88,6 +88,9 @@ impl State {
         let apps = project.into_iter().flat_map(|it| self.resources_in(it.id, Kind::App));
         let parts = apps.map(|it| Subject::Resource(it.key())).chain(self.stores_of(item));
         let parts = parts.filter(|it| *it != item && self.backup_item_of(*it) == Some(item));
+        let has_images = matches!(item, Subject::Project(_) | Subject::City);
+        let images =
+            has_images.then(|| self.images_to_back_up(project.map(|it| it.id))).into_iter().flatten();
         Some(BackupDescription {
             city: self.city.as_ref()?.id,
             project: project.map(|it| (it.id, it.name.clone())),
@@ -101,6 +104,7 @@ impl State {
             size_bytes: 0,
             data_bytes: 0,
             consistency: None,
+            images: images.filter(|it| !it.is_lost()).map(|it| it.content.digest).collect(),
         })
     }
 

@@ -72,7 +72,7 @@ impl Plan<'_> {
         let is_pending = has_missed(turn)
             || match &status.failure {
                 Some(failure) => failure.may_retry(now),
-                None => has_new_object || status.saved_index < follows,
+                None => has_new_object || status.saved_index < follows || self.lacks_image(backup),
             };
         let damaged_at = repository.and_then(|it| it.status.damage.as_ref()).map(|it| it.0);
         let rereads = status.saved_at.is_some()
@@ -89,6 +89,16 @@ impl Plan<'_> {
             ticket: (is_pending && is_ready).then_some(BackupTicket { turn, index: state.index, rereads }),
             status,
         }
+    }
+
+    /// Whether a project has an image that none of its backups has. The city's next backup would name a release without its package.
+    fn lacks_image(&self, backup: &BackupDescription) -> bool {
+        if backup.item.kind != SavedKind::Project {
+            return false;
+        }
+        let entries = self.repository.into_iter().flat_map(|it| it.catalog.values());
+        let saved: Vec<_> = entries.map(|it| &it.backup.images).filter(|it| !it.is_empty()).collect();
+        backup.images.iter().any(|digest| !saved.iter().any(|it| it.contains(digest)))
     }
 
     fn awaits_first_full(&self, subject: Subject) -> bool {

@@ -108,6 +108,21 @@ fn an_application_keeps_the_chain_and_the_settings_of_its_files() {
 }
 
 #[test]
+fn a_new_package_is_saved_before_the_city_and_its_last_copy_stays_while_it_is_lost() {
+    let mut world = city();
+    nights(&mut world, 1);
+    must(&mut world, "report a runtimes\n upload v1\n create app shop");
+    assert_eq!(work(&mut world), [SavedKind::Project, SavedKind::City]);
+    let saved = find(&world, SavedKind::Project, "default").expect("it is saved");
+    let (key, snapshot) = (saved.repository.clone(), saved.entry.snapshot);
+    let beginning = scp_state::NewBeginning { now: world.now(), ..crate::begin_again::beginning() };
+    world.state = world.state.begin_again(&beginning).expect("it is rebuilt");
+    must(&mut world, "target-reach");
+    nights(&mut world, 8);
+    assert!(world.state.backups.repositories[&key].catalog.contains_key(&snapshot));
+}
+
+#[test]
 fn retention_starts_at_a_deletion_and_neither_a_pause_nor_damage_shortens_it() {
     let mut world = city();
     nights(&mut world, 6);

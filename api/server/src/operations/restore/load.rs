@@ -17,9 +17,6 @@ use super::{
 };
 use crate::{call::Call, v1::Problem};
 
-/// An image is looked for in this many backups of its project, the nearest first.
-const SEARCHED_MAX: usize = 8;
-
 pub(super) struct Loaded {
     repository: Repository,
     pub records: BTreeMap<Subject, SavedRecord>,
@@ -133,20 +130,13 @@ impl Loaded {
         request: &Request,
         digest: Digest,
     ) -> Result<Option<Source>, Problem> {
-        let mut nearest = entries(state, request);
-        nearest.retain(|it| it.backup.item.subject == Subject::Project(request.project));
-        nearest.sort_by_key(|it| it.backup.at.0.abs_diff(request.point.at.0));
-        // The newest has the present release of a lost application.
-        let newest = nearest.iter().max_by_key(|it| it.backup.at).cloned();
-        nearest.truncate(SEARCHED_MAX);
-        nearest.extend(newest);
-        for entry in &nearest {
-            let source = self.repository.open(entry).await?;
-            if source.has_image(digest) {
-                return Ok(Some(source));
-            }
-        }
-        Ok(None)
+        let Some(history) = state.backup_history(&request.repository()) else { return Ok(None) };
+        let all = history.entries(Subject::Project(request.project)).iter().copied();
+        let best = all
+            .filter(|it| it.backup.images.contains(&digest))
+            .max_by_key(|it| !history.repository.is_broken(&it.snapshot));
+        let Some(entry) = best else { return Ok(None) };
+        self.repository.open(entry).await.map(Some)
     }
 
     /// The size of the largest backup.

@@ -115,6 +115,20 @@ impl<'a> BackupHistory<'a> {
         last_until(self.state.time.plus_ms(HOUR_MS)).or_else(|| last_until(Timestamp(u64::MAX)))
     }
 
+    /// The last point of a deleted project that has a service, if its newest point has none.
+    fn before_emptying(&self, newest: &RestorePoint<'_>) -> Option<RestorePoint<'a>> {
+        let owner = self.key.owner();
+        let deleted_at =
+            |subject: &Subject| self.repository.objects.get(subject).and_then(|it| it.deleted_at);
+        if newest.object.subject != owner || deleted_at(&owner).is_none() {
+            return None;
+        }
+        let services = self.series.iter().filter(|it| *it.0 != owner);
+        let ends =
+            services.filter_map(|(subject, all)| deleted_at(subject).or(all.last().map(|it| it.backup.at)));
+        self.point(owner, Some(ends.max().filter(|at| *at < newest.at)?))
+    }
+
     /// None: a backup that the object needs is missing or broken.
     pub(super) fn point_in(
         &self,
@@ -217,7 +231,10 @@ impl State {
             for object in history.objects() {
                 if object.kind == query.kind && history.is_named(object.subject, query.name) {
                     missing = Unresolved::NoPoint;
-                    points.extend(history.point(object.subject, query.to));
+                    let point = history.point(object.subject, query.to);
+                    let newest = point.as_ref().filter(|_| query.to.is_none());
+                    let earlier = newest.and_then(|it| history.before_emptying(it));
+                    points.extend(earlier.or(point));
                 }
             }
         }

@@ -9,7 +9,7 @@ use scp_model::{
 use scp_state::{State, feasibility};
 
 use super::{
-    Request,
+    Purpose, Request,
     data::{self, Source},
     load::Loaded,
     note,
@@ -73,6 +73,7 @@ impl Fills {
     ) -> Result<Self, Problem> {
         let (state, operation, mut fills) = (&*trial.state, run.call.made(run.record())?.id, Vec::new());
         may_be_here(trial, selection)?;
+        warn_of_omitted(run, request, loaded);
         let mut lost = lost_parts(state, selection.root);
         lost.retain(|it| state.restorer_of(*it).is_none_or(|it| it.id == operation));
         // A new VM needs its firmware even if its disks have outlived it.
@@ -135,6 +136,22 @@ impl Fills {
         }
         run.live.send_modify(|it| it.progress = Default::default());
         Ok(self.0.iter().map(|it| it.subject).collect())
+    }
+}
+
+/// Names the deleted services that have backups, but are not in the chosen backup of their project.
+fn warn_of_omitted(run: &Run, request: &Request, loaded: &Loaded) {
+    let state = &run.call.state;
+    let history = state.backup_history(&request.repository());
+    let mut omitted = history.map(|it| it.objects()).unwrap_or_default();
+    omitted
+        .retain(|it| !loaded.records.contains_key(&it.subject) && state.saved_object(it.subject).is_none());
+    if let Some(first) =
+        omitted.first().filter(|_| request.is_of_project() && request.purpose == Purpose::Return)
+    {
+        let (count, kind, name) = (omitted.len(), first.kind.word(), &first.name);
+        let what = format!("deleted objects that this backup lacks: {count}, such as {kind} {name}");
+        note(run, format!("warning: {what}. Restore them by name: scpctl backup list --all-projects"));
     }
 }
 

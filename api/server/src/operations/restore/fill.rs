@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     ImageId, Kind, ResourceId, ResourceKey, Resources, Subject, Timestamp, VmId, backup_target::SavedKind,
-    database::Database, image::Visibility,
+    database::Database, image::Visibility, volume::Volume,
 };
 use scp_state::{State, feasibility};
 
@@ -103,6 +103,10 @@ impl Fills {
                 }
             }
         }
+        // The replicas of an earlier attempt may still reserve space.
+        if run.record().is_some_and(|it| it.attempts == 1) {
+            check_total(trial, &fills)?;
+        }
         Ok(Self(fills))
     }
 
@@ -190,6 +194,29 @@ fn of_service(
         _ => return Ok(None),
     };
     Ok(Some(Fill { subject, destination, source, data_bytes }))
+}
+
+/// Checks that the servers together have room for one copy of everything.
+fn check_total(trial: &Call, fills: &[Fill]) -> Result<(), Problem> {
+    let (state, live) = (&trial.state, trial.cluster().live_nodes());
+    let sizes = fills.iter().filter_map(|fill| match fill.destination {
+        Destination::Volume { id, .. } => Some(state.spec_of::<Volume>(id)?.size_mib),
+        Destination::Database(id, _) => Some(state.spec_of::<Database>(id)?.resources.disk_mib),
+        Destination::Firmware(_) | Destination::Image(_) => None,
+    });
+    let unreserved: u64 = state.nodes_up().map(|node| state.free(node).disk_mib).sum();
+    let measured = state.nodes_up().map(|node| {
+        let seen = live.get(&node.id)?;
+        Some(seen.disk_mib_free? + seen.disks_mib_free.values().sum::<u64>())
+    });
+    let data_mib = fills.iter().map(|it| it.data_bytes).sum::<u64>().div_ceil(1 << 20);
+    let totals =
+        [(sizes.sum::<u64>(), unreserved), (data_mib, measured.sum::<Option<u64>>().unwrap_or(u64::MAX))];
+    let Some((needs, free)) = totals.into_iter().find(|it| fills.len() > 1 && it.0 > it.1) else {
+        return Ok(());
+    };
+    let why = format!("the restore needs {needs} MiB of disk, and all servers have {free} MiB free");
+    Err(Problem::new(Code::NoRoom, why).remedy("Free space, or add a disk: scpctl storage list"))
 }
 
 /// Checks that some server has the memory and the disk for a database's primary.

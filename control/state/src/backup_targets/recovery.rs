@@ -125,11 +125,17 @@ impl<'a> Sources<'a> {
         let history = self.histories.iter().find(|it| *it.key == backup.repository)?;
         let ancestor = self.state.backups.lineage.ancestor(backup.entry.backup.city);
         let limit = to.or(ancestor.and_then(|it| it.restored_to));
-        let newest = history.point(subject, to).map(|it| it.at);
-        let broken = history.entries(subject).iter().filter(|it| history.repository.is_broken(&it.snapshot));
-        let status = history.repository.objects.get(&backup.entry.backup.item.subject);
-        let unusable = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
-        let vanished = unusable.filter(|at| Some(*at) > newest && limit.is_none_or(|to| *at <= to)).max();
+        let unusable = |store: Subject| {
+            let newest = history.point(store, to)?;
+            let broken =
+                history.entries(store).iter().filter(|it| history.repository.is_broken(&it.snapshot));
+            let status = history.repository.objects.get(&newest.entry.backup.item.subject);
+            let all = broken.map(|it| it.backup.at).chain(status.and_then(|it| it.vanished_at));
+            all.filter(|at| *at > newest.at && limit.is_none_or(|to| *at <= to)).max()
+        };
+        // One unusable backup sets all stores of an application back.
+        let vanished =
+            self.state.stores_of(backup.app.unwrap_or(subject)).into_iter().filter_map(unusable).max();
         Some(ChosenBackup { later, vanished, ..backup })
     }
 

@@ -34,7 +34,7 @@ use crate::{
     Code,
     authorize::{Action, Scope},
     operations::{POLL_INTERVAL, Run, workflow},
-    v1::Problem,
+    v1::{Problem, Time},
 };
 
 /// A treaty or a disk needs people. After this long without progress, the waiting objects fail.
@@ -187,6 +187,14 @@ impl Recovery<'_> {
                         key.target, failure.why
                     )),
                 }
+            }
+            RecoverySource::Backup(ChosenBackup { vanished: Some(newer), at, repository, .. })
+                if self.choice.to.is_none() =>
+            {
+                let (newer, at, target) = (Time(*newer), Time(*at), &repository.target);
+                Outcome::Failed(format!(
+                    "a backup of {newer} is damaged or missing in {target}; --to {newer} accepts the data of {at}"
+                ))
             }
             RecoverySource::Backup(backup) => {
                 let (key, here) = (&backup.repository, self.run.call.cluster().node());

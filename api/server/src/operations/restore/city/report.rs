@@ -78,7 +78,7 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     }
     if let Some(at) = backup.vanished {
         run.say(format!(
-            "warning: a newer backup of {title}, of {}, is damaged or missing in {target}",
+            "warning: a newer backup for {title}, of {}, is damaged or missing in {target}",
             Time(at)
         ));
     }

@@ -42,8 +42,10 @@ pub struct BackupRestored {
     pub id: String,
     pub name: String,
     pub project: Reference,
-    /// The instant of the data.
+    /// The instant of the oldest restored data.
     pub at: Time,
+    /// That of the newest, if it differs. The notes of the operation have the instant of each part.
+    pub latest_at: Option<Time>,
     pub target: String,
     pub duration_ms: u64,
 }

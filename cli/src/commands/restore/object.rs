@@ -72,7 +72,8 @@ impl Saved {
         let restored: BackupRestored = workflow::result(ended.report.result)?;
         app.out.data(&restored, |it| {
             let (at, took) = (shown(it.at), duration_ms(it.duration_ms));
-            format!("{done} {} {} as of {at} from {}, in {took}.\n", it.kind, it.name, it.target)
+            let latest = it.latest_at.map(|at| format!(" to {}", shown(at))).unwrap_or_default();
+            format!("{done} {} {} as of {at}{latest} from {}, in {took}.\n", it.kind, it.name, it.target)
         })
     }
 }

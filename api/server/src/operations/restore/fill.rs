@@ -114,6 +114,16 @@ impl Fills {
         self.0.is_empty()
     }
 
+    /// The earliest and the latest instant of the data.
+    pub fn instants(&self) -> Option<(Timestamp, Timestamp)> {
+        let all = self.0.iter().filter_map(|fill| match fill.destination {
+            Destination::Volume { .. } => Some(fill.source.entry.backup.at),
+            Destination::Database(_, at) => Some(at),
+            Destination::Firmware(_) | Destination::Image(_) => None,
+        });
+        all.clone().min().zip(all.max())
+    }
+
     /// Returns the filled objects.
     pub async fn execute(self, run: &mut Run) -> Result<Vec<Subject>, Problem> {
         run.expect_bytes(self.0.iter().map(|it| it.data_bytes).sum());

@@ -44,6 +44,9 @@ use crate::{
     view::project_reference,
 };
 
+/// The checkpoint with [`Fills::instants`]. A later attempt does not see what an earlier one has filled.
+const INSTANTS: &str = "instants";
+
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// Fills what is lost, and creates what was deleted.
@@ -156,12 +159,16 @@ pub(super) async fn execute(run: &mut Run, work: &Workflow) -> Result<Value, Pro
         Purpose::Return | Purpose::Copy(_) => outcome?,
     };
     let state = &run.call.state;
+    let instants: Option<(Timestamp, Timestamp)> =
+        run.record().and_then(|it| serde_json::from_str(it.checkpoints.get(INSTANTS)?).ok());
+    let (at, latest) = instants.unwrap_or((request.point.at, request.point.at));
     Ok(json!(v1::BackupRestored {
         kind: request.object.kind.word().into(),
         id: subject.id(),
         name: state.name_of(subject).unwrap_or(&work.name).to_string(),
         project: project_reference(state, state.project_of(subject).unwrap_or(request.project)),
-        at: v1::Time(request.point.at),
+        at: v1::Time(at),
+        latest_at: (latest > at).then_some(v1::Time(latest)),
         target: request.target.to_string(),
         duration_ms,
     }))
@@ -201,6 +208,10 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
             .remedy(format!("Restore a copy: scpctl restore project {name} --as {name}-restored")));
         }
         waiting(run, None);
+        if run.record().is_some_and(|it| !it.checkpoints.contains_key(INSTANTS)) {
+            let value = json!(fills.instants()).to_string();
+            run.update(OperationUpdate::Checkpoint { name: INSTANTS.into(), value }).await?;
+        }
         for command in commands {
             run.commit(command).await?;
         }

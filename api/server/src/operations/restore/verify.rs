@@ -20,7 +20,7 @@ use crate::{
     Code,
     operations::{POLL_INTERVAL, Run},
     probes::{Prober, plan},
-    v1::{Problem, ServiceState, Time},
+    v1::{Problem, ServiceState},
 };
 
 /// Covers the build of a runtime, and the file system check of a guest.
@@ -107,10 +107,7 @@ async fn await_service(
         sleep(POLL_INTERVAL).await;
         data::renew(run).await?;
     };
-    let detail = format!(
-        "the data of {} is restored, but {title} was not seen to work: {why}",
-        Time(request.point.at)
-    );
+    let detail = format!("the data is restored, but {title} was not seen to work: {why}");
     Err(Problem::new(code, detail).remedy(match request.purpose {
         Purpose::Proof => "Examine a copy, which --as creates: scpctl restore --help",
         Purpose::Return | Purpose::Copy(_) => {

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use scp_cluster::{
     Cluster,
     probe::{Outcome, Recency, Target},
     requests::{GetVmStats, QUICK},
 };
 use scp_model::{
-    Kind, NodeId, ResourceId, ResourceKey, Subject, VmId, app::order::InstanceRun, backup_target::SavedKind,
-    sandbox::Power, vm::VmPhase,
+    Kind, NodeId, ResourceKey, Subject, VmId, app::order::InstanceRun, sandbox::Power, vm::VmPhase,
 };
 use scp_state::apps::AppRecord;
 use tokio::time::{Instant, sleep};
@@ -52,11 +50,6 @@ pub(super) async fn all(
     data::renew(run).await?;
     for subject in subjects {
         match subject {
-            Subject::Resource(ResourceKey { kind: Kind::Volume, id })
-                if request.purpose == Purpose::Proof && request.object.kind == SavedKind::Volume =>
-            {
-                read_completely(run, id).await?
-            }
             Subject::Resource(ResourceKey { kind: Kind::Database, .. }) => {
                 await_service(run, request, subject, data_bytes / RESYNC_BYTES_PER_S).await?
             }
@@ -188,18 +181,4 @@ async fn boot_obstacle(run: &Run, vm: VmId, node: NodeId) -> Option<Obstacle> {
     };
     note(run, format!("The VM has booted: {sign}."));
     None
-}
-
-async fn read_completely(run: &Run, id: ResourceId) -> Result<(), Problem> {
-    let failed = |why: String| {
-        Problem::new(Code::Failed, format!("the restored volume cannot be read: {why}"))
-            .remedy("Check the disks: scpctl storage list")
-    };
-    let (size_bytes, bytes) = run.call.cluster().read_volume(id).await?;
-    run.expect_bytes(size_bytes);
-    let (mut bytes, mut read_bytes) = (run.counted(bytes), 0);
-    while let Some(chunk) = bytes.try_next().await.map_err(|error| failed(error.to_string()))? {
-        read_bytes += chunk.len() as u64;
-    }
-    if read_bytes == size_bytes { Ok(()) } else { Err(failed(format!("it ends at byte {read_bytes}"))) }
 }

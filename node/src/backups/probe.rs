@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use futures::FutureExt;
 use scp_backup::engine::{Error, Target};
 use scp_model::{
@@ -181,7 +181,13 @@ impl TargetHandle {
         if let Remote::Partner(storage) = &connection.remote {
             storage.set_lock_period(lock_period_s(settings.retention)).await?;
         }
-        let probe = connection.run(target.probe()).await?;
+        let probe = match connection.run(target.probe()).await {
+            Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
+                "the backups were deleted at the partner, and only a rebuild within the lock period recovers them. \
+                 Continue with another target: scpctl backup target add --help"
+            ),
+            probe => probe?,
+        };
         Ok(Some(protection(&connection.remote, probe.folder, settings.retention)))
     }
 }

@@ -44,7 +44,9 @@ pub enum Error {
     )]
     Replaced,
     #[error(
-        "the repository was deleted in the bucket, and exists only as earlier versions. Find out who used the bucket's key"
+        "the repository was deleted in the bucket, and exists only as earlier versions. Replace the bucket's key, and continue \
+         under another prefix: scpctl backup target add --help. Until their locks end, a spare server restores the deleted backups: \
+         scpctl init --from-backup URL --rehearsal"
     )]
     Hidden,
     #[error("the location holds the backups of another city. Choose an empty folder or prefix")]

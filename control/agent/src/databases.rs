@@ -6,7 +6,7 @@ use std::{
 };
 
 use scp_model::{
-    Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Unit,
+    Kind, Level, NodeId, Op, Report, ResourceId, ResourceKey, Subject, Unit,
     database::{Database, DatabaseStatus, Durability, MemberHealth, MemberPhase},
     endpoint::{Endpoint, Endpoints, NodeAddress},
     fact::{MemberFact, MemberRun},
@@ -98,7 +98,8 @@ impl Round<'_> {
             level: self.state.level,
             version: database.recipe().version.into(),
             period_since: database.period().since,
-            is_restoring: status.is_restoring,
+            is_restoring: status.is_restoring
+                || self.state.is_held_by_restore(Subject::Resource(resource.key())),
             built_versions: built_versions(self.state, database),
             update_to: status.update_to,
             upgrade: status.upgrade_in_progress().cloned(),

@@ -28,7 +28,7 @@ pub(crate) fn routing(round: &Round<'_>, earlier: &[Command], room: usize) -> Ve
 /// The server of a persistent application moves only between two instances, and only to where the next one can run.
 pub(crate) fn share_server(round: &Round<'_>, volume: ResourceId) -> Option<Command> {
     let state = round.state;
-    let status = state.storage.volumes.get(&volume).filter(|status| status.fill.is_none())?;
+    let status = state.storage.volumes.get(&volume).filter(|_| !state.is_closed_by_restore(volume))?;
     let can_serve = |node: &Node| {
         feasibility::obstacle_of_share_server(state, volume, node).is_none() && !round.is_suspected(node.id)
     };

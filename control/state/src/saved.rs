@@ -26,7 +26,7 @@ impl State {
         self.restorer_of(subject).filter(|it| it.work.is_proof())
     }
 
-    /// Whether a VM or an application must not start, because the failure of its restore would still delete it.
+    /// Whether a service must not start or admit clients, because the failure of its restore would still delete it.
     pub fn is_held_by_restore(&self, subject: Subject) -> bool {
         self.restorer_of(subject).is_some_and(|it| !it.is_published && !it.work.is_proof())
     }

@@ -270,6 +270,9 @@ impl Change<'_> {
                 Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
                     self.app_status(id).cron_handled.values_mut().for_each(|at| *at = now);
                 }
+                // The new revision gives a share its server, and a primary the order to admit clients.
+                Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => self.status(id, |_| ()),
+                Subject::Resource(ResourceKey { kind: Kind::Database, id }) => self.database(id, |_| ()),
                 _ => {}
             }
         }

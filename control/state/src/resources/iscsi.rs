@@ -71,7 +71,14 @@ impl State {
 
     /// Whether a volume needs a server: it is a share in use or is exported, and is not being restored.
     pub fn needs_server(&self, volume: ResourceId) -> bool {
-        (self.is_share_in_use(volume) || self.export_of(volume).is_some()) && self.fill_of(volume).is_none()
+        (self.is_share_in_use(volume) || self.export_of(volume).is_some())
+            && !self.is_closed_by_restore(volume)
+    }
+
+    /// Whether a volume is incomplete, or the failure of its restore would still delete it with its clients' writes.
+    pub fn is_closed_by_restore(&self, id: ResourceId) -> bool {
+        self.fill_of(id).is_some()
+            || self.is_held_by_restore(Subject::Resource(ResourceKey { kind: Kind::Volume, id }))
     }
 
     /// The node that serves a share or an exported volume.

@@ -7,7 +7,7 @@
 //! # Guarantees
 //! - Only new and lost objects are filled.
 //! - Names, quotas and space are checked before anything is created.
-//! - A new VM or application starts with the publication. A failure before it deletes all new objects.
+//! - A new service starts, or admits clients, with the publication. A failure before it deletes all new objects.
 //! - A proof is never published, and its end deletes its objects.
 //!
 //! # Caveats

@@ -41,6 +41,8 @@ played! {
     partners: CountersignAudit;
     // Not simulated: a golden script plays these, and the table `vault` between two real cities.
     vaults: ChangeVault ReportVault;
+    // Not simulated: a golden script plays these, and the table `backups` on real servers.
+    targets: ChangeTarget ReportTarget;
     // Not simulated: a golden script plays it, and the table `runtimes` on real servers.
     versions: StepDatabase;
     // Not simulated: the API's tests interrupt each step, and the table `operations` runs on real servers.

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::v1::{
     BackupFilesQuery, BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList,
-    BackupTargetResult, BackupTargetSet, BackupsForget, BackupsForgotten, Operation, RecoveryReadiness,
-    RecoveryStart, ServiceBackupsList, ServiceBackupsQuery,
+    BackupTargetRemoveQuery, BackupTargetResult, BackupTargetSet, BackupsForget, BackupsForgotten, Operation,
+    RecoveryReadiness, RecoveryStart, ServiceBackupsList, ServiceBackupsQuery,
 };
 
 const TARGETS: &str = "backup-targets";
@@ -38,8 +38,8 @@ impl Client {
         self.json(Call::new(Method::PATCH, &["v1", TARGETS, name]).body(set)).await
     }
 
-    pub async fn remove_backup_target(&self, name: &str) -> Result<()> {
-        self.delete(&["v1", TARGETS, name], None).await
+    pub async fn remove_backup_target(&self, name: &str, query: &BackupTargetRemoveQuery) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", TARGETS, name]).query(query)).await.map(drop)
     }
 
     pub async fn run_backup_target(&self, name: &str) -> Result<BackupTarget> {

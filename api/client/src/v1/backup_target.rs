@@ -43,6 +43,21 @@ pub struct BackupTarget {
     pub city_saved_at: Option<Time>,
     /// The warnings of `status` about this target.
     pub warnings: Vec<String>,
+    /// The number of repositories from which a server is deleting backups.
+    pub deleting: u64,
+    /// What a removal of the target would give up, apart from those deletions.
+    pub removal_losses: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct BackupTargetRemoveQuery {
+    /// Abandon unfinished deletions and the backups of deleted projects.
+    #[serde(default)]
+    pub force: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consistency: Option<Consistency>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

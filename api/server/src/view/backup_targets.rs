@@ -62,6 +62,7 @@ pub(crate) fn target(
     });
     let left_out = state.left_out_of_target(name, now).into_iter();
     let city = state.backup_history(&view.city()).and_then(|it| it.point(Subject::City, None));
+    let (deleting, removal_losses) = view.removal();
     v1::BackupTarget {
         name: name.to_string(),
         url: target.access.location.url(),
@@ -88,6 +89,8 @@ pub(crate) fn target(
         run: view.run(),
         city_saved_at: city.map(|it| it.at.into()),
         warnings: warnings.list.into_iter().map(|it| it.message).collect(),
+        deleting,
+        removal_losses,
     }
 }
 
@@ -112,6 +115,34 @@ fn protection(protection: &TargetProtection) -> (v1::BackupProtection, String) {
 }
 
 impl TargetView<'_> {
+    /// The number of repositories with deletions in progress, and what else a removal of the target would give up.
+    fn removal(&self) -> (u64, Vec<String>) {
+        let (state, deleted) = (self.state, self.state.deleted_projects_with_backups());
+        let (mut deleting, mut is_stuck, mut losses) = (0, false, Vec::new());
+        for (key, repository) in state.backups.repositories.iter().filter(|(key, _)| key.target == *self.name)
+        {
+            if let Some(project) =
+                key.project.and_then(|id| deleted.get(&id)).filter(|_| !repository.catalog.is_empty())
+            {
+                losses.push(format!("the deleted project {project} can no longer be restored from this target, even if it is added again"));
+            }
+            if state.has_pending_deletions(key, self.now) {
+                let advances = state.deletion_hold(self.name).is_none()
+                    && state.backup_worker(key, self.now).is_some()
+                    && repository.status.locked_until.is_none()
+                    && repository.status.failures.is_empty();
+                deleting += u64::from(advances);
+                is_stuck |= !advances;
+            }
+        }
+        if is_stuck {
+            losses.push(
+                "forgotten, erased or expired backups that cannot be deleted now stay in the target".into(),
+            );
+        }
+        (deleting, losses)
+    }
+
     fn city(&self) -> RepositoryKey {
         RepositoryKey { target: self.name.clone(), project: None }
     }

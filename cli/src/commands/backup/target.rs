@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use scp_client::v1::{
-    BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetResult,
-    BackupTargetRun, BackupTargetSet, Consistency, Time,
+    BackupProtection, BackupTarget, BackupTargetAddress, BackupTargetList, BackupTargetRemoveQuery,
+    BackupTargetResult, BackupTargetRun, BackupTargetSet, Consistency, Time,
 };
 use scp_model::backup_target::{BackupRetention, minute_of_week};
 use scp_workflow::wait::{LOOK, Progress, SLOW_WORK_S};
@@ -62,6 +62,9 @@ pub enum Command {
         /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
+        /// Do not wait for unfinished deletions, and give up restoring deleted projects from this target
+        #[arg(long)]
+        force: bool,
     },
     /// Print the password with which restic reads the backups; the audit log records this
     Password {
@@ -144,10 +147,22 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Run { name } => {
             app.out.data(&finish(client.run_backup_target(name).await?, app).await?, show)
         }
-        Command::Remove { name, yes } => {
-            let url = client.get_backup_target(name).await?.url;
+        Command::Remove { name, yes, force } => {
+            let BackupTarget { url, deleting, removal_losses, .. } = client.get_backup_target(name).await?;
+            if *force {
+                let unfinished = (deleting > 0)
+                    .then(|| "backups that are still being deleted stay in the target".to_owned());
+                for loss in removal_losses.into_iter().chain(unfinished) {
+                    app.out.talk(format!("warning: after the removal, {loss}"));
+                }
+            }
             terminal::confirm(&format!("Stop all backups to {url}?"), *yes)?;
-            client.remove_backup_target(name).await?;
+            if !*force {
+                await_deletions(name, app).await?;
+            }
+            client
+                .remove_backup_target(name, &BackupTargetRemoveQuery { force: *force, consistency: None })
+                .await?;
             app.out.talk(format!(
                 "The backups stay in {url}, and no longer expire. They remain listed: scpctl where"
             ));
@@ -157,6 +172,18 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&client.backup_password(name).await?, |it| format!("{}\n", it.password))
         }
     }
+}
+
+/// Ends early if the removal will be refused for another reason.
+async fn await_deletions(name: &str, app: &App) -> Result<()> {
+    app.extend_wait(SLOW_WORK_S);
+    let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
+    let settled = |it: BackupTarget| match it.deleting > 0 && it.removal_losses.is_empty() {
+        true => Err("deleting forgotten and expired backups".to_owned()),
+        false => Ok(()),
+    };
+    let poll = async || client.get_backup_target(name).await.map(settled);
+    wait::until(app, name, "the target is not removed: repeat the command", poll).await
 }
 
 fn tested(result: BackupTargetResult) -> std::result::Result<(BackupTarget, Option<String>), String> {

@@ -240,6 +240,15 @@ impl State {
             .collect()
     }
 
+    /// Whether a repository still has data that was forgotten, erased or has expired.
+    pub fn has_pending_deletions(&self, key: &RepositoryKey, now: Timestamp) -> bool {
+        let Some(repository) = self.backups.repositories.get(key) else { return false };
+        let awaits_prune = !repository.catalog.is_empty()
+            && self.may_expire(key)
+            && !repository.status.done_at.contains_key(&RepositoryTask::Prune);
+        awaits_prune || !repository.expired.is_empty() || self.is_obsolete(key, repository, now)
+    }
+
     /// Whether the project is erased, or gets no more backups and has none left.
     fn is_obsolete(&self, key: &RepositoryKey, repository: &Repository, now: Timestamp) -> bool {
         let Some(project) = key.project else { return false };

@@ -21,8 +21,9 @@ use scp_model::{
 
 use self::setup::Intent;
 use crate::{
+    Code,
     authorize::{Action, Scope},
-    body::Body,
+    body::{Body, Params},
     call::{Answer, Call},
     v1::{self, Problem},
     view::backup_targets as view,
@@ -128,16 +129,29 @@ pub(crate) async fn change_backup_target(
 
 /// Stop using a backup target. Its backups stay where they are.
 #[utoipa::path(delete, path = "/v1/backup-targets/{name}", tag = "resources",
-    params(("name", description = "the target's name")),
+    params(("name", description = "the target's name"), v1::BackupTargetRemoveQuery),
     responses(
         (status = 204),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn remove_backup_target(mut call: Call, Path(name): Path<String>) -> Answer {
+pub(crate) async fn remove_backup_target(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::BackupTargetRemoveQuery>,
+) -> Answer {
     call.may(Action::BackupManage, Scope::City)?;
     if let Some(answer) = call.repeated() {
         return answer.and_then(|()| call.no_content());
     }
     let name = find(&call, &name)?;
+    let v1::BackupTarget { deleting, removal_losses: mut losses, .. } = shown(&call, &name)?;
+    if deleting > 0 {
+        losses.push("backups that are still being deleted stay in the target".into());
+    }
+    if !query.force && !losses.is_empty() {
+        return Err(Problem::new(Code::InUse, format!("the backup target {name} is still needed"))
+            .reason(format!("after its removal, {}", losses.join("; ")))
+            .remedy(format!("To accept that: scpctl backup target remove {name} --force")));
+    }
     call.commit(command(&name, TargetChange::Remove)).await?;
     call.no_content()
 }

@@ -169,7 +169,7 @@ attack() {
     scpctl backup forget db ledger --yes
     scpctl backup forget volume archive --yes
     scpctl backup target run nas --wait
-    scpctl backup target remove nas --yes
+    scpctl backup target remove nas --yes --force
     PATIENCE_S=60 eventually empty_bucket
 }
 

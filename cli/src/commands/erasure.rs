@@ -61,6 +61,14 @@ pub async fn erase(app: &App, args: &Erase) -> Result<()> {
 async fn start(client: &Client, args: &Erase) -> Result<v1::ProjectErasure> {
     let project = match client.get_project(&args.name).await.map_err(CliError::from) {
         Err(error) if error.exit == Exit::NotFound => {
+            let query = v1::ServiceBackupsQuery { project: Some(args.name.clone()), ..Default::default() };
+            // This finds a deleted project only if it has backups.
+            let error = match client.service_backups(&query).await {
+                Ok(_) => error
+                    .because("it is deleted, but still has backups")
+                    .remedy(format!("Delete them: scpctl backup forget project {}", args.name)),
+                Err(_) => error,
+            };
             return client.get_erasure(&args.name).await.map_err(|_| error);
         }
         other => other?,

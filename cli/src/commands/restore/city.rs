@@ -32,6 +32,11 @@ pub(super) async fn run(args: &Args, app: &App) -> Result<()> {
     })
 }
 
+async fn has_target(app: &App) -> bool {
+    let targets = async { Client::unix(app.socket())?.list_backup_targets().await };
+    targets.await.is_ok_and(|it| !it.items.is_empty())
+}
+
 /// Reports that this server has its disks. In a rebuilt city, prints what happens next.
 pub(crate) async fn report_ready(app: &App) {
     let readiness = async { Client::unix(app.socket())?.report_ready().await };
@@ -46,6 +51,7 @@ pub(crate) async fn report_ready(app: &App) {
         Ok(_) => return,
         // Release 0.3 lacks the route.
         Err(ClientError::Problem(problem)) if matches!(problem.status, 404 | 405) => return,
+        Err(_) if !has_target(app).await => return,
         Err(error) => format!("warning: {error}. If the city awaits its recovery, start it: scpctl restore city"),
     });
 }

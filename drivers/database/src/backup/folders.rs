@@ -147,7 +147,7 @@ impl BackupFolders {
             let to = self.choose_by(bytes, space)?.unwrap_or_else(|| self.on_system());
             if space(&to)?.spare_bytes() < bytes {
                 return Err(io::Error::other(
-                    "no other disk of the server has room. Add one: scpctl storage add",
+                    "no other disk of the server has room. Add one: scpctl storage add NODE DEVICE",
                 ));
             }
             make_dir(&self.on_system())?;

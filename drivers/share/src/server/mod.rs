@@ -416,6 +416,9 @@ fn verdict(files: &Files, answer: io::Result<()>) -> io::Result<()> {
     let ganesha = Supervised::at(files.ganesha());
     answer.map_err(|error| match ganesha.pid() {
         Some(_) => io::Error::other(format!("the share's server does not answer yet: {error}")),
+        None if !fs::metadata(ganesha.log()).is_ok_and(|it| it.len() > 0) => {
+            io::Error::other("the share's server has not started yet")
+        }
         None => io::Error::other(format!("the share's server has ended: {}", ganesha.last_log_line())),
     })
 }

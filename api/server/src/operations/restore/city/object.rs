@@ -131,7 +131,7 @@ fn check_database(state: &State, id: ResourceId, choice: &RecoveryChoice) -> Res
     let known = state.spec_of::<Database>(id).zip(state.storage.databases.get(&id));
     let Some((database, status)) = known.filter(|it| it.1.is_lost()) else { return Ok(()) };
     if choice.from.is_none() && status.backup.holders.iter().any(|it| state.nodes.contains_key(it)) {
-        let why = "the servers still have backups of it, which may be newer (scpctl db restore); --from ignores them";
+        let why = "the servers still have backups of it, which may be newer; `db restore` uses them, and --from ignores them";
         return Err(Problem::new(Code::WrongState, why));
     }
     let mut first = None;

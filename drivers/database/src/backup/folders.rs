@@ -177,7 +177,7 @@ impl BackupFolders {
 
     /// Whether no file is left. False while a disk with one of the directories is missing.
     pub fn is_empty(&self) -> io::Result<bool> {
-        for dir in self.on_added() {
+        for dir in self.on_added().into_iter().filter(|dir| !is_removed(dir)) {
             if !dir.try_exists()? || !names(&dir)?.is_empty() {
                 return Ok(false);
             }
@@ -190,9 +190,15 @@ impl BackupFolders {
         added_disk::remove_named(&self.disks(), &self.name_on_added())?;
         self.disk_ids()
             .into_iter()
+            .filter(|disk| is_removed(&self.copies(*disk).join(self.name_on_added())))
             .try_for_each(|disk| ignore_missing(fs::remove_file(self.marker(disk))))?;
         ignore_missing(fs::remove_dir_all(self.on_system()).and_then(|()| sync_dir(&self.vault)))
     }
+}
+
+/// Whether a directory is absent although its disk is mounted.
+fn is_removed(dir: &Path) -> bool {
+    matches!(dir.try_exists(), Ok(false)) && dir.parent().is_some_and(Path::is_dir)
 }
 
 fn leaving_marker(vault: &Path, disk: DiskId) -> PathBuf {
@@ -265,6 +271,7 @@ mod tests {
         assert_eq!(folders.find("full-1"), [dir.join("full-1")]);
 
         fs::rename(folders.copies(disk), data.path().join("unplugged")).unwrap();
+        folders.remove().unwrap();
         assert!(choose(15).is_none() && !folders.is_empty().unwrap());
         fs::rename(data.path().join("unplugged"), folders.copies(disk)).unwrap();
         folders.remove().unwrap();

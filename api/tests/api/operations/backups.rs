@@ -82,12 +82,16 @@ pub async fn serve_fills(cluster: Arc<TestCluster>) {
             if !reports.is_empty() {
                 cluster.apply_as(Actor::Node(node), Command::Report(ReportBatch { node, reports }));
             } else if status.fill.is_some_and(|it| it.source.is_some()) && status.replicas.is_empty() {
-                cluster.must(Command::AssignReplica(AssignReplica {
-                    volume,
-                    node,
-                    wanted: true,
-                    basis: status.revision,
-                }));
+                let answer = cluster.apply_as(
+                    Actor::Leader(node),
+                    Command::AssignReplica(AssignReplica {
+                        volume,
+                        node,
+                        wanted: true,
+                        basis: status.revision,
+                    }),
+                );
+                answer.result.expect("the replica is assigned");
             }
         }
         for (id, mut status) in cluster.snapshot().storage.databases {

@@ -87,3 +87,17 @@ rescue_database() {
     env -C "$dir" TO="$(tr T ' ' <"$2.moment" | tr -d Z)" runuser -u nobody -- timeout 100 bash -eo pipefail -c ". ./variables; $3" >"$dir/output.log" 2>&1
     status=$? && tail -n 20 "$dir"/*.log && return $status
 }
+
+# new_pack VOLUME: backs up a new volume, and prints the largest new pack, which holds its data.
+new_pack() {
+    { touch "$1.mark" && random_volume "$1" 8 && scpctl backup target run nas --wait && eventually is_restic_idle; } >&2 &&
+        find nas/projects/*/data -type f -newer "$1.mark" -printf '%s %p\n' | sort -n | tail -1 | cut -d' ' -f2
+}
+flip_pack() { dd if="$1" bs=1 skip=2M count=1 status=none | LC_ALL=C tr '\0-\377' '\1-\377\0' | dd of="$1" bs=1 seek=2M conv=notrunc status=none; }
+meets_damage() {
+    local started_at=$SECONDS
+    ! scpctl restore volume "$1" --as "$1-failed" && ((SECONDS - started_at < 60)) && warns_of backups_damaged
+}
+heals() {
+    scpctl backup target run nas --wait && ! warns_of backups_damaged && scpctl restore volume "$1" --as "$1-healed" && soon exports "$1-healed" "$1.raw"
+}

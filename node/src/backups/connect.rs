@@ -11,8 +11,10 @@ use scp_backup::{
     s3::Bucket,
 };
 use scp_model::{
-    Digest, Name, ProjectId,
-    backup_target::{RepositoryKey, TargetCredentials, TargetLocation},
+    Actor, Command, Digest, Name, ProjectId,
+    backup_target::{
+        ReportTarget, RepositoryKey, RepositoryReport, TargetCredentials, TargetLocation, TargetReport,
+    },
     message, secret,
 };
 
@@ -25,6 +27,8 @@ pub struct Connection {
     pub access: Access,
     pub remote: Remote,
     relay: Option<Arc<Relay>>,
+    /// The repository whose damage [`Self::run`] reports.
+    watched: Option<Arc<(Backups, RepositoryKey)>>,
 }
 
 /// What a location offers besides restic's commands.
@@ -60,14 +64,14 @@ impl Connection {
                 Remote::None
             }
         };
-        Ok(Self { access, remote, relay: None })
+        Ok(Self { access, remote, relay: None, watched: None })
     }
 
     /// To a partner's storage, or to the history of a bucket.
     pub async fn relayed(storage: Arc<dyn Storage>, workspace: &Workspace) -> Result<Self> {
         let relay = Arc::new(Relay::start(storage).await.context("the backup relay cannot listen")?);
         let access = Access::rest(relay.url(), relay.clone(), workspace);
-        Ok(Self { access, remote: Remote::None, relay: Some(relay) })
+        Ok(Self { access, remote: Remote::None, relay: Some(relay), watched: None })
     }
 
     /// Awaits a call of the engine. Behind a relay, a refusal ends the call early, and is returned instead of restic's error.
@@ -75,7 +79,24 @@ impl Connection {
         &'a self,
         work: impl Future<Output = engine::Result<T>> + Send + 'a,
     ) -> BoxFuture<'a, engine::Result<T>> {
-        let work = work.boxed();
+        let work = self.supervise(work.boxed());
+        let Some((backups, key)) = self.watched.as_deref() else { return work };
+        Box::pin(async move {
+            let result = work.await;
+            let damage = result.as_ref().err().and_then(Error::damage);
+            if let Some(why) = damage
+                && let Err(error) = backups.report_damage(key, why).await
+            {
+                tracing::warn!(name = %key.target, %error, "the damage of a repository was not recorded");
+            }
+            result
+        })
+    }
+
+    fn supervise<'a, T: Send + 'a>(
+        &'a self,
+        work: BoxFuture<'a, engine::Result<T>>,
+    ) -> BoxFuture<'a, engine::Result<T>> {
         let Some(relay) = &self.relay else { return work };
         Box::pin(async move {
             relay.supervise(work).await?.map_err(|error| match relay.last_error() {
@@ -90,6 +111,22 @@ impl Backups {
     /// Opens a repository for reading or maintenance. Pass each call of the engine to [`Connection::run`].
     pub async fn open(&self, key: &RepositoryKey) -> Result<OpenRepository> {
         self.open_repository(key, None).await
+    }
+
+    /// Opens a repository for a restore: unreadable data is recorded as damage, which starts a repair.
+    pub async fn open_to_restore(&self, key: &RepositoryKey) -> Result<OpenRepository> {
+        let mut open = self.open(key).await?;
+        open.connection.watched = Some(Arc::new((self.clone(), key.clone())));
+        Ok(open)
+    }
+
+    async fn report_damage(&self, key: &RepositoryKey, why: String) -> Result<()> {
+        let identity = self.state().backups.targets.get(&key.target).map(|it| it.access.identity.clone());
+        let Some(identity) = identity else { return Ok(()) };
+        let (node, target) = (self.proposer.me(), key.target.clone());
+        let report = TargetReport::Repository(key.project, RepositoryReport::Damage(Some(why)));
+        let command = Command::ReportTarget(Box::new(ReportTarget { node, target, identity, report }));
+        Ok(self.proposer.command(Actor::Node(node), command).boxed().await?.result?)
     }
 
     /// Opens a repository for new backups: each part for a partner city is checked against the residency rules.

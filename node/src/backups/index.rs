@@ -44,7 +44,7 @@ impl Job {
         let present: BTreeSet<Digest> = match listing.clone().all() {
             // The check handles corrupt snapshot files.
             Err(Error::Damaged(why)) => {
-                if state.is_inherited(&self.key) {
+                if state.is_inherited(&self.key) && known.status.damage.is_none() {
                     self.report(RepositoryReport::Damage(Some(why))).await?;
                 }
                 open.connection.run(open.repository.snapshot_ids()).await?.into_iter().collect()
@@ -61,6 +61,15 @@ impl Job {
         for batch in gone.chunks(IDS_MAX) {
             self.report(RepositoryReport::Gone(batch.to_vec())).await?;
         }
+        if !present.is_empty() && self.looks_for_damage() {
+            let damage = open.connection.run(open.repository.check_structure()).await;
+            match damage {
+                Ok(None) => {}
+                Ok(why) => self.report(RepositoryReport::Damage(why)).await?,
+                // The daily check reports a lasting failure.
+                Err(error) => tracing::warn!(%error, "the structure of a repository cannot be checked"),
+            }
+        }
         if unknown.is_empty() {
             return Ok(());
         }
@@ -69,6 +78,13 @@ impl Job {
             open.connection.run(open.repository.forget(&incomplete)).await?;
         }
         Ok(())
+    }
+
+    /// Under a hold no repair would follow, and another city may be pruning.
+    fn looks_for_damage(&self) -> bool {
+        let state = self.backups.state();
+        state.deletion_hold(&self.key.target).is_none()
+            && state.backups.repositories.get(&self.key).is_some_and(|it| it.status.damage.is_none())
     }
 
     /// Returns the snapshots that are proven incomplete. Those with lost or corrupt data are left to the check.
@@ -95,6 +111,9 @@ impl Job {
                     }
                     Err(error @ (Error::Unreadable { .. } | Error::Damaged(_))) => {
                         tracing::warn!(snapshot = %snapshot.id, %error, "a backup cannot be read, and is not listed");
+                        if error.damage().is_some() && self.looks_for_damage() {
+                            self.report(RepositoryReport::Damage(error.damage())).await?;
+                        }
                         skipped.push(snapshot);
                         continue;
                     }

@@ -25,7 +25,7 @@ use scp_model::{
 use super::{
     connect::{OpenRepository, Remote, repository_name},
     index::is_own,
-    job::{Job, PROBE_AGE_MAX},
+    job::{Job, PROBE_AGE_MAX, Work},
     setup::lock_period_s,
 };
 
@@ -96,11 +96,19 @@ impl Job {
         }
     }
 
-    /// The previous check's date selects the part that is read, so a repair on any node finds the same damage.
+    /// Reads all data after new damage. Otherwise the previous check's date selects the part that is read.
     async fn find_damage(&self) -> Result<Option<Damage>> {
         let day = self.status().done_at.get(&RepositoryTask::Check).map_or(0, |at| at.0 / DAY_MS);
         let open = self.open().await?;
-        let damage = open.connection.run(open.repository.check(day)).await?;
+        let reads_all = self.backups.state().has_new_damage(&self.key);
+        let damage = if reads_all && self.work == Work::Repair {
+            // The check would retry each lost pack.
+            open.connection.run(open.repository.refresh_index()).await?;
+            self.target.has_new_files.store(true, Ordering::Relaxed);
+            open.connection.run(open.repository.check_all()).await?
+        } else {
+            open.connection.run(open.repository.check(day)).await?
+        };
         if damage.is_none() {
             self.destroy_deleted(&open.connection.remote, repository_name(self.key.project)).await?;
         }

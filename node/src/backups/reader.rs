@@ -72,7 +72,7 @@ fn node_error(error: anyhow::Error) -> io::Error {
 #[async_trait]
 impl Restores for NodeRestores {
     async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>> {
-        let open = self.0.open(repository).await.map_err(node_error)?;
+        let open = self.0.open_to_restore(repository).await.map_err(node_error)?;
         let reader = open.connection.run(open.repository.reader()).await.map_err(target_error)?;
         Ok(Arc::new(RepositoryReader { backups: self.0.clone(), connection: open.connection, reader }))
     }

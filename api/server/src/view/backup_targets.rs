@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use scp_model::{
     Name, Subject, Timestamp,
     backup_target::{
-        BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, TargetChange,
-        TargetFaultKind, TargetLocation, TargetProtection, TargetReport,
+        BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RepositoryKey, RepositoryReport, RepositoryTask,
+        TargetChange, TargetFaultKind, TargetLocation, TargetProtection, TargetReport,
     },
     message::{self, Message},
     vault::FAILURES_MAX,
@@ -155,6 +155,21 @@ impl TargetView<'_> {
         title(self.state, subject, self.names)
     }
 
+    /// Why a run is incomplete even if all items of a repository are saved.
+    fn fault_of(&self, key: &RepositoryKey) -> Option<String> {
+        let repository = self.state.backups.repositories.get(key)?;
+        let (owner, task) = (self.title(key.owner()), RepositoryTask::Index);
+        let message = match &repository.status.damage {
+            Some(_) if !repository.status.broken.is_empty() => self.broken(&owner, repository).0,
+            Some((_, why)) => message::backups_damaged(&owner, self.name, self.names.words(why)),
+            None => {
+                let why = self.names.words(&repository.status.failures.get(&task)?.why);
+                message::backup_task_failed(task.word(), &owner, self.name, why)
+            }
+        };
+        Some(message.english())
+    }
+
     fn run(&self) -> v1::BackupTargetRun {
         let count =
             |counts: fn(&ItemStanding) -> bool| self.items.iter().filter(|it| counts(it)).count() as u64;
@@ -162,13 +177,19 @@ impl TargetView<'_> {
             Some(format!("{}: {}", self.title(it.item), self.names.words(&it.status.failure.as_ref()?.why)))
         });
         let skipped = self.state.skipped_by_backups(self.name, self.now);
+        let mut keys = self.state.repositories_of(self.name);
+        let faults: Vec<String> = keys.iter().filter_map(|key| self.fault_of(key)).collect();
+        // After the items, each repository that awaits its listing or repair counts as one.
+        let requested = count(|it| it.is_requested);
+        keys.retain(|key| requested == 0 && self.state.awaits_maintenance(key, self.now));
+        let unreached = keys.iter().filter(|key| self.state.backup_worker(key, self.now).is_none()).count();
         v1::BackupTargetRun {
             items: self.items.len() as u64,
-            pending: count(|it| it.is_pending),
-            requested: count(|it| it.is_requested),
-            blocked: count(|it| it.is_requested && !it.has_worker),
-            failed: count(|it| it.status.failure.is_some()),
-            failures: failures.take(FAILURES_MAX).collect(),
+            pending: count(|it| it.is_pending).max(keys.len() as u64),
+            requested: requested + keys.len() as u64,
+            blocked: count(|it| it.is_requested && !it.has_worker) + unreached as u64,
+            failed: count(|it| it.status.failure.is_some()) + faults.len() as u64,
+            failures: failures.chain(faults).take(FAILURES_MAX).collect(),
             skipped: skipped.into_iter().map(|it| self.title(it)).collect(),
             progress: Vec::new(),
         }

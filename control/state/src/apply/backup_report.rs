@@ -313,12 +313,18 @@ impl Repository {
     fn set_damage(&mut self, why: Option<&str>, now: Timestamp) {
         let since = self.status.damage.as_ref().map_or(now, |it| it.0);
         self.status.damage = why.map(|why| (since, clipped(why, MESSAGE_BYTES_MAX)));
-        if why.is_none() {
-            self.status.broken.clear();
+        if why.is_some() {
+            self.status.done_at.insert(RepositoryTask::Check, Timestamp(0));
+        } else if std::mem::take(&mut self.status.broken).keys().any(|it| !self.knows(it)) {
+            // The healed snapshots can be adopted.
+            self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));
         }
     }
 
     fn set_broken(&mut self, snapshots: &[Digest], now: Timestamp) {
+        if self.has_new_damage() {
+            self.status.done_at.remove(&RepositoryTask::Check);
+        }
         let before = std::mem::take(&mut self.status.broken);
         for snapshot in snapshots.iter().take(BROKEN_MAX) {
             let since = before.get(snapshot).copied();
@@ -332,7 +338,7 @@ impl Repository {
 
     /// Makes the check due if a snapshot is broken.
     pub(super) fn recheck_broken(&mut self) {
-        if !self.status.broken.is_empty() {
+        if !self.status.broken.is_empty() && !self.has_new_damage() {
             self.status.done_at.remove(&RepositoryTask::Check);
         }
     }

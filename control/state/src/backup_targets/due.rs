@@ -144,7 +144,27 @@ impl Plan<'_> {
     }
 }
 
+impl Repository {
+    /// A report of damage sets the time of the last check to zero.
+    pub(crate) fn has_new_damage(&self) -> bool {
+        self.status.damage.is_some() && self.status.done_at.get(&RepositoryTask::Check) == Some(&Timestamp(0))
+    }
+}
+
 impl State {
+    /// Whether no repair has read all data since damage was last reported.
+    pub fn has_new_damage(&self, key: &RepositoryKey) -> bool {
+        self.backups.repositories.get(key).is_some_and(|it| it.has_new_damage())
+    }
+
+    /// Whether the result of a run depends on a listing or a repair that is due.
+    pub fn awaits_maintenance(&self, key: &RepositoryKey, now: Timestamp) -> bool {
+        let Some(repository) = self.backup_plan(key, now).and_then(|it| it.repository) else { return false };
+        let due = self.backup_tasks_due(key, now);
+        due.contains(&RepositoryTask::Index)
+            || (repository.status.damage.is_some() && due.contains(&RepositoryTask::Check))
+    }
+
     fn backup_plan(&self, key: &RepositoryKey, now: Timestamp) -> Option<Plan<'_>> {
         let is_open = self.backup_hold(&key.target).is_none() && self.bars_from_target(key, now).is_none();
         let target = self.backups.targets.get(&key.target).filter(|_| is_open)?;

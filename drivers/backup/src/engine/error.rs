@@ -5,6 +5,7 @@ use std::io;
 use crate::vault::VaultError;
 
 const DETAIL_CHARS_MAX: usize = 400;
+pub(super) const DATA_LOST: &str = "its data on the target is damaged or lost";
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -156,6 +157,17 @@ const CAUSES: &[Cause] = &[
 ];
 
 impl Error {
+    /// What is wrong, if the target answered and its data is at fault.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            Self::Damaged(why) => Some(why.clone()),
+            Self::Unreadable { why, .. } if why.starts_with(DATA_LOST) => {
+                Some(format!("a backup cannot be read: {why}"))
+            }
+            _ => None,
+        }
+    }
+
     /// The error of a failed program, from its standard error.
     pub(super) fn from_messages(messages: &str) -> Self {
         Self::recognize(messages).unwrap_or_else(|| {
@@ -176,7 +188,6 @@ impl Error {
             });
             line.map(detail)
         };
-        let is_absent = |line: &str| line.contains("does not exist") || line.contains("no such file");
         if messages.lines().any(|line| line.contains("unable to open config file") && is_absent(line)) {
             return Some(Self::Missing);
         }
@@ -191,6 +202,18 @@ impl Error {
             _ => error.into(),
         }
     }
+}
+
+fn is_absent(line: &str) -> bool {
+    line.contains("does not exist") || line.contains("no such file")
+}
+
+/// Describes the first pack that restic tried to load and did not find.
+pub(super) fn lost_pack(messages: &str) -> Option<String> {
+    messages.lines().filter(|line| is_absent(line)).find_map(|line| {
+        let (pack, _) = line.split_once("Load(<data/")?.1.split_once('>')?;
+        Some(format!("pack {pack} does not exist"))
+    })
 }
 
 /// The first line of a program's message, fit for a terminal. With `--json`, restic 0.18 prints its errors as JSON too.

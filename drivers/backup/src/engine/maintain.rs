@@ -63,9 +63,31 @@ impl Repository {
     /// continue; a concurrent forget or prune can appear as damage.
     pub async fn check(&self, day: u64) -> Result<Option<Damage>> {
         let subset = format!("--read-data-subset={}/{CHECK_PARTS}", day % CHECK_PARTS + 1);
+        self.check_reading(&subset).await
+    }
+
+    /// Like [`Self::check`], but reads all data.
+    pub async fn check_all(&self) -> Result<Option<Damage>> {
+        self.check_reading("--read-data").await
+    }
+
+    /// Finds lost and truncated packs without reading data. Returns restic's first message.
+    pub async fn check_structure(&self) -> Result<Option<String>> {
+        let exit = match self.inspect(&["check", "--quiet", "--no-lock", "--with-cache"]).await {
+            Err(Error::Damaged(why)) => return Ok(Some(why)),
+            exit => exit?,
+        };
+        let why = detail(&exit.messages);
+        match exit.success() {
+            Err(Error::Damaged(_)) => Ok(Some(why)),
+            checked => checked.map(|_| None),
+        }
+    }
+
+    async fn check_reading(&self, subset: &str) -> Result<Option<Damage>> {
         // The check's own cache is removed with the working directory.
         let exit =
-            self.attempt(Effort::Bulk, &["check", "--quiet", "--no-lock", "--cache-dir=.", &subset]).await?;
+            self.attempt(Effort::Bulk, &["check", "--quiet", "--no-lock", "--cache-dir=.", subset]).await?;
         let corrupt_packs = exit.messages.lines().filter_map(corrupt_pack).collect();
         let corrupt_snapshots = exit.messages.lines().filter_map(corrupt_snapshot).collect();
         let damage = Damage { detail: detail(&exit.messages), corrupt_packs, corrupt_snapshots };
@@ -96,6 +118,11 @@ impl Repository {
                 repaired => repaired.map(drop)?,
             }
         }
+        self.refresh_index().await
+    }
+
+    /// Makes the index list the packs that exist.
+    pub async fn refresh_index(&self) -> Result<()> {
         self.run(Effort::Bulk, &["rebuild-index", "--quiet", "--no-cache"]).await.map(drop)
     }
 
@@ -104,7 +131,7 @@ impl Repository {
         self.run(Effort::Metadata, &["rebuild-index", "--quiet", "--read-all-packs"]).await.map(drop)
     }
 
-    /// Those of the snapshots that need data which the index lacks. Only directories are read, and a failed read is an error.
+    /// Those of the snapshots that need data which the index lacks, or whose directories are damaged. Only directories are read.
     pub async fn broken_snapshots(&self, snapshots: &[Digest]) -> Result<Vec<Digest>> {
         let (mut groups, mut broken) = (snapshots.chunks(IDS_MAX).collect::<Vec<_>>(), Vec::new());
         // restic stops at the first missing blob and names no snapshot, so a group that fails is bisected.
@@ -112,10 +139,17 @@ impl Repository {
             let ids: Vec<String> = group.iter().map(Digest::to_string).collect();
             let mut arguments = vec!["stats", "--mode=raw-data", "--no-lock", "--quiet"];
             arguments.extend(ids.iter().map(String::as_str));
-            let exit = self.attempt(Effort::Metadata, &arguments).await?;
-            if !exit.messages.lines().any(names_missing_blob) {
-                exit.success()?;
-            } else if let [snapshot] = group {
+            let is_intact = self.inspect(&arguments).await.and_then(|exit| {
+                if exit.messages.lines().any(names_missing_blob) {
+                    Ok(false)
+                } else {
+                    exit.success().map(|_| true)
+                }
+            });
+            if !matches!(is_intact, Err(Error::Damaged(_))) && is_intact? {
+                continue;
+            }
+            if let [snapshot] = group {
                 broken.push(*snapshot);
             } else {
                 groups.extend(group.chunks(group.len().div_ceil(2)));

@@ -18,13 +18,14 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Access, Error, Result};
+use super::{Access, Error, Result, error::lost_pack};
 use crate::restic::{self, Progress};
 
 /// For commands that transfer a few bytes. restic 0.18 would retry for 15 minutes.
 pub(super) const QUICK_TIMEOUT: Duration = Duration::from_secs(90);
 /// Only the end of standard error is retained: a check prints a line for each lost blob.
 const MESSAGES_BYTES_MAX: usize = 256 << 10;
+const MESSAGES_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Dropping it kills restic.
 pub(super) struct Process {
@@ -80,6 +81,20 @@ impl Process {
 
     pub(super) fn messages(&self) -> String {
         String::from_utf8_lossy(&lock(&self.messages)).into_owned()
+    }
+
+    /// Completes when restic misses a pack, which restic 0.14 would retry for minutes.
+    pub(super) fn misses_pack(&self) -> impl Future<Output = String> + Send + use<> {
+        let messages = self.messages.clone();
+        async move {
+            loop {
+                tokio::time::sleep(MESSAGES_INTERVAL).await;
+                let lost = lost_pack(&String::from_utf8_lossy(&lock(&messages)));
+                if let Some(why) = lost {
+                    return why;
+                }
+            }
+        }
     }
 
     /// Kills a stalled restic. Returns the error that it was retrying, if there is one.

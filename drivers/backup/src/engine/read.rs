@@ -29,6 +29,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     ByteStream, Error, Manifest, Part, Repository, Result, SEGMENT_BYTES, VolumeMap,
+    error::{DATA_LOST, lost_pack},
     manifest::{MANIFEST, segment_path},
     process::Process,
 };
@@ -108,7 +109,15 @@ impl Mount {
     {
         let root = self.snapshots.join(snapshot.to_string());
         let task = spawn_blocking(move || work(root));
-        let joined = Progress::default().watch(Some(self.pid), task).await;
+        let progress = Progress::default();
+        let misses_pack = lock(&self.process).misses_pack();
+        let joined = tokio::select! {
+            joined = progress.watch(Some(self.pid), task) => joined,
+            why = misses_pack => {
+                let _ = lock(&self.process).child.start_kill();
+                return Ok(Err(io::Error::other(why)));
+            }
+        };
         Ok(joined.map_err(|_| lock(&self.process).give_up())?.map_err(io::Error::from)?)
     }
 }
@@ -152,13 +161,16 @@ impl Reader {
         if let Ok(value) = mount.run(snapshot, first).await? {
             return Ok(value);
         }
+        // A new restic starts only if the repository is present.
         let mount = self.replace(mount).await?;
         mount.run(snapshot, work).await?.map_err(|error| {
+            let messages = lock(&mount.process).messages();
+            let error = lost_pack(&messages).map_or(error, io::Error::other);
             let why = match error.kind() {
                 io::ErrorKind::NotFound => format!("the snapshot {snapshot} lacks it, or was forgotten"),
-                _ => format!("its data on the target is damaged or lost: {error}"),
+                _ => format!("{DATA_LOST}: {error}"),
             };
-            Error::recognize(&lock(&mount.process).messages()).unwrap_or_else(|| unreadable(path, &why))
+            Error::recognize(&messages).unwrap_or_else(|| unreadable(path, &why))
         })
     }
 

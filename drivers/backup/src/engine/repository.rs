@@ -9,7 +9,7 @@ use tokio::process::Command;
 use super::{
     Error, Result, Target,
     access::Backend,
-    error::detail,
+    error::{detail, lost_pack},
     folder,
     process::{Exit, Process, QUICK_TIMEOUT},
 };
@@ -119,6 +119,24 @@ impl Repository {
             }
             Effort::Metadata | Effort::Bulk => process.finish().await,
         }
+    }
+
+    /// Runs restic once to read directories. Fails with [`Error::Damaged`] as soon as a pack of a present repository is missing.
+    pub(super) async fn inspect(&self, arguments: &[&str]) -> Result<Exit> {
+        let mut process =
+            Process::start(self.command(Priority::Normal, &[], arguments), &self.target.access)?;
+        let misses_pack = process.misses_pack();
+        let why = tokio::select! {
+            why = misses_pack => why,
+            exit = Box::pin(process.finish()) => {
+                let exit = exit?;
+                let Some(why) = lost_pack(&exit.messages) else { return Ok(exit) };
+                why
+            }
+        };
+        drop(process);
+        self.id(Intent::Read).await?;
+        Err(Error::Damaged(why))
     }
 
     /// Runs restic. If a lock blocks it, removes the stale locks and runs it again.

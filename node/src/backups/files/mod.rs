@@ -116,7 +116,7 @@ impl FileReader {
         request: &FilesRequest,
         progress: &'a Notify,
     ) -> Result<(Volumes<'a>, Vec<Disk>)> {
-        let open = self.backups.open(&request.repository).await?;
+        let open = self.backups.open_to_restore(&request.repository).await?;
         let reader = open.connection.run(open.repository.reader()).await?;
         let (mut opened, mut disks) = (Vec::new(), Vec::new());
         for group in request.volumes.chunk_by(same_snapshot) {

@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{NodeId, Timestamp, VmId, backup::BackupSchedule, resource::Resource, volume::Volume};
+use scp_model::{
+    NodeId, Timestamp, VmId,
+    backup::{BackupSchedule, VolumeBackups},
+    resource::Resource,
+    volume::Volume,
+};
 
 use crate::State;
 
@@ -54,9 +59,15 @@ impl State {
         })
     }
 
+    /// Whether the server that made a volume's last backup is gone. The volume may have been lost with it, as before a rebuild,
+    /// so its backups do not expire after its deletion.
+    pub fn may_be_only_copy(&self, saved: &VolumeBackups) -> bool {
+        saved.last.is_some_and(|last| !self.nodes.contains_key(&last.node))
+    }
+
     /// Whether a schedule keeps backups of a deleted volume past their retention.
     fn has_expired_backups(&self, schedule: &BackupSchedule, now: Timestamp) -> bool {
-        let mut volumes = schedule.volumes.keys();
+        let mut volumes = schedule.volumes.iter().filter(|it| !self.may_be_only_copy(it.1)).map(|it| it.0);
         volumes.any(|volume| self.spec_of::<Volume>(*volume).is_none() && schedule.has_expired(*volume, now))
     }
 }

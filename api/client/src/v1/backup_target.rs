@@ -57,6 +57,7 @@ pub struct BackupTargetRemoveQuery {
     #[serde(default)]
     pub force: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(inline)]
     pub consistency: Option<Consistency>,
 }
 

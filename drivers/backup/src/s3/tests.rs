@@ -66,9 +66,12 @@ async fn vandalise(bucket: &Bucket) {
     }
 }
 
+/// Runs only in the nightly step `object-lock`, which installs MinIO.
 #[tokio::test]
-#[ignore = "needs MinIO"]
 async fn locked_backups_survive_an_administrator_who_deletes_everything() {
+    if std::env::var_os("SCP_MINIO").is_none() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (_minio, endpoint) = start_minio(dir.path()).await;
     let refused = connect(&endpoint, "backups", "wrong-secret").prepare().await.unwrap_err();

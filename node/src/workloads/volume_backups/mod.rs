@@ -329,12 +329,9 @@ impl VolumeBackups {
     ) -> Result<(), FolderError> {
         let state = self.proposer.published.state();
         let known = state.spec_of::<BackupSchedule>(id).map(|known| &known.volumes);
-        let rebuilt_at = state.backups.lineage.ancestors.last().map(|it| it.rebuilt_at);
-        for (&volume, saved) in known.into_iter().flat_map(BTreeMap::iter) {
-            // Backups from before a rebuild may be the only copy of a lost volume, so they do not expire by age.
-            let is_inherited = rebuilt_at.is_some_and(|at| saved.last.as_ref().is_none_or(|it| it.at <= at));
+        for (&volume, saved) in known.into_iter().flatten() {
             let gone = state.spec_of::<Volume>(volume).is_none().then(|| self.proposer.clock.now());
-            let ages_at = gone.filter(|_| !is_inherited);
+            let ages_at = gone.filter(|_| !state.may_be_only_copy(saved));
             if repository.forget(id, volume, schedule.every, schedule.keep, ages_at).await? == 0
                 && gone.is_some()
             {

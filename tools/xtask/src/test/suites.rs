@@ -66,7 +66,7 @@ pub fn slow_drivers() -> Result<Counts> {
 /// Backups in S3 with object lock, against MinIO.
 pub fn object_lock() -> Result<Counts> {
     packages::install(&[Step::Servers])?;
-    let mut command = cargo(&["test", "--locked", "--workspace", "--lib", "--", "--ignored", "s3::tests"]);
+    let mut command = cargo(&["test", "--locked", "--workspace", "--lib", "--", "s3::tests"]);
     run_counted(command.env("SCP_MINIO", openstack::install_minio()?))
 }
 

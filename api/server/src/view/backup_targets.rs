@@ -155,11 +155,22 @@ impl TargetView<'_> {
         title(self.state, subject, self.names)
     }
 
+    /// Whether a repair has identified the broken snapshots, and none of them is the newest backup of a present item.
+    fn is_damage_superseded(&self, key: &RepositoryKey) -> bool {
+        let Some(history) = self.state.backup_history(key) else { return false };
+        let (repository, status) = (history.repository, &history.repository.status);
+        let mut newest = self.items.iter().filter_map(|it| history.entries(it.item).last());
+        !status.broken.is_empty()
+            && !self.state.has_new_damage(key)
+            && !status.failures.contains_key(&RepositoryTask::Check)
+            && newest.all(|it| !repository.is_broken(&it.snapshot))
+    }
+
     /// Why a run is incomplete even if all items of a repository are saved.
     fn fault_of(&self, key: &RepositoryKey) -> Option<String> {
         let repository = self.state.backups.repositories.get(key)?;
         let (owner, task) = (self.title(key.owner()), RepositoryTask::Index);
-        let message = match &repository.status.damage {
+        let message = match repository.status.damage.as_ref().filter(|_| !self.is_damage_superseded(key)) {
             Some(_) if !repository.status.broken.is_empty() => self.broken(&owner, repository).0,
             Some((_, why)) => message::backups_damaged(&owner, self.name, self.names.words(why)),
             None => {

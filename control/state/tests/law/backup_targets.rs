@@ -57,7 +57,7 @@ fn work(world: &mut World) -> Vec<SavedKind> {
             let mut entry = entry(world, due.item);
             let (kind, from) = (entry.backup.item.kind, Timestamp(world.now().0 - HOUR_MS));
             entry.backup.chain =
-                (kind == SavedKind::Database).then(|| SavedChain { started_at: from, from, position: 0 });
+                (kind == SavedKind::Database).then_some(SavedChain { started_at: from, from, position: 0 });
             report(world, &key, RepositoryReport::Saved { ticket: Some(due.ticket), entry });
             saved.push(kind);
         }

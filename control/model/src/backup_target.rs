@@ -60,7 +60,7 @@ pub struct TargetAccess {
 pub enum TargetProtection {
     /// The folder is lost with its server.
     OwnDisk { device: String },
-    /// Whoever controls a server can delete the backups.
+    /// An intruder who controls a server can delete the backups.
     Deletable,
     /// Nobody in the city can destroy a backup for this long.
     Locked { lock_s: u64 },

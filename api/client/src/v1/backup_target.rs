@@ -66,7 +66,7 @@ pub struct BackupTargetRemoveQuery {
 pub enum BackupProtection {
     /// The folder is lost with its server.
     OwnDisk,
-    /// Whoever controls a server can delete the backups.
+    /// An intruder who controls a server can delete the backups.
     Deletable,
     /// By object lock, or by a partner city.
     Locked,
@@ -87,7 +87,7 @@ pub struct BackupTargetRun {
     pub pending: u64,
     /// Items that the last requested run has yet to attempt.
     pub requested: u64,
-    /// Those of `requested` that no server can save.
+    /// The number of requested items that no server can save.
     pub blocked: u64,
     /// Items whose last attempt failed.
     pub failed: u64,
@@ -250,7 +250,7 @@ pub struct BackupTargetResult {
     pub test_id: String,
     /// Absent while the location is being tested: repeat the request with `test_id`.
     pub target: Option<BackupTarget>,
-    /// Of a new target: the password of the city's repository.
+    /// The password of the city's repository, if the target is new.
     pub password: Option<String>,
 }
 

@@ -44,7 +44,7 @@ pub struct BackupRestored {
     pub project: Reference,
     /// The instant of the oldest restored data.
     pub at: Time,
-    /// That of the newest, if it differs. The notes of the operation have the instant of each part.
+    /// The instant of the newest restored data, if it differs from `at`. The notes of the operation have the instant of each part.
     pub latest_at: Option<Time>,
     pub target: String,
     pub duration_ms: u64,

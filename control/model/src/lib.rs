@@ -63,6 +63,7 @@ pub mod secret;
 pub mod settings;
 mod shared;
 pub mod site;
+pub mod staff;
 pub mod tenancy;
 mod text;
 pub mod trash;

@@ -1,0 +1,115 @@
+//! Staff-only sites: the rule that restricts a site, and the login requests of a router to its `scpd`.
+//!
+//! The router talks to browsers. `scpd` talks to the directory, and signs *passes* with the node's identity key, so a pass is valid
+//! on every node and needs no storage. A connection to `staff.sock` carries one [`Request`] and its [`Reply`].
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Timestamp, network::range::IpRange};
+
+/// The login page's label below the city's domain. No tenant's script runs on that origin.
+pub const LOGIN_LABEL: &str = "scp-login";
+
+/// Who may reach a site. A request must meet each condition that is not empty, so the default admits everybody.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// A login of a member of one of these directory groups.
+    pub groups: BTreeSet<String>,
+    /// A client address in one of these networks.
+    pub networks: BTreeSet<IpRange>,
+}
+
+impl Access {
+    pub fn is_public(&self) -> bool {
+        self.groups.is_empty() && self.networks.is_empty()
+    }
+}
+
+/// A person of the directory, who need not be a user of the city.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Person {
+    /// Identifies the provider and the account, also after the account is renamed.
+    pub subject: String,
+    /// The login name, as the directory spells it.
+    pub user: String,
+    /// Empty if unknown, like `email`.
+    pub full_name: String,
+    pub email: String,
+    /// The person's groups among those that sites name, as the sites spell them.
+    pub groups: BTreeSet<String>,
+}
+
+/// A person's login.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    pub person: Person,
+    pub expires_at: Timestamp,
+}
+
+/// The ways to log in.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Methods {
+    pub has_password: bool,
+    /// The names of the OpenID Connect providers.
+    pub providers: Vec<String>,
+}
+
+/// The start of an OpenID Connect login.
+#[derive(Serialize, Deserialize)]
+pub struct Redirect {
+    pub url: String,
+    /// The state, the nonce and the PKCE verifier. The browser stores them in a cookie.
+    pub pending: String,
+}
+
+/// It has no `Debug`, because it contains secrets.
+#[derive(Serialize, Deserialize)]
+pub enum Request {
+    Methods,
+    Password {
+        user: String,
+        password: String,
+        client: IpAddr,
+    },
+    StartOidc {
+        provider: String,
+        redirect_uri: String,
+    },
+    FinishOidc {
+        redirect_uri: String,
+        query: String,
+        pending: String,
+        client: IpAddr,
+    },
+    /// Signs a pass that is valid only for `audience`, and for at most `lifetime_s`.
+    Sign {
+        login: Login,
+        audience: String,
+        lifetime_s: Option<u32>,
+    },
+    /// Verifies a pass, and rechecks its person in the directory.
+    Verify {
+        pass: String,
+        audience: String,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum Reply {
+    Methods(Methods),
+    Redirect(Redirect),
+    Login(Login),
+    Pass(String),
+    Refused(Refusal),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The credentials or the pass are invalid, or the account is disabled or deleted.
+    Denied,
+    Throttled,
+    /// The directory or `scpd` did not answer.
+    Unavailable,
+}

@@ -49,6 +49,7 @@ pub mod network;
 pub mod node;
 pub mod op;
 pub mod operation;
+pub mod outbound;
 pub mod outside;
 pub mod processor;
 pub mod rejection;

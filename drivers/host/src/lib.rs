@@ -14,6 +14,7 @@
 //! | [`patience`] | time-outs that are longer on an overloaded server |
 //! | [`background`] | the server's budget for resyncs, copies, scrubs and backups |
 //! | [`namespace`] | work inside a network namespace |
+//! | [`outbound`] | connections that leave the city, through its proxy |
 //! | [`gateway`] | TLS connections between the data paths of two nodes |
 
 pub mod background;
@@ -23,6 +24,7 @@ pub mod keepalive;
 pub mod keys;
 pub mod namespace;
 pub mod os;
+pub mod outbound;
 pub mod patience;
 pub mod priority;
 pub mod process;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Program, Runtime};
 use crate::{
     Epoch, ImageId, Level, Name, ResourceId, Since,
+    outbound::OutboundProxy,
     root::{Recipe, Software, Suite},
     site::Issued,
 };
@@ -80,6 +81,9 @@ pub struct AppSettings {
     pub registries: Registries,
     /// Roots that an administrator has added. Each replaces the one that the city would build under that name.
     pub roots: BTreeMap<Name, AddedRoot>,
+    /// For everything that leaves the city, not only for applications.
+    #[serde(default, with = "Since::<4>")]
+    pub outbound_proxy: Option<OutboundProxy>,
 }
 
 impl AppSettings {
@@ -108,6 +112,7 @@ impl Default for AppSettings {
             acme: None,
             registries: Registries::default(),
             roots: BTreeMap::new(),
+            outbound_proxy: None,
         }
     }
 }

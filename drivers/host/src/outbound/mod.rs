@@ -1,0 +1,84 @@
+//! Connections that leave the city. They use the city's outbound proxy, or else `https_proxy`, `http_proxy` and `no_proxy` of
+//! this process. A failure of the proxy never leads to a direct connection.
+
+use std::{io, sync::Mutex, time::Duration};
+
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use reqwest::{Certificate, ClientBuilder, Proxy, Url};
+use scp_model::outbound::OutboundProxy;
+
+use crate::lock;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The city's setting, with its login unsealed. Like the environment, it applies to the whole process.
+static SETTING: Mutex<Option<OutboundProxy>> = Mutex::new(None);
+
+pub fn set(proxy: Option<OutboundProxy>) {
+    *lock(&SETTING) = proxy;
+}
+
+/// The proxy for everything but plain HTTP.
+pub fn proxy() -> Option<OutboundProxy> {
+    setting_or("https_proxy")
+}
+
+fn setting_or(name: &str) -> Option<OutboundProxy> {
+    let variable = |name: &str| {
+        [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|it| !it.is_empty())
+    };
+    lock(&SETTING).clone().or_else(|| {
+        let text = variable(name).or_else(|| variable("all_proxy"))?;
+        let url = Url::parse(&if text.contains("://") { text } else { format!("http://{text}") }).ok()?;
+        let exceptions = variable("no_proxy").unwrap_or_default();
+        Some(OutboundProxy {
+            url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
+            login: login_of(&url).map(|(user, password)| format!("{user}:{password}")),
+            exceptions: exceptions.split([',', ' ']).filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            authority: None,
+        })
+    })
+}
+
+/// The decoded user and password of a URL.
+pub fn login_of(url: &Url) -> Option<(String, String)> {
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    (!url.username().is_empty()).then(|| (decode(url.username()), decode(url.password().unwrap_or_default())))
+}
+
+/// The proxy's URL with its password, for programs that run no tenant's code.
+pub fn url_with_login(proxy: &OutboundProxy) -> String {
+    let Some((user, password)) = proxy.login.as_ref().and_then(|it| it.split_once(':')) else {
+        return proxy.url.clone();
+    };
+    let [user, password] = [user, password].map(|text| utf8_percent_encode(text, NON_ALPHANUMERIC));
+    proxy.url.replacen("://", &format!("://{user}:{password}@"), 1)
+}
+
+/// The proxy through which a URL is reached.
+pub fn proxy_for(url: &Url) -> Option<OutboundProxy> {
+    let proxy = if url.scheme() == "http" { setting_or("http_proxy") } else { proxy() };
+    proxy.filter(|it| it.serves(url.host_str().unwrap_or_default()))
+}
+
+/// An HTTP client that uses the proxy and trusts its CA. The CAs in `authority` (PEM) replace the system's. The caller adds a
+/// time-out for responses. Build a client for each job, so that a new CA takes effect.
+pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
+    // Fails only if the provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let client = reqwest::Client::builder()
+        .proxy(Proxy::custom(|url| proxy_for(url).map(|it| url_with_login(&it))))
+        .connect_timeout(CONNECT_TIMEOUT)
+        .user_agent(concat!("scpd/", env!("CARGO_PKG_VERSION")));
+    let of_proxy = proxy().and_then(|it| it.authority).unwrap_or_default();
+    let bundle = format!("{}\n{of_proxy}", authority.unwrap_or_default());
+    let trusted =
+        Certificate::from_pem_bundle(bundle.as_bytes()).map_err(|it| io::Error::other(with_causes(&it)))?;
+    Ok(if authority.is_some() { client.tls_certs_only(trusted) } else { client.tls_certs_merge(trusted) })
+}
+
+/// An error with its causes: `error sending request: connection refused`.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}

@@ -120,6 +120,8 @@ pub struct LocalRebuild {
     pub address: Option<BackupTargetAddress>,
     pub recovery_code: String,
     pub to: Option<Time>,
+    /// Ignores what the target has received later, by its own clock.
+    pub as_of: Option<Time>,
     pub is_rehearsal: bool,
     pub node_name: Option<String>,
     pub zone: Option<String>,
@@ -131,6 +133,8 @@ pub struct LocalRebuilt {
     pub begun: LocalBegunAgain,
     /// The name of the backup target.
     pub target: String,
+    /// restic's id of the backup of the state.
+    pub snapshot: String,
     /// The city that hosts the target.
     pub partner: Option<String>,
     pub warnings: Vec<String>,

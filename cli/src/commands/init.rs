@@ -55,6 +55,9 @@ pub struct Args {
     /// Restore the last backups up to this time, such as "yesterday 14:00" [default: the newest]
     #[arg(long, value_name = "TIME", value_parser = moment, requires = "from_backup")]
     to: Option<v1::Time>,
+    /// After a break-in: ignore all that S3 or the partner city received after this time, even if it is backdated
+    #[arg(long, value_name = "TIME", value_parser = moment, requires = "from_backup")]
+    as_of: Option<v1::Time>,
     /// Test the recovery while the original city runs: the copy never writes to a backup target, and sends no alerts
     #[arg(long, requires = "from_backup")]
     rehearsal: bool,
@@ -78,11 +81,11 @@ pub struct Args {
 
 impl Args {
     fn has_no_target_options(&self) -> Result<()> {
-        if self.to.is_none() && !self.rehearsal && self.login == TargetLogin::default() {
+        if self.to.or(self.as_of).is_none() && !self.rehearsal && self.login == TargetLogin::default() {
             return Ok(());
         }
         Err(CliError::usage(
-            "--to, --rehearsal and the login options need --from-backup with a backup target",
+            "--as-of, --to, --rehearsal and the login options need --from-backup with a backup target",
         )
         .remedy("leave them out; the password of a new city's administrator is --admin-password-file"))
     }

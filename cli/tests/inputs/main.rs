@@ -157,7 +157,11 @@ fn a_partner_city_stores_backups_that_nobody_reads_or_deletes_and_a_new_city_res
 fn a_backup_target_restores_services_files_and_a_lost_city_and_stock_tools_read_it() {
     // The volume whose restore the slow rows interrupt.
     let size_mib = if is_slow() { 400 } else { 0 };
-    table::play_with_data(&Options { count: 2, libvirt: true }, &["backups"], size_mib);
+    table::play_with_data(
+        &Options { count: if is_slow() { 3 } else { 2 }, libvirt: true },
+        &["backups"],
+        size_mib,
+    );
 }
 
 #[test]

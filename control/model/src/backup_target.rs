@@ -185,10 +185,18 @@ pub struct AncestorCity {
     pub target: Option<Name>,
     /// The time that the administrator chose. Later backups of that city are restored only on request.
     pub restored_to: Option<Timestamp>,
+    /// What a target has received later, by its own clock, may be forged.
+    pub trusted_until: Option<Timestamp>,
     pub rebuilt_at: Timestamp,
 }
 
 impl CityLineage {
+    /// The last arrival that is trusted for a snapshot of another city. An intruder can also name an earlier or unknown city.
+    pub fn trusted_until(&self, city: CityId) -> Option<Timestamp> {
+        let first = self.ancestors.iter().position(|it| it.city == city).unwrap_or(0);
+        self.ancestors.iter().skip(first).filter_map(|it| it.trusted_until).min()
+    }
+
     pub fn ancestor(&self, city: CityId) -> Option<&AncestorCity> {
         self.ancestors.iter().find(|it| it.city == city)
     }

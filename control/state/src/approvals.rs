@@ -59,6 +59,11 @@ impl State {
     /// What access to a project needs; none: no rule applies to it.
     pub fn access_need(&self, project: ProjectId) -> Option<ApprovalNeed> {
         let subject = Subject::Project(project);
+        if self.is_only_in_backups(project) {
+            let name = self.deleted_projects_with_backups().get(&project).map(ToString::to_string);
+            let messages = vec![message::restore_deleted_project(name.unwrap_or_default(), project)];
+            return self.coded_need(Some(project), Guarded::Access, subject, messages);
+        }
         self.need(
             Some(project),
             Guarded::Access,
@@ -158,7 +163,7 @@ impl State {
             needs.extend(self.legal_basis_needs(*set));
         }
         let project = self.project_of_command(command).filter(|it| self.tenancy.projects.contains_key(it));
-        let Some(project) = project else { return needs };
+        let Some(project) = project.or_else(|| self.deleted_project_of(command)) else { return needs };
         let own = self.project_need(project, command);
         // An approved deletion or policy change discloses nothing.
         let is_covered = own.is_some()

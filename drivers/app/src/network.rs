@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -42,11 +43,25 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
     Namespace::open(&name)?
         .run(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))??;
     ip(&format!("-n {name} link set lo up")).await?;
+    block_original_databases(&name, spec).await?;
     match (&spec.order.card, &spec.inputs.link) {
         (None, _) => Ok(()),
         (Some(card), Some(link)) => add_card(&name, card, link, spec.inputs.mtu).await,
         (Some(_), None) => Err(io::Error::other("an instance with a card needs the name of a link")),
     }
+}
+
+/// A restored copy may have the address of its original's database in its files.
+async fn block_original_databases(name: &str, spec: &Spec) -> io::Result<()> {
+    let has_ipv6 = spec.order.card.iter().flat_map(|it| &it.addresses).any(|it| it.address.is_ipv6());
+    for binding in spec.order.databases.values() {
+        for host in &binding.former_hosts {
+            if host.parse::<IpAddr>().is_ok_and(|it| it.is_ipv4() || has_ipv6) {
+                ip(&format!("-n {name} route replace prohibit {host}")).await?;
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn add_card(name: &str, card: &InstanceCard, link: &str, mtu: u32) -> io::Result<()> {

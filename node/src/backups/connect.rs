@@ -13,7 +13,8 @@ use scp_backup::{
 use scp_model::{
     Actor, Command, Digest, Name, ProjectId,
     backup_target::{
-        ReportTarget, RepositoryKey, RepositoryReport, TargetCredentials, TargetLocation, TargetReport,
+        ReportTarget, RepositoryKey, RepositoryReport, TargetAccess, TargetCredentials, TargetLocation,
+        TargetReport,
     },
     message, secret,
 };
@@ -199,14 +200,33 @@ impl Backups {
             let connection = Connection::relayed(Arc::new(storage.clone()), workspace).await?;
             return Ok(Connection { remote: Remote::Partner(storage), ..connection });
         }
-        let json = secrets::open(&self.state(), &self.keyring(), secret::key_of(None), sealed.as_bytes())?;
-        // The parser's error could quote the secret.
-        let credentials: TargetCredentials =
-            serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))?;
+        let credentials = self.credentials(sealed)?;
         if is_rehearsal && matches!(location, TargetLocation::S3 { .. }) {
             let history = Bucket::new(location, &credentials)?.history(None);
             return Connection::relayed(history, workspace).await;
         }
         Connection::direct(location, &credentials, workspace)
+    }
+
+    fn credentials(&self, sealed: &str) -> Result<TargetCredentials> {
+        let json = secrets::open(&self.state(), &self.keyring(), secret::key_of(None), sealed.as_bytes())?;
+        // The parser's error could quote the secret.
+        serde_json::from_slice(&json).map_err(|_| anyhow!("the target's credentials are invalid"))
+    }
+
+    /// All files with their times of arrival. None: a client of the location can set those times.
+    pub(super) fn history(&self, access: &TargetAccess) -> Result<Option<Arc<dyn Storage>>> {
+        let storage: Arc<dyn Storage> = match &access.location {
+            TargetLocation::S3 { .. } => {
+                Bucket::new(&access.location, &self.credentials(&access.credentials)?)?.history(None)
+            }
+            TargetLocation::Partner { city } => {
+                Arc::new(
+                    self.vaults.partner_storage(city.clone(), View::History { to: None }, |_, _, _| None),
+                )
+            }
+            TargetLocation::Folder { .. } | TargetLocation::Sftp { .. } => return Ok(None),
+        };
+        Ok(Some(storage))
     }
 }

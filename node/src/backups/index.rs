@@ -32,6 +32,7 @@ pub(super) fn is_own(state: &State, snapshot: &Snapshot) -> bool {
 
 impl Job {
     pub(super) async fn index(&self) -> Result<()> {
+        Box::pin(self.undelete()).await?;
         if !self.has_key() {
             return Ok(());
         }
@@ -54,6 +55,7 @@ impl Job {
         let gone: Vec<Digest> = known.catalog.keys().copied().filter(|it| !present.contains(it)).collect();
         let mut unknown = listing.snapshots;
         unknown.retain(|it| !known.knows(&it.id) && !known.is_broken(&it.id) && is_own(&state, it));
+        let unknown = Box::pin(self.trusted(unknown)).await?;
         if !gone.is_empty() {
             // Another disk of this city may have been mounted since the last probe.
             self.confirm_target(Duration::ZERO).await?;

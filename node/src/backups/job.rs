@@ -56,6 +56,10 @@ impl Work {
     /// The work of a repository's worker. Periodic work is always listed; its [interval](Self::interval) limits it.
     pub(super) fn due(state: &State, key: &RepositoryKey, now: Timestamp) -> Vec<Self> {
         let repository = state.backups.repositories.get(key);
+        // Other work would fail on the deleted files.
+        if state.awaits_revival(key) && state.backup_tasks_due(key, now).contains(&RepositoryTask::Index) {
+            return vec![Self::Index];
+        }
         let tasks = state.backup_tasks_due(key, now).into_iter().map(|task| match task {
             RepositoryTask::Index => Self::Index,
             RepositoryTask::ExtendLocks => Self::ExtendLocks,

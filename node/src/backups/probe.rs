@@ -183,8 +183,7 @@ impl TargetHandle {
         }
         let probe = match connection.run(target.probe()).await {
             Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
-                "the backups were deleted at the partner, and only a rebuild within the lock period recovers them. \
-                 Continue with another target: scpctl backup target add --help"
+                "the backups were deleted at the partner. Recover them within the lock period: scpctl backup target run NAME --undelete"
             ),
             probe => probe?,
         };

@@ -1,11 +1,12 @@
 //! What a target needs for the rebuild of its city: the sealed password beforehand, and the revival of its files afterwards.
 
-use std::sync::atomic::Ordering;
+use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use anyhow::{Context, Result};
+use futures::TryStreamExt;
 use scp_backup::{
     engine::{self, Error, SealedBlob, Snapshot, Target},
-    rest::RepositoryName,
+    rest::{FileKind, RepositoryName},
 };
 use scp_model::{
     Digest, Name, PublicKey, Timestamp,
@@ -78,17 +79,15 @@ async fn revive(connection: &Connection, repository: RepositoryName) -> engine::
     Ok(true)
 }
 
-/// Revives the repository that identifies a target, if no server of a rebuilt city has reached that target yet.
+/// Revives the repository that identifies a target: on request, or if no server of a rebuilt city has reached that target yet.
 pub(super) async fn revive_identity(
     backups: &Backups,
     name: &Name,
     connection: &Connection,
 ) -> engine::Result<()> {
     let (state, key) = (backups.state(), RepositoryKey { target: name.clone(), project: None });
-    if may_write(&state, &key)
-        && state.is_inherited(&key)
-        && state.backup_worker(&key, backups.now()).is_none()
-    {
+    let is_first = state.is_inherited(&key) && state.backup_worker(&key, backups.now()).is_none();
+    if may_write(&state, &key) && (is_first || state.awaits_revival(&key)) {
         revive(connection, RepositoryName::Recovery).await?;
     }
     Ok(())
@@ -115,16 +114,15 @@ impl Job {
             };
             // A full or read-only target can still be restored from.
             tolerate(open.connection.run(repair).await, "the lost city's locks and index remain")?;
-            if matches!(open.connection.remote, Remote::Bucket(_)) {
-                // Revived files keep their old dates, so all locks have to be extended.
-                self.target.report(TargetReport::Locks(TargetLocks::default())).await?;
-                self.target.has_new_files.store(true, Ordering::Relaxed);
-            }
+            self.renew_locks(&open.connection).await?;
         }
         if key.project.is_some() {
             return Ok(());
         }
-        let projects = open.connection.run(saved_projects(&open)).await;
+        let listed = open.connection.run(open.repository.snapshots()).await.map(|it| it.snapshots);
+        let listed = tolerate(listed, "the backups of the city's state cannot be listed")?;
+        let snapshots = self.trusted(listed).await?;
+        let projects = open.connection.run(saved_projects(&open, &snapshots)).await;
         for project in tolerate(projects, "the target's list of projects is unreadable")? {
             if state.may_discover(&RepositoryKey { target: key.target.clone(), project: Some(project.id) }) {
                 let sealed_password =
@@ -134,6 +132,53 @@ impl Job {
             }
         }
         Ok(())
+    }
+
+    /// Revives the deleted files of a repository, if an administrator has requested that.
+    pub(super) async fn undelete(&self) -> Result<()> {
+        if !self.backups.state().awaits_revival(&self.key) {
+            return Ok(());
+        }
+        if self.has_key() {
+            self.confirm_target(PROBE_AGE_MAX).await?;
+            let OpenRepository { connection, repository, .. } = self.backups.open(&self.key).await?;
+            revive(&connection, repository_name(self.key.project)).await?;
+            self.renew_locks(&connection).await?;
+            match connection.run(repository.rebuild_index()).await {
+                Err(Error::Missing) => {}
+                rebuilt => rebuilt.context("the undeleted backups cannot be indexed")?,
+            }
+        }
+        self.report(RepositoryReport::Revived).await
+    }
+
+    /// Revived files keep their old dates, so all locks of a bucket have to be extended.
+    async fn renew_locks(&self, connection: &Connection) -> Result<()> {
+        if matches!(connection.remote, Remote::Bucket(_)) {
+            self.target.report(TargetReport::Locks(TargetLocks::default())).await?;
+            self.target.has_new_files.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Omits the snapshots that the storage has received after their city was compromised, whatever time they state.
+    pub(super) async fn trusted(&self, mut snapshots: Vec<Snapshot>) -> Result<Vec<Snapshot>> {
+        let state = self.backups.state();
+        let own = state.city.as_ref().map(|it| it.id);
+        let limit = |snapshot: &Snapshot| {
+            state.backups.lineage.trusted_until(city_of(snapshot).filter(|it| Some(*it) != own)?)
+        };
+        if snapshots.iter().all(|it| limit(it).is_none()) {
+            return Ok(snapshots);
+        }
+        let history = self.backups.history(&self.target.record()?.access)?;
+        let Some(history) = history else { return Ok(snapshots) };
+        let files = history.list(repository_name(self.key.project), FileKind::Snapshot);
+        let files: Vec<_> = files.try_collect().await?;
+        let arrivals: BTreeMap<Digest, Timestamp> = files.iter().map(|it| (it.name, it.stored_at)).collect();
+        snapshots
+            .retain(|it| limit(it).is_none_or(|until| arrivals.get(&it.id).is_some_and(|at| *at <= until)));
+        Ok(snapshots)
     }
 
     /// Records the snapshots that a listing could not adopt, so that no recovery takes an older backup without a warning.
@@ -173,8 +218,10 @@ fn tolerate<T: Default>(result: engine::Result<T>, consequence: &str) -> engine:
 }
 
 /// The projects in the newest backup of the city. The restored state may be older, or from a target that leaves some out.
-async fn saved_projects(open: &OpenRepository) -> engine::Result<Vec<ProjectPassword>> {
-    let snapshots = open.repository.snapshots().await?.snapshots;
+async fn saved_projects(
+    open: &OpenRepository,
+    snapshots: &[Snapshot],
+) -> engine::Result<Vec<ProjectPassword>> {
     let Some(newest) = snapshots.iter().rfind(|it| city_of(it).is_some()) else { return Ok(Vec::new()) };
     let json = open.repository.open(newest.id).await?.read_file(PASSWORDS).await?;
     // The parser's error could quote a password.

@@ -21,7 +21,7 @@ use scp_client::{
 use scp_host::file::{ignore_missing, make_private_dir};
 use scp_keys::Custody;
 use scp_model::{
-    Digest, Name,
+    Digest, Name, Timestamp,
     backup_target::{TargetAccess, TargetCredentials, TargetLocation, TargetProtection},
     keys::Wrapped,
     secret::key_of,
@@ -49,6 +49,7 @@ pub struct FoundState {
     /// It expects the recovery from `target`.
     pub state: State,
     pub target: Name,
+    pub snapshot: Digest,
     pub audit: FetchedAudit,
     pub warnings: Vec<String>,
 }
@@ -79,24 +80,35 @@ pub async fn read(
     make_private_dir(&scratch)?;
     let temporary = TempDir::new_in(std::path::absolute(&scratch)?)?;
     let workspace = Workspace::open(temporary.path(), temporary.path())?;
+    let as_of = request.as_of.map(|it| it.0);
     let (location, credentials) = match &request.address {
         Some(address) => locate(address).await?,
         None => {
             daemon.rebuild_step.send_replace("Unpacking the export".into());
-            (unpack(export, temporary.path()).await?, TargetCredentials::None)
+            (unpack(export, temporary.path(), as_of).await?, TargetCredentials::None)
         }
     };
     let connection = if matches!(location, TargetLocation::S3 { .. }) {
-        let history = Bucket::new(&location, &credentials)?.history(None);
+        let history = Bucket::new(&location, &credentials)?.history(as_of);
         Connection::relayed(history, &workspace).await?
     } else {
+        ensure!(
+            as_of.is_none() || request.address.is_none(),
+            "--as-of needs S3 or a partner's export: an intruder can set the times in a folder or over SFTP. \
+             Use the storage's own snapshot from before the break-in, or --to"
+        );
         Connection::direct(&location, &credentials, &workspace)?
     };
     let mut search = Search { daemon, connection, code, to: request.to, warnings: Vec::new() };
     search.step("Opening the backups".into());
-    let target = search.connection.run(Target::discover(search.connection.access.clone())).await?;
-    let (repository, listing) = search.open_city(&target).await?;
-    let (mut state, backup) = search.newest_state(&repository, listing).await?;
+    let dated = |error: anyhow::Error| match request.as_of {
+        Some(at) => error.context(format!("as of {at}")),
+        None => error,
+    };
+    let target = search.connection.run(Target::discover(search.connection.access.clone())).await;
+    let target = target.map_err(|error| dated(error.into()))?;
+    let (repository, listing) = search.open_city(&target).await.map_err(dated)?;
+    let (mut state, backup, snapshot) = search.newest_state(&repository, listing).await?;
     let identity = target.id().to_string();
     let known = state.backups.targets.iter().find(|(_, it)| it.access.identity == identity);
     let (name, mut access) = known
@@ -109,12 +121,15 @@ pub async fn read(
             secrets::seal(&custody.keyring(), key_of(None), &serde_json::to_vec(&credentials)?)?;
         search.relocate(&mut access, location);
     }
-    state.expect_recovery(&name, access, request.to.map(|it| it.0))?;
+    state.expect_recovery(&name, access, request.to.map(|it| it.0).into_iter().chain(as_of).min())?;
+    if let Some(until) = as_of {
+        state.distrust_backups_after(until);
+    }
     if request.is_rehearsal {
         state.expect_rehearsal();
     }
     let audit = search.fetch_audit(&backup, &scratch).await?;
-    Ok(FoundState { state, target: name, audit, warnings: search.warnings })
+    Ok(FoundState { state, target: name, snapshot, audit, warnings: search.warnings })
 }
 
 async fn locate(address: &BackupTargetAddress) -> Result<(TargetLocation, TargetCredentials)> {
@@ -128,11 +143,15 @@ async fn locate(address: &BackupTargetAddress) -> Result<(TargetLocation, Target
     Ok((location, credentials))
 }
 
-async fn unpack(export: Pin<Box<dyn AsyncRead + Send>>, directory: &Path) -> Result<TargetLocation> {
+async fn unpack(
+    export: Pin<Box<dyn AsyncRead + Send>>,
+    directory: &Path,
+    as_of: Option<Timestamp>,
+) -> Result<TargetLocation> {
     let (mut export, folder) = (SyncIoBridge::new(export), directory.join("export"));
     let path = folder.display().to_string();
     let unpack = move || {
-        let unpacked = export::unpack(&mut export, &folder);
+        let unpacked = export::unpack(&mut export, &folder, as_of);
         // A client that is still sending would see a broken connection instead of the response.
         unpacked.and(std::io::copy(&mut export, &mut std::io::sink()))
     };
@@ -170,7 +189,11 @@ impl Search<'_> {
     }
 
     /// A damaged backup is skipped with a warning. One that needs another code is not: that code may be at hand.
-    async fn newest_state(&mut self, repository: &Repository, listing: Listing) -> Result<(State, Backup)> {
+    async fn newest_state(
+        &mut self,
+        repository: &Repository,
+        listing: Listing,
+    ) -> Result<(State, Backup, Digest)> {
         let Listing { mut snapshots, unreadable } = listing;
         self.warnings.extend(
             unreadable.map(|why| format!("a backup of the state, perhaps the newest, is damaged: {why}")),
@@ -208,7 +231,7 @@ impl Search<'_> {
             } else if let Some(why) = &other_code {
                 bail!("{why}. The given code opens an older one: --to {at}");
             } else {
-                return Ok((state, backup));
+                return Ok((state, backup, snapshot.id));
             }
         }
         let damage = self.warnings.first().map(|it| format!("; {it}")).unwrap_or_default();

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::{
     Backups,
     connect::{Connection, Remote},
+    rebuild::revive_identity,
 };
 
 const REPLY_WITHIN: Duration = Duration::from_millis(1500);
@@ -93,6 +94,12 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
         TargetLocation::Sftp { .. } | TargetLocation::S3 { .. } | TargetLocation::Partner { .. } => {}
     }
     let connection = backups.connect_location(&location, &credentials, None).await?;
+    // A requested revival may be waiting for these credentials.
+    let known = backups.state().backups.targets.clone();
+    let name = known.iter().find(|(_, it)| it.access.location == location).map(|it| it.0.clone());
+    if let Some(name) = name {
+        revive_identity(&backups, &name, &connection).await?;
+    }
     let target = match step {
         TargetTestStep::Inspect => discover(&connection).await?,
         TargetTestStep::Prepare => Some(prepare(&backups, &connection, retention).await?),

@@ -1,5 +1,6 @@
 //! Erases and confirms what is listed as left behind on this server: backups of databases that it no longer holds, and audit
 //! files with user data. The backups of an erased project are removed without the usual delay.
+//! From level 4 on, it also lets the backups of databases use added disks.
 
 use std::{
     fs, io,
@@ -11,7 +12,7 @@ use std::{
 use anyhow::{Context, Result};
 use scp_database::{BackupFolders, Databases};
 use scp_model::{
-    Actor, Command, ResourceId, Unit,
+    Actor, Command, Level, ResourceId, Unit,
     command::ConfirmErasure,
     holding::Holding,
     outside::{CopyContent, CopyPlace, DELETED_BACKUPS_KEPT_MS},
@@ -41,6 +42,9 @@ impl Service for Leftovers {
 
     async fn reconcile(&mut self) -> Result<()> {
         let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        if state.level >= Level::FOURTH && self.databases.is_some() {
+            self.allow_added_disks().await;
+        }
         let has_test_restore = !self.remove_test_restore(&state).await?;
         let own = state
             .outside_copies()
@@ -94,6 +98,16 @@ impl Service for Leftovers {
 }
 
 impl Leftovers {
+    /// A full disk must not prevent the erasures that relieve it.
+    async fn allow_added_disks(&self) {
+        let vault = scp_database::paths::vault(&self.data_dir.join("databases"));
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || BackupFolders::allow_added_disks(&vault)).await
+        {
+            tracing::warn!(%error, "the backups of databases stay on the system disk");
+        }
+    }
+
     /// Nothing records whose data a test restore has, so it goes with any erased database. False: one is running.
     async fn remove_test_restore(&self, state: &State) -> Result<bool> {
         let is_awaited = state.outside_copies().any(|(_, copy)| {

@@ -46,6 +46,10 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", TARGETS, name, "run"])).await
     }
 
+    pub async fn undelete_backups(&self, target: &str) -> Result<BackupTarget> {
+        self.json(Call::new(Method::POST, &["v1", TARGETS, target, "undelete"])).await
+    }
+
     /// Starts the recovery, or returns the running one.
     pub async fn start_recovery(&self, start: &RecoveryStart) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "recovery"]).body(start)).await

@@ -107,6 +107,10 @@ impl Call {
 }
 
 fn project_of(call: &Call, query: &v1::OneQuery) -> Result<Option<ProjectId>, Problem> {
+    let id = query.project.as_deref().and_then(|text| text.parse::<Uuid>().ok()).map(ProjectId);
+    if id.is_some_and(|it| call.state.is_only_in_backups(it)) {
+        return Ok(id);
+    }
     query.project.as_deref().map(|text| Ok(call.find_project(text)?.id)).transpose()
 }
 

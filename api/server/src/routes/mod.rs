@@ -119,6 +119,7 @@ fn backup_targets() -> OpenApiRouter<Server> {
             backup_target::remove_backup_target
         ))
         .routes(routes!(backup_target::run_backup_target))
+        .routes(routes!(backup_target::undelete_backups))
         .routes(routes!(backup_target::end_recovery))
         .routes(routes!(backup_target::recovery::start_recovery))
         .routes(routes!(backup_target::recovery::report_ready))

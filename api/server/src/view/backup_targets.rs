@@ -293,7 +293,14 @@ impl TargetView<'_> {
                 .critical();
         }
         if let Some((at, count)) = status.vanished.filter(|it| now.since_ms(it.0) < VANISHED_SHOWN_MS) {
-            let remedy = "Find out who deleted them. See what is left: scpctl backup list --all-projects";
+            let remedy = match self.target.access.protection {
+                TargetProtection::Locked { .. } => {
+                    "Find out who deleted them, and recover them: scpctl backup target run NAME --undelete"
+                }
+                TargetProtection::OwnDisk { .. } | TargetProtection::Deletable => {
+                    "Find out who deleted them. See what is left: scpctl backup list --all-projects"
+                }
+            };
             let message = message::backups_vanished(count, &owner, name);
             out.add_coded("backups_vanished", &message, remedy)
                 .about(about(key.owner()))
@@ -354,6 +361,7 @@ pub(super) fn change_verb(change: &TargetChange) -> &'static str {
         TargetChange::Add(_) => "add a backup target to",
         TargetChange::Change(_) => "change a backup target of",
         TargetChange::Run => "request a backup of",
+        TargetChange::Undelete => "undelete backups of",
         TargetChange::Remove => "remove a backup target of",
         TargetChange::Forget { .. } => "delete backups in",
         TargetChange::RevealPassword => "read the backup password of",

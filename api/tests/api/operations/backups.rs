@@ -12,8 +12,8 @@ use scp_api::cluster::{
 use scp_model::{
     Actor, Command, Digest, Epoch, ImageId, Kind, Report, ResourceId, ResourceKey, Subject, Timestamp, Unit,
     backup_target::{
-        BackupTarget, CatalogEntry, RepositoryKey, SavedKind, TargetAccess, TargetLocation, TargetProtection,
-        TargetReach,
+        BackupTarget, CatalogEntry, RepositoryKey, RepositoryTask, SavedKind, TargetAccess, TargetLocation,
+        TargetProtection, TargetReach,
     },
     command::AssignReplica,
     database::fetched::{DatabaseDescription, FetchedFiles},
@@ -22,6 +22,7 @@ use scp_model::{
     keys::{KeyName, Wrapped, WrappedSecret},
     resource::Spec,
     saved::{SETTINGS_FILE, SavedSettings, SavedSpec},
+    volume::Contents,
 };
 
 use crate::city::{DEFAULT, TestCluster, name};
@@ -64,6 +65,24 @@ pub fn back_up(cluster: &TestCluster) {
         }
         repository.catalog.insert(snapshot, Arc::new(CatalogEntry { snapshot, backup, added_bytes: 0 }));
     }
+    cluster.reset(state);
+}
+
+/// The same, and then a volume without replicas counts as lost.
+pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
+    back_up(cluster);
+    let mut state = cluster.snapshot();
+    let key = RepositoryKey { target: name("nas"), project: Some(DEFAULT) };
+    state
+        .backups
+        .repositories
+        .entry(key)
+        .or_default()
+        .status
+        .done_at
+        .insert(RepositoryTask::Index, state.time);
+    let id = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").id;
+    state.storage.volumes.get_mut(&id).expect("it exists").contents = Contents::Equal;
     cluster.reset(state);
 }
 

@@ -50,6 +50,10 @@ fn resource(state: &State, resource: &Resource, jobs: &FakeJobs) -> Vec<String> 
     let Resource { id, name, spec, .. } = resource;
     let mut lines = vec![spec.kind().word().to_owned()];
     lines.extend(repeat_n(format!("data in {name}"), jobs.loads_into(&id.to_string())));
+    let volume = state.storage.volumes.get(id);
+    if volume.is_some_and(|it| it.restored_mib.is_some() && it.fill.is_none() && !it.is_lost()) {
+        lines.push("filled volume".into());
+    }
     if let Spec::Database(database) = spec {
         lines.extend(database.users.keys().map(|user| format!("user {user} of {name}")));
     }

@@ -42,7 +42,7 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 11] = [
+pub const WORKFLOWS: [Kind; 12] = [
     ("push", "release", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
@@ -52,6 +52,7 @@ pub const WORKFLOWS: [Kind; 11] = [
     ("project_import", "data in result", 2),
     ("project_export", "archive", 1),
     ("backup_restore", "VM result", 1),
+    ("city_recovery", "filled volume", 1),
     ("openstack_servers", "VM result", 2),
     ("openstack_copy", "volume snapshot result", 1),
 ];
@@ -216,6 +217,10 @@ impl Request {
                 super::backups::back_up(&city.cluster);
                 to("/v1/backups/restore", json!({ "kind": "vm", "name": "web", "as": "result" }))
             }
+            "city_recovery" => {
+                super::backups::back_up_and_lose(&city.cluster, "endless");
+                to("/v1/recovery", json!({}))
+            }
             "openstack_servers" => to("/compute/v2.1/servers", servers(city).await),
             "openstack_copy" => {
                 let volume = city.get("member", "/v1/volumes/data").await.ok();
@@ -236,7 +241,7 @@ impl Request {
     }
 
     pub fn ask<'a>(&self, city: &'a City) -> Ask<'a> {
-        let user = if self.kind == "node_restart" { "admin" } else { "member" };
+        let user = if matches!(self.kind, "node_restart" | "city_recovery") { "admin" } else { "member" };
         let ask = match &self.body {
             Value::Null => city.by(user, Method::PUT, &self.target),
             body => city.by(user, Method::POST, &self.target).json(body.clone()),

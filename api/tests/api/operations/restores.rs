@@ -6,7 +6,8 @@ use scp_model::{
     Actor, Command, Kind, NodeId, Subject,
     app::{App, status::ReleasePhase},
     backup_target::DAY_MS,
-    command::DeleteProject,
+    command::{DeleteProject, EraseProject},
+    database::Database,
     operation::OperationPhase,
     saved::SavedSettings,
 };
@@ -23,7 +24,7 @@ use super::{
 use crate::{
     apps::push,
     city::{City, DEFAULT},
-    two_people::RULE,
+    two_people::{RULE, approve, opened},
 };
 
 const RESTORE: &str = "/v1/backups/restore";
@@ -62,6 +63,13 @@ async fn restore(city: &City, user: &str, request: Value) -> Value {
     city.get(user, &format!("/v1/operations/{}", started["id"].as_str().expect("an id"))).await.ok()
 }
 
+async fn approve_restore(city: &City, request: &Value) {
+    let number = opened(city.post("admin", RESTORE, request.clone()).await);
+    for user in ["manager", "auditor"] {
+        approve(city, user, &number).await.ok();
+    }
+}
+
 fn settings(city: &City) -> Value {
     json!(city.cluster.snapshot().saved_settings(DEFAULT))
 }
@@ -83,6 +91,11 @@ async fn a_copy_of_an_application_has_its_own_data_and_no_host_name_or_job_of_it
     let binding = template.databases.values().next().expect("it is bound");
     assert_eq!((binding.database, binding.schema.as_str()), (id(Kind::Database, "old-ledger"), "ledger"));
     assert!(binding.former_hosts.iter().any(|it| it == "ledger.db"));
+    let is_blocked = |name: &str| {
+        let database = state.spec_of::<Database>(id(Kind::Database, name)).expect("it exists");
+        binding.former_hosts.contains(&database.addresses.first().expect("an address").to_string())
+    };
+    assert!(is_blocked("ledger") && !is_blocked("old-ledger"));
     assert!(
         template.shares().eq([id(Kind::Volume, "old-files")]) && site.routes.is_empty() && cron.is_empty()
     );
@@ -111,10 +124,16 @@ async fn a_deleted_project_returns_with_all_settings_and_its_two_person_rule_or_
     state.rehearse(Actor::Local(city.cluster.node), &deletion).expect("the project is empty");
     city.cluster.reset(state);
 
+    opened(city.post("admin", "/v1/backups/forget", request.clone()).await);
+    opened(city.post("admin", "/v1/backup-targets/nas/password", json!({})).await);
+    let rule = format!("/v1/two-person-rule?project={DEFAULT}");
+    opened(city.put("admin", &rule, json!({ "approvers": [] })).await);
+    approve_restore(&city, &request).await;
     *city.cluster.is_disk_full.lock().expect("no panic") = true;
     assert_eq!(restore(&city, "admin", request.clone()).await["error"]["code"], "disk_full");
     assert_eq!(settings(&city)["objects"], json!([]));
     *city.cluster.is_disk_full.lock().expect("no panic") = false;
+    approve_restore(&city, &request).await;
     let done = restore(&city, "admin", request).await;
     assert_eq!(done["phase"], "succeeded", "{done}");
     assert_eq!(settings(&city), saved);
@@ -142,6 +161,19 @@ async fn the_leader_proves_a_backup_once_whatever_the_quota_and_leaves_nothing()
         1
     );
     assert_eq!(footprint(&city.cluster, &jobs), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_erasure_cancels_the_copy_of_its_project() {
+    let city = add_services(City::risen().await, &FakeJobs::new(1)).await;
+    back_up(&city.cluster);
+    let has_copy = || city.cluster.snapshot().tenancy.projects.values().any(|it| it.name.as_str() == "copy");
+    // Nobody serves the fills.
+    let waiting =
+        restore(&city, "admin", json!({ "kind": "project", "name": "default", "as": "copy" })).await;
+    assert!(waiting["phase"] == "running" && has_copy(), "{waiting}");
+    city.cluster.must(Command::EraseProject(EraseProject { id: DEFAULT }));
+    assert!(city.cluster.snapshot().operations.running.is_empty() && !has_copy());
 }
 
 /// Whether `new` has all that `old` has. It may have further fields.

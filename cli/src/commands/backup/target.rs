@@ -53,6 +53,9 @@ pub enum Command {
     Run {
         /// The target
         name: String,
+        /// First recover the deleted backups that S3 or a partner city still retains
+        #[arg(long)]
+        undelete: bool,
     },
     /// Stop using a target; its backups stay where they are
     #[command(visible_aliases = ["rm", "delete"])]
@@ -144,8 +147,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Show { name } => app.out.data(&client.get_backup_target(name).await?, show),
         Command::Change(order) => change(order, app).await,
-        Command::Run { name } => {
-            app.out.data(&finish(client.run_backup_target(name).await?, app).await?, show)
+        Command::Run { name, undelete } => {
+            let target = if *undelete {
+                client.undelete_backups(name).await?
+            } else {
+                client.run_backup_target(name).await?
+            };
+            app.out.data(&finish(target, app).await?, show)
         }
         Command::Remove { name, yes, force } => {
             let BackupTarget { url, deleting, removal_losses, .. } = client.get_backup_target(name).await?;

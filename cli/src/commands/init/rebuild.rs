@@ -69,6 +69,7 @@ pub(super) async fn run(source: Source, args: &Args, app: &App) -> Result<()> {
         address,
         recovery_code: encryption::read_code(args.recovery_code_file.as_deref(), app)?.reveal(),
         to: args.to,
+        as_of: args.as_of,
         is_rehearsal: args.rehearsal,
         node_name: args.server.node_name.clone(),
         zone: args.server.zone.clone(),
@@ -114,10 +115,10 @@ async fn show_steps(local: &Local, app: &App) -> Infallible {
 }
 
 fn explain(rebuilt: &LocalRebuilt, args: &Args, app: &App) {
-    let LocalRebuilt { begun, target, partner, warnings } = rebuilt;
+    let LocalRebuilt { begun, target, snapshot, partner, warnings } = rebuilt;
     let city = &begun.city.city;
     app.out.talk(format!(
-        "{city} is restored to its state at {}; its data follows from the target {target}. The recovery code stays the same. \
+        "{city} is restored to its state at {} (snapshot {snapshot:.8}); its data follows from the target {target}. The recovery code stays the same. \
          Users log in with their passwords, once they trust the new CA: scpctl context show --ca",
         begun.backup_of
     ));

@@ -341,6 +341,7 @@ pub struct Binding {
     /// Of `DATABASE_URL`; none: `postgresql` or `mysql`.
     pub scheme: Option<String>,
     /// The host names of the databases that this one is a restored copy of. In the sandbox they stand for `localhost`.
+    /// The IP addresses among them are unreachable instead.
     #[serde(default, with = "Since::<4>")]
     pub former_hosts: Vec<String>,
 }

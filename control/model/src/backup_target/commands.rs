@@ -33,6 +33,8 @@ pub enum TargetChange {
     EndRecovery,
     /// A new server has added its disks, and counts for the start of the recovery.
     ServerReady(NodeId),
+    /// Revives the deleted files that the location retains, and requests a run.
+    Undelete,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,4 +110,6 @@ pub enum RepositoryReport {
     },
     /// All snapshots of a damaged repository that still lack data after its repair.
     Broken(Vec<Digest>),
+    /// The deleted files are back, and have yet to be listed.
+    Revived,
 }

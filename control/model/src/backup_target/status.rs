@@ -25,6 +25,8 @@ pub struct RepositoryStatus {
     pub sealed_password: Option<String>,
     /// The project at its last deletion. Its roles and rules may be newer than any backup.
     pub deleted_project: Option<Box<SavedProject>>,
+    /// The next listing first revives the deleted files.
+    pub awaits_revival: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -78,6 +78,7 @@ catalogue! {
         "back up {classes} data to the target {target} at {url} every {every_s} s, keeping {keep}";
     declare_target_country(country) = "declare that the target is in {country}";
     stop_backups(target) = "stop the backups to {target}";
+    restore_deleted_project(name, id) = "restore data of the deleted project {name} ({id})";
     reveal_backup_password(target) = "read the password of all backups in {target}";
     forget_backups(kind, name, id, target) = "delete the backups of {kind} {name} ({id}) in {target}";
 
@@ -90,6 +91,7 @@ catalogue! {
     target_added_already(target) = "this location is already the target {target}";
     target_paused(target) = "{target} is paused: scpctl backup target change {target} --resume";
     recovery_pending(target) = "no backups are made or deleted until the city's recovery from {target} has ended";
+    target_retains_nothing(target) = "{target} does not retain deleted backups; only S3 and partner cities do";
     city_is_rehearsal() = "this city is the rehearsal of a recovery, and only reads its backup targets";
     target_in_use(operation) = "a restore is reading the target: scpctl operation wait {operation}";
     still_backed_up(name) = "{name} still exists, and only the backups of deleted objects can be forgotten";

@@ -106,7 +106,7 @@ impl Change<'_> {
 impl Effect for SetTwoPersonRule {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (state, Self { project, approvers }) = (&mut *change.state, self);
-        project.map_or(Ok(()), |project| state.known_project(project).map(drop))?;
+        state.may_have_rule(*project)?;
         at_most("approvers of one rule", approvers.len(), APPROVERS_MAX)?;
         if (1..AGREEMENTS).contains(&approvers.len()) {
             return Err(invalid("approvers", "are at least two different users"));
@@ -136,7 +136,7 @@ impl Effect for SetTwoPersonRule {
 impl Effect for RequestApproval {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         let (need, now) = (&self.need, change.now());
-        need.project.map_or(Ok(()), |project| change.state.known_project(project).map(drop))?;
+        change.state.may_have_rule(need.project)?;
         if change.state.two_person_rule(need.project).map(|(rule, _)| rule) != Some(need.rule) {
             return Err(invalid("project", "has no two-person rule, so nothing needs approval"));
         }
@@ -255,6 +255,12 @@ impl Effect for OpenEmergencyAccess {
 }
 
 impl State {
+    fn may_have_rule(&self, project: Option<ProjectId>) -> Verdict {
+        project
+            .filter(|it| !self.is_only_in_backups(*it))
+            .map_or(Ok(()), |it| self.known_project(it).map(drop))
+    }
+
     fn drop_approvals(&mut self, is_dropped: impl Fn(&Approval) -> bool) {
         let dropped = self.tenancy.approvals.iter().filter(|(_, it)| is_dropped(it));
         for number in dropped.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -278,9 +284,11 @@ impl State {
         }
     }
 
-    /// A project is deleted.
+    /// Called after the deletion of a project, and after that of its last repository.
     pub(super) fn forget_rule(&mut self, project: ProjectId) {
-        self.tenancy.approvers.remove(&Some(project));
+        if !self.is_only_in_backups(project) {
+            self.tenancy.approvers.remove(&Some(project));
+        }
         self.drop_approvals(|it| it.need.project == Some(project));
     }
 }

@@ -103,6 +103,7 @@ impl State {
             | RepositoryReport::Maintained { .. }
             | RepositoryReport::Damage(_)
             | RepositoryReport::Broken(_)
+            | RepositoryReport::Revived
             | RepositoryReport::Skipped { .. }
             | RepositoryReport::Removed { .. }
             | RepositoryReport::Proved { .. } => {
@@ -248,6 +249,7 @@ impl Change<'_> {
                 status.vanished_at = status.vanished_at.max(Some(*at));
             }
             RepositoryReport::Broken(snapshots) => repository.set_broken(snapshots, now),
+            RepositoryReport::Revived => repository.end_revival(),
             RepositoryReport::Removed { locked_until: None } => {
                 if let Some(number) = state.copy_in_target(key) {
                     state.end_outside(number, Some(reporter));
@@ -303,6 +305,12 @@ impl Repository {
         } else {
             self.status.done_at.insert(task, now);
         }
+    }
+
+    fn end_revival(&mut self) {
+        self.status.awaits_revival = false;
+        self.status.done_at.entry(RepositoryTask::Index).and_modify(|at| *at = Timestamp(0));
+        self.recheck_broken();
     }
 
     fn make_due(&mut self, item: Subject) {

@@ -7,8 +7,8 @@ use scp_model::{
     CityId, EventKind, Level, Name, ProjectId, Rejection, Subject, Timestamp,
     backup_target::{
         AncestorCity, BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RETENTION_DAYS_MAX, RepositoryKey,
-        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetReach, TargetSettings, TargetSetup,
-        WEEK_MS,
+        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetProtection, TargetReach,
+        TargetSettings, TargetSetup, WEEK_MS,
     },
     message::{self, Message},
     saved::SavedSpec,
@@ -38,9 +38,12 @@ impl Effect for ChangeTarget {
                 state.request_backups(name)?;
             }
             TargetChange::Change(setup) => state.set_up_target(name, setup)?,
-            TargetChange::Run => {
+            TargetChange::Run | TargetChange::Undelete => {
                 let city = RepositoryKey { target: name.clone(), project: None };
                 refuse(state.backup_hold(name).or_else(|| state.bars_from_target(&city, state.time)))?;
+                if self.change == TargetChange::Undelete {
+                    state.request_revival(name)?;
+                }
                 return state.request_backups(name);
             }
             TargetChange::Remove => {
@@ -155,6 +158,21 @@ impl State {
         Ok(())
     }
 
+    /// The repositories that the city itself has erased or removed stay deleted.
+    fn request_revival(&mut self, name: &Name) -> Verdict {
+        let is_locked = matches!(self.target_mut(name)?.access.protection, TargetProtection::Locked { .. });
+        refuse(
+            (!is_locked).then(|| message::target_retains_nothing(name)).or_else(|| self.restore_hold(name)),
+        )?;
+        for key in self.repositories_of(name) {
+            let is_erased = key.project.is_some_and(|it| self.residency.erasures.contains_key(&it));
+            let Some(repository) = self.backups.repositories.get_mut(&key) else { continue };
+            repository.status.awaits_revival = !is_erased && repository.status.locked_until.is_none();
+            repository.status.failures.remove(&RepositoryTask::Index);
+        }
+        Ok(())
+    }
+
     fn forget_backups(&mut self, key: &RepositoryKey, objects: &[Subject]) -> Verdict {
         refuse(self.deletion_hold(&key.target))?;
         let existing = objects.iter().find_map(|it| self.saved_object(*it));
@@ -211,6 +229,9 @@ impl State {
         self.backups.repositories.remove(key);
         if let Some(project) = key.project {
             self.release_project_key(project);
+            if !self.tenancy.projects.contains_key(&project) && !self.is_only_in_backups(project) {
+                self.forget_rule(project);
+            }
         }
     }
 
@@ -284,6 +305,7 @@ impl BackupTables {
                 state_at,
                 target: None,
                 restored_to: None,
+                trusted_until: None,
                 rebuilt_at: state_at,
             });
         }

@@ -59,6 +59,7 @@ impl Effect for EraseProject {
         }
         erasures.insert(id, erasure);
         change.event(Subject::Project(id), Some(id), EventKind::ProjectErasureStarted);
+        change.cancel_copies_of(id);
         change.advance_erasure(id);
         Ok(())
     }

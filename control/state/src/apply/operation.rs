@@ -8,7 +8,7 @@
 //! - A restart that fails ends its drain, unless the server is down after the order to reboot.
 
 use scp_model::{
-    Command, Epoch, Kind, NodeId, OperationId, Rejection, ResourceId, ResourceKey, Subject,
+    Command, Epoch, Kind, NodeId, OperationId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     command::{
         ChangeResource, DeleteArchive, DeleteDepartment, DeleteImage, DeleteKeypair, DeleteProject,
         DeleteResource, DeleteVm,
@@ -234,6 +234,17 @@ impl Change<'_> {
                 phase: OperationPhase::Cancelled,
                 ..Operation::clone(&operation)
             });
+        }
+    }
+
+    /// Cancels the unpublished restores that copy a project into a new one, which its erasure would not reach.
+    pub(super) fn cancel_copies_of(&mut self, project: ProjectId) {
+        let source = Subject::Project(project);
+        for (_, it) in self.state.operations.running.clone() {
+            let is_copy = it.work.recreates() && it.work.project().is_none() && !it.created.contains(&source);
+            if is_copy && it.work.subject() == source && !it.is_published {
+                self.store_operation(Operation { phase: OperationPhase::Cancelled, ..Operation::clone(&it) });
+            }
         }
     }
 

@@ -84,11 +84,11 @@ impl Effect for DeleteProject {
         take_roles_away(change.state, self.id);
         change.drop_api_tokens_for(self.id);
         change.state.drop_entries_of(&Target::Project(self.id));
-        change.state.forget_rule(self.id);
         change.state.derived.names.remove(&(scope, name));
         change.state.derived.usage.remove(&self.id);
         change.state.tenancy.projects.remove(&self.id);
         change.state.residency.projects.remove(&self.id);
+        change.state.forget_rule(self.id);
         change.state.release_project_key(self.id);
         change.event(subject, Some(self.id), EventKind::ProjectDeleted);
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Kind, ResourceKey, Subject, backup_target::RepositoryTask, database::Database,
+    EventKind, Kind, ResourceKey, Subject, Timestamp, backup_target::RepositoryTask, database::Database,
     volume::Contents,
 };
 
@@ -18,6 +18,13 @@ impl State {
     pub fn expect_rehearsal(&mut self) {
         Arc::make_mut(&mut self.backups.lineage).is_rehearsal = true;
         each(&mut self.backups.targets, |target| target.settings.is_paused = true);
+    }
+
+    /// After [`Self::expect_recovery`]: the snapshots that reached a target after this time are never adopted.
+    pub fn distrust_backups_after(&mut self, until: Timestamp) {
+        if let Some(city) = Arc::make_mut(&mut self.backups.lineage).ancestors.last_mut() {
+            city.trusted_until = Some(until);
+        }
     }
 
     /// Records what a rebuild erases. A state from [`Self::without_projects`] has recorded it already.

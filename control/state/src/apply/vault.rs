@@ -326,6 +326,10 @@ impl State {
         state.backups.repositories = repositories
             .filter(|(key, _)| key.project.is_none_or(|it| state.tenancy.projects.contains_key(&it)))
             .collect();
+        let rules = state.tenancy.approvers.clone().into_iter();
+        state.tenancy.approvers = rules
+            .filter(|(owner, _)| owner.is_none_or(|it| state.tenancy.projects.contains_key(&it)))
+            .collect();
         state.tenancy.approvals.clear();
         state.events.clear();
         state.requests = Default::default();

@@ -1,15 +1,29 @@
 //! The approvals for changes of backup targets. A target holds every project, so every rule applies.
 
 use scp_model::{
-    Name, Subject,
+    Command, Name, ProjectId, Subject,
     approval::{ApprovalNeed, Guarded},
     backup_target::{ChangeTarget, TargetChange, TargetSetup},
     message::{self, Message},
 };
 
-use crate::State;
+use crate::{State, audit::subject_of};
 
 impl State {
+    /// Whether a project is deleted, and a target has its repository. Its two-person rule lasts that long.
+    pub fn is_only_in_backups(&self, project: ProjectId) -> bool {
+        !self.tenancy.projects.contains_key(&project)
+            && !self.residency.erasures.contains_key(&project)
+            && self.backups.of_project(project).next().is_some()
+    }
+
+    /// The deleted project whose backups a command reads, or whose rule it changes.
+    pub(super) fn deleted_project_of(&self, command: &Command) -> Option<ProjectId> {
+        let Subject::Project(id) = subject_of(command) else { return None };
+        let is_guarded = matches!(command, Command::RecordAccess(_) | Command::SetTwoPersonRule(_));
+        (is_guarded && self.is_only_in_backups(id)).then_some(id)
+    }
+
     pub(super) fn target_needs(&self, command: &ChangeTarget) -> Vec<ApprovalNeed> {
         let name = &command.target;
         let guarded = match &command.change {
@@ -25,7 +39,8 @@ impl State {
                     objects.iter().filter_map(|subject| saved.iter().find(|it| it.subject == *subject));
                 let messages =
                     named.map(|it| message::forget_backups(it.kind.word(), &it.name, it.subject.id(), name));
-                let project = Some(*project).filter(|it| self.tenancy.projects.contains_key(it));
+                let project = Some(*project)
+                    .filter(|it| self.tenancy.projects.contains_key(it) || self.is_only_in_backups(*it));
                 return Vec::from_iter(self.coded_need(
                     project,
                     Guarded::DeleteBackups,
@@ -33,7 +48,10 @@ impl State {
                     messages.collect(),
                 ));
             }
-            TargetChange::Run | TargetChange::EndRecovery | TargetChange::ServerReady(_) => None,
+            TargetChange::Run
+            | TargetChange::Undelete
+            | TargetChange::EndRecovery
+            | TargetChange::ServerReady(_) => None,
         };
         let Some((action, messages)) = guarded else { return Vec::new() };
         let rules = self.tenancy.approvers.keys();

@@ -28,6 +28,7 @@ pub(crate) fn is_routine(proposal: &Proposal) -> bool {
                 RepositoryReport::Claim
                     | RepositoryReport::Damage(_)
                     | RepositoryReport::Broken(_)
+                    | RepositoryReport::Revived
                     | RepositoryReport::Removed { .. }
                     | RepositoryReport::Proved { .. }
             ),

@@ -157,6 +157,12 @@ impl State {
         self.backups.repositories.get(key).is_some_and(|it| it.has_new_damage())
     }
 
+    /// Whether the deleted files of a repository have to be revived.
+    pub fn awaits_revival(&self, key: &RepositoryKey) -> bool {
+        self.backups.repositories.get(key).is_some_and(|it| it.status.awaits_revival)
+            && self.backup_hold(&key.target).is_none()
+    }
+
     /// Whether the result of a run depends on a listing or a repair that is due.
     pub fn awaits_maintenance(&self, key: &RepositoryKey, now: Timestamp) -> bool {
         let Some(repository) = self.backup_plan(key, now).and_then(|it| it.repository) else { return false };
@@ -244,7 +250,7 @@ impl State {
         let has_backups = is_writable && !repository.catalog.is_empty();
         let is_locked = matches!(target.access.protection, TargetProtection::Locked { .. });
         let tasks = [
-            (RepositoryTask::Index, DAY_MS, true),
+            (RepositoryTask::Index, if self.awaits_revival(key) { 0 } else { DAY_MS }, true),
             (RepositoryTask::ExtendLocks, DAY_MS, has_backups && is_locked && key.project.is_none()),
             (RepositoryTask::Check, DAY_MS, has_backups && self.deletion_hold(&key.target).is_none()),
             (

@@ -60,8 +60,9 @@ impl State {
     /// Whether a repository is intact, its catalog is complete, and nothing holds deletions back.
     pub fn may_expire(&self, key: &RepositoryKey) -> bool {
         let status = self.backups.repositories.get(key).map(|it| &it.status);
-        status.is_some_and(|it| it.damage.is_none() && it.done_at.contains_key(&RepositoryTask::Index))
-            && self.deletion_hold(&key.target).is_none()
+        status.is_some_and(|it| {
+            it.damage.is_none() && !it.awaits_revival && it.done_at.contains_key(&RepositoryTask::Index)
+        }) && self.deletion_hold(&key.target).is_none()
     }
 
     /// The snapshots that the worker has to report as expired.

@@ -4,7 +4,7 @@ use scp_model::{
     Timestamp,
     backup_target::{
         DAY_MS, HOUR_MS, RecoveryChoice, RepositoryKey, RepositoryReport, RepositoryTask, SavedChain,
-        SavedKind, TargetReport,
+        SavedKind, TargetProtection, TargetReport,
     },
 };
 use scp_state::{
@@ -211,4 +211,25 @@ fn a_broken_backup_is_not_offered_and_is_given_up_a_week_later_if_it_has_a_succe
     let repository = &world.state.backups.repositories[&key];
     assert!(!repository.knows(&broken) && repository.status.broken.is_empty());
     assert_eq!(backups_of_scans(&world), 9);
+}
+
+#[test]
+fn an_undelete_stays_due_and_holds_expiry_until_the_files_are_revived() {
+    let mut world = city();
+    nights(&mut world, 1);
+    assert!(world.run("target-undelete").contains("does not retain"));
+    let (command, actor) =
+        reported(&world, TargetReport::Protection(TargetProtection::Locked { lock_s: 60 }));
+    assert_eq!(world.apply(command, actor).0, Ok(()));
+    let saved = find(&world, SavedKind::Volume, "scans").expect("it is saved");
+    let (key, entry) = (saved.repository.clone(), saved.entry.clone());
+    report(&mut world, &key, RepositoryReport::Gone(vec![entry.snapshot]));
+    must(&mut world, "target-undelete");
+    // This listing began before the request.
+    report(&mut world, &key, RepositoryReport::Maintained { task: RepositoryTask::Index, failure: None });
+    assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.may_expire(&key));
+    report(&mut world, &key, RepositoryReport::Revived);
+    assert!(world.state.awaits_maintenance(&key, world.now()) && !world.state.awaits_revival(&key));
+    report(&mut world, &key, RepositoryReport::Adopted(vec![entry]));
+    assert_eq!(backups_of_scans(&world), 1);
 }

@@ -182,7 +182,8 @@ fn write_etc(spec: &Spec, root: &Tree) -> io::Result<()> {
     for host in spec.order.hosts.iter().filter(is_name).filter(|host| *host != "localhost") {
         hosts += &format!("{OWN_ADDRESS} {host}\n");
     }
-    for host in spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name) {
+    let former = spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name);
+    for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("127.0.0.1 {host}\n");
     }
     let mut resolver = String::new();

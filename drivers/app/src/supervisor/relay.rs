@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use scp_model::database::Engine;
+use scp_model::{app::Binding, database::Engine};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy_bidirectional},
     net::{UnixListener, UnixStream},
@@ -58,6 +58,8 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
     };
     for (engine, binding) in &order.databases {
+        // The list can be long, and the proxy does not need it.
+        let binding = &Binding { former_hosts: Vec::new(), ..binding.clone() };
         let greeting = format!("bound {}\n", serde_json::to_string(binding)?);
         let (proxy, (port, sockets)) =
             (target("database proxy", &config.database_socket, greeting), addresses(*engine));

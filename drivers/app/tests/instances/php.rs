@@ -125,12 +125,17 @@ async fn databases_and_own_host_names_answer_in_the_sandbox() {
             password: "pw".into(),
             schema,
             accepts_any_login: true,
-            former_hosts: Vec::new(),
+            former_hosts: vec!["192.0.2.7".into()],
             scheme: None,
         };
         app.order.databases.insert(engine, binding);
     }
     node.start(&app).await;
+    assert_eq!(
+        sh(node.dir.path(), &format!("ip -n {} route", app.order.key.namespace())),
+        "prohibit 192.0.2.7"
+    );
+    app.order.databases.values_mut().for_each(|it| it.former_hosts.clear());
     let bound = |engine| format!("bound {}", serde_json::to_string(&app.order.databases[&engine]).unwrap());
     let targets = [
         ("tcp://127.0.0.1:3306", bound(Engine::Mysql)),

@@ -45,9 +45,8 @@ pub enum Error {
     )]
     Replaced,
     #[error(
-        "the repository was deleted in the bucket, and exists only as earlier versions. Replace the bucket's key, and continue \
-         under another prefix: scpctl backup target add --help. Until their locks end, a spare server restores the deleted backups: \
-         scpctl init --from-backup URL --rehearsal"
+        "the repository was deleted in the bucket, and exists only as earlier versions. Recover it before their locks end: \
+         scpctl backup target run NAME --undelete"
     )]
     Hidden,
     #[error("the location holds the backups of another city. Choose an empty folder or prefix")]

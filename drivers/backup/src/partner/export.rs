@@ -7,6 +7,7 @@ use std::{
 };
 
 use scp_host::file::{make_private_dir, names};
+use scp_model::Timestamp;
 pub use scp_model::vault::protocol::repository::EXPORT_HEADER;
 
 use crate::rest::{FileKind, RepositoryFile, RepositoryName};
@@ -15,7 +16,8 @@ const REPOSITORIES: [RepositoryName; 2] = [RepositoryName::Recovery, RepositoryN
 
 /// Unpacks an export into a new or empty folder, which is then a folder target. It writes only regular files with restic's names, and
 /// no more bytes than it reads. restic authenticates their contents. After an error, the caller removes the folder.
-pub fn unpack(mut export: impl Read, folder: &Path) -> io::Result<()> {
+/// Files that reached the partner after `as_of` are skipped, except the configs, which cannot be replaced.
+pub fn unpack(mut export: impl Read, folder: &Path, as_of: Option<Timestamp>) -> io::Result<()> {
     let mut header = Vec::new();
     export.by_ref().take(EXPORT_HEADER.len() as u64).read_to_end(&mut header)?;
     if header != EXPORT_HEADER.as_bytes() {
@@ -34,7 +36,14 @@ pub fn unpack(mut export: impl Read, folder: &Path) -> io::Result<()> {
         let file = RepositoryFile::parse(&String::from_utf8_lossy(&entry.path_bytes()));
         let file =
             file.filter(|it| REPOSITORIES.contains(&it.repository) && entry.header().entry_type().is_file());
-        let path = folder.join(file.ok_or_else(|| invalid("contains an unexpected file"))?.to_string());
+        let file = file.ok_or_else(|| invalid("contains an unexpected file"))?;
+        if let Some(as_of) = as_of
+            && file.kind != FileKind::Config
+            && entry.header().mtime()? > as_of.0 / 1000
+        {
+            continue;
+        }
+        let path = folder.join(file.to_string());
         fs::create_dir_all(path.parent().unwrap_or(folder))?;
         if io::copy(&mut entry, &mut File::create_new(&path)?)? != entry.size() {
             return Err(invalid("is truncated"));

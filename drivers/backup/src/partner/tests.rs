@@ -196,10 +196,25 @@ fn only_a_complete_export_with_regular_files_is_unpacked() {
             export.append(&header, &b"a"[..]).unwrap();
         }
         let (export, folder) = (export.into_inner().unwrap(), tempfile::tempdir().unwrap());
-        unpack(&export[..EXPORT_HEADER.len() + length], folder.path()).is_ok()
+        unpack(&export[..EXPORT_HEADER.len() + length], folder.path(), None).is_ok()
     };
     let (name, regular) = (pack("a").to_string(), tar::EntryType::Regular);
     assert_eq!([4096, 2560, 2048].map(|length| unpacks(&name, regular, length)), [true, false, false]);
     assert!(!unpacks(&name, tar::EntryType::Symlink, 4096));
     assert!(!unpacks("city/../config", regular, 4096));
+}
+
+#[test]
+fn an_export_is_unpacked_without_the_files_that_arrived_after_a_time() {
+    let files = [(Recovery.config(), 1), (pack("true"), 50), (pack("forged"), 51), (City.config(), 1)];
+    let mut export = tar::Builder::new(EXPORT_HEADER.as_bytes().to_vec());
+    for (file, arrival_s) in files {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(1);
+        header.set_mtime(arrival_s);
+        export.append_data(&mut header, file.to_string(), &b"a"[..]).unwrap();
+    }
+    let (export, folder) = (export.into_inner().unwrap(), tempfile::tempdir().unwrap());
+    unpack(&export[..], folder.path(), Some(Timestamp(50_000))).unwrap();
+    assert_eq!(files.map(|it| folder.path().join(it.0.to_string()).exists()), [true, true, false, true]);
 }

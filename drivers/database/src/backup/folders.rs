@@ -5,6 +5,7 @@
 //! DISKS/DISK/mount/copies/backups-NAME   on an added disk
 //! VAULT/NAME.DISK                        empty: that directory exists, even while its disk is missing
 //! VAULT/DISK.leaving                     empty: that disk takes no new files
+//! VAULT/.spills                          empty: added disks may be used
 //! ```
 //! Backups prefer the system disk, which does not fail together with the members' disks. Once they would leave less than a quarter
 //! of it free, each new file goes to the disk with the most space. All functions block.
@@ -55,6 +56,16 @@ pub struct BackupFolders {
 impl BackupFolders {
     pub fn new(vault: &Path, name: impl std::fmt::Display) -> Self {
         Self { vault: vault.to_owned(), name: name.to_string() }
+    }
+
+    /// Lets backups go to added disks. Release 0.3 does not find them there, so this waits until no server can return to it.
+    pub fn allow_added_disks(vault: &Path) -> io::Result<()> {
+        let marker = spill_marker(vault);
+        if marker.exists() {
+            return Ok(());
+        }
+        make_private_dir(vault)?;
+        write_private(marker, "")
     }
 
     pub(super) fn on_system(&self) -> PathBuf {
@@ -111,6 +122,9 @@ impl BackupFolders {
         bytes: u64,
         space: impl Fn(&Path) -> io::Result<Space>,
     ) -> io::Result<Option<PathBuf>> {
+        if !spill_marker(&self.vault).exists() {
+            return Ok(None);
+        }
         let system = space(&self.vault)?;
         if system.spare_bytes().saturating_sub(bytes) > system.size_bytes / 4 && self.on_added().is_empty() {
             return Ok(None);
@@ -201,6 +215,10 @@ fn is_removed(dir: &Path) -> bool {
     matches!(dir.try_exists(), Ok(false)) && dir.parent().is_some_and(Path::is_dir)
 }
 
+fn spill_marker(vault: &Path) -> PathBuf {
+    vault.join(".spills")
+}
+
 fn leaving_marker(vault: &Path, disk: DiskId) -> PathBuf {
     vault.join(format!("{disk}.leaving"))
 }
@@ -244,6 +262,7 @@ mod tests {
                 Ok(Space { free_bytes: bytes, size_bytes: bytes })
             }
         };
+        BackupFolders::allow_added_disks(&folders.vault).unwrap();
         let dir = folders.choose_by(0, system_gib(1)).unwrap().unwrap();
         fs::write(dir.join("log-1"), "rows").unwrap();
         fs::write(leaving_marker(&folders.vault, disk), "").unwrap();
@@ -264,6 +283,8 @@ mod tests {
             Ok(Space { free_bytes: gib << 30, size_bytes: gib << 30 })
         };
         let choose = |gib: u64| folders.choose_by(gib << 30, space).unwrap();
+        assert_eq!(choose(15), None, "the server may return to release 0.3");
+        BackupFolders::allow_added_disks(&folders.vault).unwrap();
         assert_eq!(choose(1), None);
         let dir = choose(15).unwrap();
         assert_eq!(choose(0), Some(dir.clone()), "files of unknown size follow");

@@ -38,10 +38,11 @@ pub(super) async fn rebuild(
     let names = names(request.node_name.clone(), request.zone.clone())?;
     let alone = daemon.ready_for_a_city(&names).await?;
     let found = Box::pin(rebuild_state::read(&daemon, &request, Box::pin(body))).await;
-    let FoundState { mut state, target, audit, mut warnings } = found.map_err(|error| LifeError::Backup {
-        why: format!("{error:#}"),
-        remedy: "Nothing was changed. Remove the cause, and repeat the command".into(),
-    })?;
+    let FoundState { mut state, target, snapshot, audit, mut warnings } =
+        found.map_err(|error| LifeError::Backup {
+            why: format!("{error:#}"),
+            remedy: "Nothing was changed. Remove the cause, and repeat the command".into(),
+        })?;
     let code = LocalBeginAgain { recovery_code: Some(request.recovery_code), ..LocalBeginAgain::default() };
     state.keys = keys::of_backup(&daemon, &state.keys, &code)?;
     drop(alone);
@@ -58,7 +59,13 @@ pub(super) async fn rebuild(
         }
         let city = initialised(&daemon, &member).await?;
         let begun = LocalBegunAgain { city, backup_of, lost: lost(&member.proposer.published.state()) };
-        Ok::<_, LifeError>(LocalRebuilt { begun, target: target.to_string(), partner, warnings })
+        Ok::<_, LifeError>(LocalRebuilt {
+            begun,
+            target: target.to_string(),
+            snapshot: snapshot.to_string(),
+            partner,
+            warnings,
+        })
     };
     Ok(Json(to_its_end(begin).await?))
 }

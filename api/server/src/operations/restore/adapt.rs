@@ -3,13 +3,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem::take,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr},
 };
 
 use scp_model::{
     Digest, ImageId, Kind, Name, OperationId, ProjectId, ResourceId, ResourceKey, Subject, VmId,
     app::{App, HealthKind, Scale},
-    database::Encryption,
+    database::{Database, Encryption},
     hardware::CdDrive,
     network::{
         IpRange,
@@ -181,6 +181,23 @@ impl Adapter<'_> {
         }
     }
 
+    /// Where a copy could reach the databases of its original's project. A proof's networks have no router.
+    fn addresses_of_databases(&self) -> Vec<IpAddr> {
+        let (state, mut all) = (&self.run.call.state, Vec::<IpAddr>::new());
+        for resource in state.resources_and_trash_of(Kind::Database) {
+            let Spec::Database(Database { addresses, outside, .. }) = &resource.spec else { continue };
+            let is_original = resource.project == Some(self.request.project)
+                && state
+                    .restorer_of(Subject::Resource(resource.key()))
+                    .is_none_or(|it| it.id != self.operation && !it.work.is_proof());
+            if is_original && !self.is_proof() {
+                all.extend(addresses.iter().copied().filter(|_| self.shares_networks()));
+                all.extend(outside.as_ref().and_then(|it| it.address).map(IpAddr::V4));
+            }
+        }
+        all
+    }
+
     fn copy_app(&self, name: &Name, app: &mut App) {
         // An application that had no host name gets none.
         let omits_default_route =
@@ -198,8 +215,19 @@ impl Adapter<'_> {
             app.power = Power::Stopped;
             self.say(format!("App {name} is a worker, and stays stopped: scpctl app start {name}"));
         }
+        let originals = self.addresses_of_databases();
+        if !originals.is_empty() && app.template.databases.is_empty() && app.power == Power::Running {
+            app.power = Power::Stopped;
+            self.say(format!(
+                "warning: app {name} stays stopped: it has no bound database, so it may write to its original's. Check its settings, then: scpctl app start {name}"
+            ));
+        } else if !originals.is_empty() && !app.template.databases.is_empty() {
+            self.say(format!("App {name} reaches its databases at localhost. The addresses of the original databases are blocked."));
+        }
         let project = self.loaded.records.get(&Subject::Project(self.request.project));
         for binding in app.template.databases.values_mut() {
+            binding.former_hosts.retain(|it| it.parse::<IpAddr>().is_err());
+            binding.former_hosts.extend(originals.iter().map(ToString::to_string));
             let Some((database, project)) = self.saved(Kind::Database, binding.database).zip(project) else {
                 continue;
             };

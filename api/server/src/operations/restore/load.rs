@@ -83,8 +83,11 @@ impl Loaded {
             if let (Some(SavedRecord { spec: SavedSpec::Project(saved), .. }), Some(last)) =
                 (&mut project, last)
             {
-                (saved.roles, saved.approvers, saved.rules) =
-                    (last.roles.clone(), last.approvers.clone(), last.rules.clone());
+                (saved.roles, saved.approvers, saved.rules) = (
+                    last.roles.clone(),
+                    state.tenancy.approvers.get(&Some(request.project)).cloned(),
+                    last.rules.clone(),
+                );
             }
         }
         loaded.records.extend(project.map(|it| (owner, it)));

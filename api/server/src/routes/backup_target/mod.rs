@@ -169,6 +169,19 @@ pub(crate) async fn run_backup_target(mut call: Call, Path(name): Path<String>) 
     call.ok(&shown(&call, &name)?)
 }
 
+/// Recover the deleted backups that a locked bucket or a partner city still retains, and start a run.
+#[utoipa::path(post, path = "/v1/backup-targets/{name}/undelete", tag = "resources",
+    params(("name", description = "the target's name")),
+    responses(
+        (status = 200, body = v1::BackupTarget),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn undelete_backups(mut call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::BackupManage, Scope::City)?;
+    let name = find(&call, &name)?;
+    call.commit(command(&name, TargetChange::Undelete)).await?;
+    call.ok(&shown(&call, &name)?)
+}
+
 /// Resume backups in a city that was rebuilt from this target. Objects that are still lost keep their backups.
 #[utoipa::path(post, path = "/v1/backup-targets/{name}/end-recovery", tag = "resources",
     params(("name", description = "the target's name")),

@@ -28,7 +28,7 @@ const KINDS: [FileKind; 5] =
 
 pub(super) struct Export {
     source: Source,
-    files: Vec<(RepositoryFile, u64)>,
+    files: Vec<(RepositoryFile, u64, Timestamp)>,
     /// The arrival of the newest snapshot.
     pub(super) stored_at: Timestamp,
 }
@@ -53,7 +53,8 @@ impl Export {
                     let Some(newest) = entries.iter().map(|it| it.stored_at).max() else { return Ok(None) };
                     stored_at = stored_at.max(newest);
                 }
-                files.extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size)));
+                files
+                    .extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size, it.stored_at)));
             }
         }
         Ok(Some(Self { source, files, stored_at }))
@@ -61,13 +62,14 @@ impl Export {
 
     pub(super) fn length(&self) -> u64 {
         let entries =
-            self.files.iter().map(|(_, size)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));
+            self.files.iter().map(|(_, size, _)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));
         (EXPORT_HEADER.len() + TAR_END.len()) as u64 + entries.sum::<u64>()
     }
 
     pub(super) fn into_stream(self) -> ByteStream {
         let Self { source, files, .. } = self;
-        let entries = stream::iter(files).flat_map(move |(file, size)| source.clone().tar_entry(file, size));
+        let entries =
+            stream::iter(files).flat_map(move |(file, size, at)| source.clone().tar_entry(file, size, at));
         constant(EXPORT_HEADER.as_bytes()).chain(entries).chain(constant(&TAR_END)).boxed()
     }
 }
@@ -114,21 +116,22 @@ impl Source {
         }
     }
 
-    fn tar_entry(self, file: RepositoryFile, size: u64) -> ByteStream {
+    fn tar_entry(self, file: RepositoryFile, size: u64, stored_at: Timestamp) -> ByteStream {
         let offsets = stream::iter((0..size).step_by(CHUNK_BYTES));
         let parts = offsets.then(move |offset| self.clone().read(file, size, offset));
         let parts = parts.inspect_err(|error| tracing::warn!(%error, "the export of a hosted vault failed"));
         let padding = &TAR_END[..(size.next_multiple_of(TAR_BLOCK_BYTES) - size) as usize];
-        stream::iter([tar_header(file, size)]).chain(parts).chain(constant(padding)).boxed()
+        stream::iter([tar_header(file, size, stored_at)]).chain(parts).chain(constant(padding)).boxed()
     }
 }
 
-fn tar_header(file: RepositoryFile, size: u64) -> io::Result<Bytes> {
+fn tar_header(file: RepositoryFile, size: u64, stored_at: Timestamp) -> io::Result<Bytes> {
     let mut header = tar::Header::new_ustar();
     header.set_path(file.to_string())?;
     header.set_entry_type(tar::EntryType::Regular);
     header.set_mode(0o600);
     header.set_size(size);
+    header.set_mtime(stored_at.0.div_ceil(1000));
     header.set_cksum();
     Ok(Bytes::copy_from_slice(header.as_bytes()))
 }

@@ -37,6 +37,7 @@ pub fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Comma
     let change = match line.verb.strip_prefix("target-")? {
         "add" => TargetChange::Add(setup(world, line)),
         "run" => TargetChange::Run,
+        "undelete" => TargetChange::Undelete,
         "remove" => TargetChange::Remove,
         "password" => TargetChange::RevealPassword,
         "recovered" => TargetChange::EndRecovery,

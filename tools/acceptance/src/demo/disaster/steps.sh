@@ -16,7 +16,7 @@ SYSTEM_DISK_MIB=1792
 DATA_DISK=100G
 HOST=www.agueda.example
 
-before_disaster() { phases found create_services write_first_records add_target write_more_records back_up note_city attack; }
+before_disaster() { phases found create_services write_first_records add_target write_more_records back_up note_city undelete attack; }
 after_disaster() { phases destroy let_days_pass rebuild compare_settings compare_records compare_large_volume back_up_again search_disks; }
 
 phases() { local phase && for phase; do echo "--- $phase, after $SECONDS s" >&2 && $phase; done; }
@@ -154,6 +154,14 @@ note_city() {
     settings >settings.before
 }
 
+# The bucket is emptied, and the running city recovers its backups.
+undelete() {
+    [ "$TARGET" = s3 ] || return 0
+    PATIENCE_S=60 eventually empty_bucket
+    scpctl backup target run nas --undelete --wait
+    scpctl restore files wordpress-files / --list --to "$(cat backed-up-at)"
+}
+
 # The administrator deletes the services and their backups, backs up the empty city, and then empties the bucket.
 attack() {
     [ "$TARGET" = s3 ] || return 0
@@ -203,7 +211,7 @@ rebuild() {
     install_servers n4 n5 n6
     local start=$SECONDS source=("${ADDRESS[@]}")
     case $TARGET in
-        s3) source+=(--to "$(cat backed-up-at)") ;;
+        s3) source+=(--as-of "$(cat backed-up-at)") ;;
         partner)
             source=(agueda.backup)
             counted disaster_partner_commands on n7 scpctl backup vault export agueda agueda.backup

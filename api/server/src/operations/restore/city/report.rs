@@ -63,8 +63,12 @@ pub(super) fn restored(run: &Run, subject: Subject, backup: &ChosenBackup) {
     let (state, target) = (&run.call.state, &backup.repository.target);
     let title = title(state, subject);
     let files = backup.app.map(|app| format!(", the instant of the files of {}", state.title(app)));
-    let mut note =
-        format!("Restored {title} from {target} as of {}{}.", Time(backup.at), files.unwrap_or_default());
+    let snapshot = backup.entry.snapshot.to_string();
+    let mut note = format!(
+        "Restored {title} from {target} as of {}{} (snapshot {snapshot:.8}).",
+        Time(backup.at),
+        files.unwrap_or_default()
+    );
     if let Some((later, object)) = backup.later.zip(state.saved_object(subject)) {
         let (command, kind, id) = ("scpctl restore", object.kind.word(), subject.id());
         note += &format!(

@@ -34,6 +34,7 @@ mod private;
 pub mod push;
 mod read;
 mod root;
+pub mod time_zone;
 mod tree;
 mod workspace;
 mod write;

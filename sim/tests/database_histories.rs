@@ -165,6 +165,7 @@ impl DatabaseRig {
             leader_since: scp_model::Timestamp(0),
             suspicions: Vec::new(),
             heard: self.town.state.nodes.keys().copied().filter(|node| !self.off.contains(node)).collect(),
+            time_zones: [].into(),
             servers_there: BTreeSet::new(),
         };
         for command in scp_scheduler::plan(&self.town.state, &view) {

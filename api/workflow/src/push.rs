@@ -300,6 +300,9 @@ pub async fn provide_certificate(
     let order =
         CertificateCreate { id: None, name: name.into(), project: project.map(|it| it.id.clone()), files };
     let set = client.create_resource::<Certificate>(&order).await?;
+    for warning in set.spec.issued.iter().flat_map(|it| &it.warnings) {
+        host.say(format!("warning: {warning}"));
+    }
     if set.spec.acme {
         host.say(format!("A certificate is ordered by ACME: scpctl certificate show {}", set.name));
     }

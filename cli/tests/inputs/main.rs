@@ -266,6 +266,11 @@ fn a_screen_opens_through_any_node_and_is_authorised_audited_and_revoked() {
 }
 
 #[test]
+fn certificates_come_from_binary_files_and_by_dns_challenges() {
+    play(&Options { count: 1, libvirt: false }, &["certificates"]);
+}
+
+#[test]
 fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_server() {
     play(&Options { count: 2, libvirt: false }, &["logins"]);
 }

@@ -192,7 +192,15 @@ impl City {
         let (me, suspicions) = (self.leader(), suspicions.collect());
         scp_scheduler::plan(
             &self.town.state,
-            &View { now, me, leader_since: Timestamp(0), suspicions, heard, servers_there: BTreeSet::new() },
+            &View {
+                now,
+                me,
+                leader_since: Timestamp(0),
+                suspicions,
+                heard,
+                time_zones: [].into(),
+                servers_there: BTreeSet::new(),
+            },
         )
     }
 

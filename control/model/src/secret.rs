@@ -172,7 +172,7 @@ impl HasSecrets for Spec {
             Self::App(app) => app.template.secrets(),
             Self::Certificate(it) => it.issued.iter().map(|issued| issued.key.as_bytes()).collect(),
             Self::AppSettings(it) => {
-                let account = it.acme.iter().flat_map(|acme| &acme.account);
+                let account = it.acme.iter().flat_map(|acme| acme.keys());
                 it.wildcard.iter().map(|issued| &issued.key).chain(account).map(String::as_bytes).collect()
             }
             _ => Vec::new(),
@@ -185,7 +185,10 @@ impl HasSecrets for Spec {
             Self::Certificate(it) => it.issued.iter_mut().for_each(|it| it.key.replace_secrets(replace)),
             Self::AppSettings(it) => {
                 it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
-                it.acme.iter_mut().for_each(|acme| acme.account.replace_secrets(replace));
+                it.acme
+                    .iter_mut()
+                    .flat_map(|acme| acme.keys_mut())
+                    .for_each(|key| key.replace_secrets(replace));
             }
             _ => {}
         }

@@ -20,7 +20,7 @@ use scp_model::{
     Command, Epoch, NodeId, Resources, Subject, Timestamp, Unit,
     app::{
         InstanceKey, PLACEMENT_MINUTES_MAX, Template,
-        cron::{MINUTE_MS, Schedule},
+        cron::{MINUTE_MS, Offsets, Schedule, split_zone},
         order::{InstanceRun, Load},
         status::{Instance, Job, ReleasePhase, TaskPhase},
     },
@@ -486,7 +486,10 @@ impl<'a> Plan<'_, 'a> {
         status.live.filter(|live| self.app.spec.power == Power::Running && self.has_data(*live))?;
         self.app.spec.cron.iter().find_map(|(name, job)| {
             let after = Timestamp(now.0.saturating_sub(CRON_LATE_MS)).max(*status.cron_handled.get(name)?);
-            let due = job.schedule.parse::<Schedule>().ok()?.last_due(after, now)?;
+            let (zone, fields) = split_zone(&job.schedule);
+            let zone =
+                zone.map_or(Some(Offsets::default()), |it| self.round.view.time_zones.get(it).copied())?;
+            let due = fields.parse::<Schedule>().ok()?.last_due_in(zone, after, now)?;
             Some(AppStep::RunCron { job: name.clone(), due })
         })
     }

@@ -1,8 +1,8 @@
 //! The leader's knowledge that is not in the replicated state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use scp_model::{NodeId, Timestamp, node::Evidence};
+use scp_model::{NodeId, Timestamp, app::cron::Offsets, node::Evidence};
 
 /// Input of [`plan`](crate::plan).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub struct View {
     /// Nodes that are silent or marked down while their servers answer, or may still do: `scpd` is not there,
     /// and the VMs run on.
     pub servers_there: BTreeSet<NodeId>,
+    /// The time zones of cron jobs, by name.
+    pub time_zones: BTreeMap<String, Offsets>,
 }
 
 /// A node that is silent, and who says so.

@@ -271,7 +271,7 @@ impl Story {
         let suspicions =
             suspicions.map(|(node, seen)| Suspicion { node, evidence: evidence(seen) }).collect();
         let servers_there = self.servers_there.clone();
-        View { now, me, leader_since: Timestamp(0), suspicions, heard, servers_there }
+        View { now, me, leader_since: Timestamp(0), suspicions, heard, time_zones: [].into(), servers_there }
     }
 
     fn round(&mut self, apply: bool) -> String {

@@ -1,20 +1,23 @@
-//! Certificates by ACME with the HTTP-01 challenge, in steps:
+//! Certificates by ACME. DNS-01 is one call, [`Account::obtain_by_dns`]; HTTP-01 has steps:
 //!
 //! ```text
 //!  Account::create or ::restore ─▶ account.order(host) ─▶ order.challenge() to all routers ─▶ order.finish()
 //! ```
 //! Each step has a deadline. Nothing is retried here: a CA limits failed orders, so the caller decides when to try again.
 
-use std::{error::Error as _, io, sync::Arc, time::Duration};
+mod dns;
 
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use std::{error::Error as _, io, pin::Pin, time::Duration};
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
 use instant_acme::{
-    AccountBuilder, AuthorizationStatus, ChallengeType, Error, Identifier, NewAccount, NewOrder, OrderStatus,
-    Problem, RetryPolicy,
+    AccountBuilder, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeStatus, ChallengeType, Error,
+    ExternalAccountKey, HttpClient, Identifier, NewAccount, NewOrder, OrderStatus, Problem, RetryPolicy,
 };
-use rustls::{ClientConfig, RootCertStore, crypto::ring};
+use scp_model::app::settings::{DnsUpdates, MacKey};
 
-use crate::certificate::read_certificates;
+use crate::certificate::{read_certificates, to_pem};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(180);
@@ -28,6 +31,8 @@ pub struct Directory {
     pub contact: Option<String>,
     /// PEM: the CAs to trust for the connection to `url`, instead of the system's.
     pub root: Option<String>,
+    /// Binds a new account to a customer of the CA.
+    pub external_account: Option<MacKey>,
 }
 
 #[derive(Clone)]
@@ -46,7 +51,10 @@ pub struct Challenge {
 pub struct Order {
     inner: instant_acme::Order,
     host: String,
+    kind: ChallengeType,
     challenge: Option<Challenge>,
+    dns_value: Option<String>,
+    is_preauthorized: bool,
 }
 
 /// Both in PEM.
@@ -62,7 +70,14 @@ impl Account {
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-        let created = builder(directory)?.create(&new, directory.url.clone(), None);
+        let external = match &directory.external_account {
+            Some(key) => {
+                let secret = data_encoding::BASE64.decode(key.secret.as_bytes()).map_err(io::Error::other)?;
+                Some(ExternalAccountKey::new(key.id.clone(), &secret))
+            }
+            None => None,
+        };
+        let created = builder(directory)?.create(&new, directory.url.clone(), external.as_ref());
         let action = format!("create an ACME account at {}", directory.url);
         let (inner, credentials) = step(&action, STEP_TIMEOUT, created).await?;
         Ok(Self { inner, credentials: serde_json::to_string(&credentials)? })
@@ -82,24 +97,50 @@ impl Account {
         &self.credentials
     }
 
+    /// Starts an order with the HTTP-01 challenge.
     pub async fn order(&self, host: &str) -> io::Result<Order> {
+        self.start(host, ChallengeType::Http01).await
+    }
+
+    /// A complete order with the DNS-01 challenge. The host may be a wildcard.
+    pub async fn obtain_by_dns(&self, host: &str, server: &DnsUpdates) -> io::Result<Issued> {
+        let record = dns::Record::locate(server, host).await?;
+        let order = self.start(host, ChallengeType::Dns01).await?;
+        let Some(value) = order.dns_value.clone() else { return order.finish().await };
+        let issued = match record.publish(&value).await {
+            Ok(()) => order.finish().await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = record.remove(&value).await {
+            tracing::warn!(host, %error, "cannot remove the DNS record of an ACME challenge");
+        }
+        issued
+    }
+
+    async fn start(&self, host: &str, kind: ChallengeType) -> io::Result<Order> {
         let start = async {
             let mut inner = self.inner.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await?;
-            let mut challenge = None;
-            if let Some(mut authorization) = inner.authorizations().next().await.transpose()?
-                && authorization.status != AuthorizationStatus::Valid
-            {
-                let offered = authorization.challenge(ChallengeType::Http01).ok_or(NO_HTTP_CHALLENGE)?;
-                let key_authorization = offered.key_authorization().as_str().to_owned();
-                challenge = Some(Challenge { token: offered.token.clone(), key_authorization });
+            let (mut challenge, mut dns_value, mut is_preauthorized) = (None, None, true);
+            if let Some(mut authorization) = inner.authorizations().next().await.transpose()? {
+                if authorization.status == AuthorizationStatus::Valid {
+                    is_preauthorized = !authorization
+                        .challenges
+                        .iter()
+                        .any(|it| it.r#type == kind && it.status == ChallengeStatus::Valid);
+                } else {
+                    let offered = authorization.challenge(kind.clone()).ok_or(NO_CHALLENGE)?;
+                    let key_authorization = offered.key_authorization().as_str().to_owned();
+                    challenge = Some(Challenge { token: offered.token.clone(), key_authorization });
+                    (dns_value, is_preauthorized) = (Some(offered.key_authorization().dns_value()), false);
+                }
             }
-            Ok(Order { inner, host: host.to_owned(), challenge })
+            Ok(Order { inner, host: host.to_owned(), kind, challenge, dns_value, is_preauthorized })
         };
         step(&format!("order a certificate for {host}"), STEP_TIMEOUT, start).await
     }
 }
 
-const NO_HTTP_CHALLENGE: Error = Error::Unsupported("the HTTP-01 challenge for this name");
+const NO_CHALLENGE: Error = Error::Unsupported("this type of challenge for this name");
 
 impl Order {
     /// What every router must serve before [`Self::finish`]. None: the CA remembers an earlier proof for this host.
@@ -107,14 +148,19 @@ impl Order {
         self.challenge.as_ref()
     }
 
+    /// Whether the CA would issue without this type of challenge: by a contract, or after a challenge of another type.
+    pub fn is_preauthorized(&self) -> bool {
+        self.is_preauthorized
+    }
+
     /// Has the CA fetch the challenge, and gets a certificate for a new key.
     pub async fn finish(self) -> io::Result<Issued> {
-        let Self { mut inner, host, .. } = self;
+        let Self { mut inner, host, kind, .. } = self;
         let finish = async {
             if let Some(mut authorization) = inner.authorizations().next().await.transpose()?
                 && authorization.status == AuthorizationStatus::Pending
             {
-                authorization.challenge(ChallengeType::Http01).ok_or(NO_HTTP_CHALLENGE)?.set_ready().await?;
+                authorization.challenge(kind).ok_or(NO_CHALLENGE)?.set_ready().await?;
             }
             match inner.poll_ready(&POLLING).await {
                 Ok(OrderStatus::Ready) => {}
@@ -144,25 +190,31 @@ fn builder(directory: &Directory) -> io::Result<AccountBuilder> {
             directory.url
         )));
     }
-    let Some(root) = &directory.root else {
-        return instant_acme::Account::builder()
-            .map_err(|error| io::Error::other(format!("cannot load the system's trusted CAs: {error}")));
-    };
-    let unusable = |error: &dyn std::fmt::Display| {
+    let roots = directory.root.as_deref().map(read_certificates).transpose().map_err(|error| {
         io::Error::other(format!("cannot use the root certificate of the ACME server: {error}"))
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(root).map_err(|error| unusable(&error))? {
-        roots.add(certificate).map_err(|error| unusable(&error))?;
+    })?;
+    let roots: Option<String> = roots.map(|all| all.iter().map(to_pem).collect());
+    let client = scp_host::outbound::http_client(roots.as_deref())?.https_only(true);
+    let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(io::Error::other)?;
+    Ok(instant_acme::Account::builder_with_http(Box::new(Outbound(client))))
+}
+
+/// Connects through the city's outbound proxy, if it has one.
+struct Outbound(reqwest::Client);
+
+impl HttpClient for Outbound {
+    fn request(
+        &self,
+        request: hyper::Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let (parts, body) = request.into_parts();
+        let request = self.0.request(parts.method, parts.uri.to_string()).headers(parts.headers);
+        Box::pin(async move {
+            let body = body.collect().await.map(|it| it.to_bytes()).unwrap_or_default();
+            let response = request.body(body).send().await.map_err(|error| Error::Other(Box::new(error)))?;
+            Ok(BytesResponse::from(hyper::Response::<reqwest::Body>::from(response)))
+        })
     }
-    let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_only();
-    let client = Client::builder(TokioExecutor::new()).build(connector.enable_http1().build());
-    Ok(instant_acme::Account::builder_with_http(Box::new(client)))
 }
 
 async fn step<T>(
@@ -192,7 +244,11 @@ fn explain(error: &Error) -> String {
 }
 
 fn advice(problem: &Problem) -> &'static str {
+    let mentions = |word: &str| problem.detail.as_deref().is_some_and(|it| it.contains(word));
     match problem.r#type.as_deref().and_then(|it| it.rsplit(':').next()).unwrap_or_default() {
+        "externalAccountRequired" => "; set the CA's key with --acme-eab-id and --acme-eab-key",
+        _ if mentions("xternal account") => "; check --acme-eab-id and --acme-eab-key",
+        _ if mentions("TXT") => "; the CA must see the zone that --acme-dns-server updates",
         "dns" => "; create a DNS record that points the name to the router's address",
         "connection" => "; the name must point to the router's address, and the CA must reach port 80 there",
         "unauthorized" | "incorrectResponse" => {

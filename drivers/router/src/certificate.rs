@@ -112,7 +112,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-fn to_pem(der: &CertificateDer<'_>) -> String {
+pub(crate) fn to_pem(der: &CertificateDer<'_>) -> String {
     let lines: String = der.chunks(48).map(|line| data_encoding::BASE64.encode(line) + "\n").collect();
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }

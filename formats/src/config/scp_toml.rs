@@ -168,10 +168,13 @@ fn shared(node: &Node<'_>) -> Result<SharedDirectory> {
 }
 
 fn cron_job(node: &Node<'_>) -> Result<CronJob> {
-    let fields = node.fields(&["name", "schedule", "command"])?;
+    let fields = node.fields(&["name", "schedule", "time_zone", "command"])?;
+    let zone = fields.iter().find(|field| field.key == "time_zone");
+    let zone = zone.map(|field| field.parse(crate::time_zone::checked)).transpose()?;
+    let schedule = node.required(&fields, "schedule")?.parse(values::schedule)?;
     Ok(CronJob {
         name: node.required(&fields, "name")?.parse(values::name)?,
-        schedule: node.required(&fields, "schedule")?.parse(values::schedule)?,
+        schedule: scp_model::app::cron::in_zone(&schedule, zone.as_deref()),
         command: node.required(&fields, "command")?.command()?,
     })
 }

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use scp_model::{
     Name,
-    app::{CODE_DIR, HealthKind},
+    app::{
+        CODE_DIR, HealthKind,
+        cron::{in_zone, split_zone},
+    },
 };
 
 use super::{CronJob, Instances, Settings, SharedDirectory};
@@ -224,10 +227,12 @@ pub(super) fn scheme(text: &str) -> Checked<String> {
 }
 
 pub(super) fn schedule(text: &str) -> Checked<String> {
+    let (zone, text) = split_zone(text);
+    let zone = zone.map(crate::time_zone::checked).transpose()?;
     let fields: Vec<&str> = text.split_whitespace().collect();
     let is_field = |field: &&str| field.chars().all(|c| c.is_ascii_alphanumeric() || "*/,-".contains(c));
     match (fields.len() == 5 && fields.iter().all(is_field)) || SCHEDULE_WORDS.contains(&text.trim()) {
-        true => Ok(fields.join(" ")),
+        true => Ok(in_zone(&fields.join(" "), zone.as_deref())),
         false => Err(format!(
             "{text:?} is not a schedule: write minute, hour, day, month and weekday, such as \"30 2 * * *\", or \
              \"@daily\""

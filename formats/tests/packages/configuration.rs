@@ -59,6 +59,7 @@ fn toml_is_normalised_or_refused_with_its_line() {
         ("\nmemroy = 1", "line 2 & Did you mean memory?"),
         ("document-root = 'a'", "Did you mean document_root?"),
         ("db = 'a'", "Did you mean databases?"),
+        ("[[cron]]\nname = 'a'\ntime_zone = 'Lisbon'", "line 3 & not a time zone"),
         ("[[cron]]\nname = 'a'\nshedule = 'x'", "line 3 & Did you mean schedule?"),
         ("[[cron]]\nname = 'a'\nschedule = '* *'", "line 3 & not a schedule"),
         ("[[cron]]\nname = 'a'\nschedule = '@daily'", "command is missing"),

@@ -19,6 +19,7 @@ use scp_model::{
     command::{HoldEvacuation, MarkNodeDown, MarkNodeUp},
     node::Evidence,
 };
+use scp_package::time_zone;
 use scp_raft::Role;
 use scp_scheduler::{Suspicion, View, health::SILENCE_LEADER_MS};
 use scp_state::State;
@@ -155,6 +156,7 @@ impl Leader {
             leader_since,
             suspicions: suspicions(&self.observer, &state, &silences).await,
             heard: heard(&self.observer, &state),
+            time_zones: time_zone::of_jobs(state.apps().flat_map(|app| app.spec.cron.values()), self.now()),
         };
         let mut state = State::clone(&state);
         let mut commands = self.hold_evacuations(&mut state, view.now);

@@ -123,7 +123,8 @@ impl City {
             }
             let (now, me, heard) = (self.now, self.leader(), Default::default());
             let servers_there = Default::default();
-            let view = View { now, me, leader_since, suspicions, heard, servers_there };
+            let view =
+                View { now, me, leader_since, suspicions, heard, time_zones: [].into(), servers_there };
             for command in scp_scheduler::plan(&self.state, &view) {
                 if let Command::MarkNodeDown(down) = &command {
                     let node = down.node;

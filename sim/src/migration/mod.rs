@@ -301,6 +301,7 @@ impl MigrationRig {
             leader_since: Timestamp(0),
             suspicions,
             heard,
+            time_zones: [].into(),
             servers_there: BTreeSet::new(),
         };
         for command in scp_scheduler::plan(self.state(), &view) {

@@ -127,6 +127,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Pilots, "fdisk", "partitions the disk of the examples' Debian guest"),
     (Step::Pilots, "libpostgresql-jdbc-java", "compiles the example planning"),
     (Step::Pilots, "openssh-client", "installs the examples in their VMs"),
+    (Step::Runtimes, "bind9", "a DNS server for tests of ACME"),
+    (Step::Runtimes, "bind9-dnsutils", "writes and reads the records of DNS-01 challenges"),
     (Step::Runtimes, "composer", "installs PHP's dependencies"),
     (Step::Runtimes, "default-jdk-headless", "the Java runtime, and compiles the servlets of tests"),
     (Step::Runtimes, "docker-registry", "a registry of OCI images for tests"),

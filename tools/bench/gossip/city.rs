@@ -121,7 +121,8 @@ impl LeaderState {
             let heard = heard(&observer, &self.state);
             let (now, me, leader_since) = (SystemClock.now(), self.leader, self.since);
             let servers_there = Default::default();
-            let view = View { now, me, leader_since, suspicions, heard, servers_there };
+            let view =
+                View { now, me, leader_since, suspicions, heard, time_zones: [].into(), servers_there };
             for command in scp_scheduler::plan(&self.state, &view) {
                 let verdict = match &command {
                     Command::MarkNodeDown(down) => Verdict::Down(down.node),

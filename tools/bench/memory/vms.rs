@@ -88,7 +88,15 @@ async fn place(writer: &Writer) -> Result<()> {
     for _ in 0..ROUNDS_MAX {
         let (now, me) = (SystemClock.now(), writer.node);
         let (heard, servers_there) = Default::default();
-        let view = View { now, me, leader_since, suspicions: Vec::new(), heard, servers_there };
+        let view = View {
+            now,
+            me,
+            leader_since,
+            suspicions: Vec::new(),
+            heard,
+            time_zones: [].into(),
+            servers_there,
+        };
         let commands = scp_scheduler::plan(&writer.state(), &view);
         if commands.is_empty() {
             break;

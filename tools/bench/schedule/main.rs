@@ -89,6 +89,7 @@ fn view(city: &Fleet, suspicions: Vec<Suspicion>) -> View {
         leader_since: Timestamp(0),
         suspicions,
         heard: BTreeSet::new(),
+        time_zones: [].into(),
         servers_there: BTreeSet::new(),
     }
 }

@@ -330,7 +330,7 @@ pub struct AppMount {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CronJob {
-    /// The five fields of crontab(5), in UTC.
+    /// The five fields of crontab(5), in UTC unless a time zone precedes them: `CRON_TZ=Europe/Lisbon 30 2 * * *`.
     pub schedule: String,
     pub command: String,
 }

@@ -122,14 +122,23 @@ pub struct Certificate {
 pub struct IssuedCertificate {
     pub issuer: String,
     pub expires_at: Time,
+    /// Why clients may refuse an uploaded chain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
-/// A certificate chain, the leaf first, and its key. Both are PEM.
+/// A certificate chain, and its key: as PEM in `chain` and `key`, or as files in `encoded`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct CertificateFiles {
     pub chain: String,
     pub key: String,
+    /// Files in Base64, in any order. Each is PEM, DER or PFX (PKCS #12).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub encoded: Vec<String>,
+    /// The password of a PFX file. It is not stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
 }
 
 impl std::fmt::Debug for CertificateFiles {
@@ -157,7 +166,7 @@ pub struct CertificateCreate {
 pub struct AppSettings {
     /// Each application has a host name below it.
     pub domain: String,
-    /// The uploaded certificate for those names; absent: the city's CA issues one.
+    /// The certificate for those names; absent: the city's CA issues one.
     pub wildcard: Option<IssuedCertificate>,
     pub http_port: u16,
     pub https_port: u16,
@@ -172,6 +181,16 @@ pub struct AppSettings {
     pub mail_sender: Option<String>,
     pub acme_directory: Option<String>,
     pub acme_contact: Option<String>,
+    #[serde(default)]
+    pub acme_eab_id: Option<String>,
+    #[serde(default)]
+    pub acme_dns_server: Option<String>,
+    /// The project that alone gets certificates for a name and the names below it.
+    #[serde(default)]
+    pub acme_names: BTreeMap<String, Reference>,
+    /// Present if ACME issues `wildcard`.
+    #[serde(default)]
+    pub acme_wildcard: Option<Certificate>,
     /// By package manager, without passwords.
     pub registries: BTreeMap<String, String>,
     pub runtimes: Vec<AppRuntime>,
@@ -228,6 +247,24 @@ pub struct AppSettingsChange {
     pub acme_contact: Option<String>,
     /// PEM of the CA that signed the directory's own certificate.
     pub acme_root: Option<String>,
+    /// The key identifier of an external account at the CA.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_eab_id: Option<String>,
+    /// The external account's HMAC key, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_eab_key: Option<String>,
+    /// `HOST[:PORT]` of the primary DNS server, for DNS-01 by RFC 2136.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_dns_server: Option<String>,
+    /// The TSIG key: the output of `tsig-keygen`, or `ALGORITHM:NAME:SECRET`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_dns_key: Option<String>,
+    /// Assigns each name, with the names below it, to a project.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub acme_names: BTreeMap<String, String>,
+    /// Whether ACME issues and renews the certificate for `*.DOMAIN`. `true` orders it now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acme_wildcard: Option<bool>,
     /// URLs for `pypi`, `npm`, `composer` and `debian`.
     pub registries: BTreeMap<String, String>,
     /// Adds or replaces runtimes, by name.

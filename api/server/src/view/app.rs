@@ -8,7 +8,6 @@ use scp_model::{
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
     },
     sandbox::Power,
-    site::Issued,
 };
 use scp_state::{State, apps::AppRecord};
 
@@ -247,10 +246,6 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
     }
 }
 
-pub(crate) fn issued(issued: &Issued) -> v1::IssuedCertificate {
-    v1::IssuedCertificate { issuer: issued.issuer.clone(), expires_at: issued.not_after.into() }
-}
-
 /// Registries take a token in place of the user name, too.
 fn without_login(url: &str) -> String {
     match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
@@ -267,6 +262,7 @@ pub(crate) fn app_settings(state: &State) -> v1::AppSettings {
 /// For clients that wait for an update: the state's own time advances only with commands.
 pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::AppSettings {
     let settings = state.app_settings();
+    let acme = settings.acme.as_ref();
     let from = &settings.registries;
     let registries =
         [("pypi", &from.pypi), ("npm", &from.npm), ("composer", &from.composer), ("debian", &from.debian)];
@@ -274,7 +270,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         registries.into_iter().filter_map(|(name, url)| Some((name.into(), without_login(url.as_ref()?))));
     v1::AppSettings {
         domain: settings.domain.clone(),
-        wildcard: settings.wildcard.as_ref().map(issued),
+        wildcard: super::certificates::wildcard(settings, now),
         http_port: settings.http_port,
         https_port: settings.https_port,
         address: settings.address.map(|(_, address)| address.to_string()),
@@ -283,6 +279,14 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         mail_relay: settings.mail.as_ref().map(|mail| without_password(&mail.url)),
         mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
         acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),
+        acme_eab_id: acme.and_then(|it| Some(it.external_account.as_ref()?.id.clone())),
+        acme_dns_server: acme.and_then(|it| it.dns.as_ref()).map(super::certificates::dns_server),
+        acme_names: acme
+            .into_iter()
+            .flat_map(|it| &it.names)
+            .map(|(name, id)| (name.clone(), super::project_reference(state, *id)))
+            .collect(),
+        acme_wildcard: super::certificates::wildcard_order(settings),
         acme_contact: settings.acme.as_ref().and_then(|acme| acme.contact.clone()),
         registries: registries.collect(),
         runtimes: super::runtimes::list(state, now),

@@ -102,9 +102,16 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         }
     }
     let settings = state.app_settings();
-    if let Some(message) =
-        expiry(state.time, settings.wildcard.as_ref(), false, &format!("*.{}", settings.domain))
-    {
+    let (host, order) =
+        (format!("*.{}", settings.domain), settings.acme.as_ref().and_then(|it| it.wildcard.as_ref()));
+    if let Some((_, why)) = order.and_then(|it| it.failure.as_ref()) {
+        let message = scp_model::message::wildcard_not_issued(&host, why);
+        out.add_coded(
+            "route_certificate",
+            &message,
+            "Order it again: scpctl app settings --acme-wildcard --wait",
+        );
+    } else if let Some(message) = expiry(state.time, settings.wildcard.as_ref(), order.is_some(), &host) {
         out.add("route_certificate", message, "Upload a new one: scpctl app settings --help");
     }
 }

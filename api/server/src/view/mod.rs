@@ -9,6 +9,7 @@ mod audit_changes;
 pub(crate) mod backup_catalog;
 pub(crate) mod backup_targets;
 mod backups;
+pub(crate) mod certificates;
 mod clocks;
 mod contacts;
 mod databases;
@@ -48,7 +49,7 @@ use scp_state::State;
 
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, app_settings_at, issued, task},
+    app::{app, app_settings, app_settings_at, task},
     drain::drain_preview,
     event::event,
     federation::countries_in,

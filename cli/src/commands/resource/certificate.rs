@@ -1,9 +1,10 @@
 //! `scpctl certificate`, and the certificates that come and go with routes.
 
-use std::path::PathBuf;
+use std::{io::IsTerminal, path::PathBuf};
 
-use scp_client::v1::{
-    self, Certificate, CertificateCreate, CertificateFiles, LoadBalancer, Reference, Resource,
+use scp_client::{
+    input::text,
+    v1::{self, Certificate, CertificateCreate, CertificateFiles, LoadBalancer, Reference, Resource},
 };
 pub use scp_workflow::push::provide_certificate as provide;
 
@@ -47,24 +48,62 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct Files {
-    /// A certificate chain in PEM, the host's own first
-    #[arg(long, value_name = "FILE", requires = "key")]
-    certificate: Option<PathBuf>,
-    /// Its private key in PEM
+    /// A certificate or chain in PEM, DER or PFX; repeat it for intermediate certificates
+    #[arg(long, value_name = "FILE")]
+    certificate: Vec<PathBuf>,
+    /// The private key in PEM or DER, unless the certificate's file has it
     #[arg(long, value_name = "FILE", requires = "certificate")]
     key: Option<PathBuf>,
+    /// A file with the PFX file's password (- for stdin); at a terminal it is prompted for
+    #[arg(long, value_name = "FILE", requires = "certificate")]
+    pfx_password_file: Option<PathBuf>,
 }
 
 impl Files {
     pub fn read(&self) -> Result<Option<CertificateFiles>> {
-        let Some((chain, key)) = self.certificate.as_ref().zip(self.key.as_ref()) else { return Ok(None) };
-        let read = |path: &PathBuf| match files::text(path, PEM_BYTES_MAX)? {
-            text if text.trim().is_empty() => {
+        let read = |path: &PathBuf| match files::bytes(path, PEM_BYTES_MAX)? {
+            bytes if bytes.trim_ascii().is_empty() => {
                 Err(CliError::usage(format!("{} is empty", files::shown(path))))
             }
-            text => Ok(text),
+            bytes => Ok(bytes),
         };
-        Ok(Some(CertificateFiles { chain: read(chain)?, key: read(key)? }))
+        let all = self.certificate.iter().chain(&self.key).map(read).collect::<Result<Vec<_>>>()?;
+        let texts: Vec<_> =
+            all.iter().map(|it| text::decode(it).ok().filter(|it| it.contains("-----BEGIN"))).collect();
+        let empty = CertificateFiles::default();
+        Ok(match &texts[..] {
+            [] => None,
+            // Servers of release 0.3 take only this form.
+            [Some(chain), Some(key)] if self.key.is_some() => {
+                Some(CertificateFiles { chain: chain.clone(), key: key.clone(), ..empty })
+            }
+            _ => {
+                let encoded = all.iter().map(|it| data_encoding::BASE64.encode(it)).collect();
+                Some(CertificateFiles { encoded, password: self.password()?, ..empty })
+            }
+        })
+    }
+
+    fn password(&self) -> Result<Option<String>> {
+        let mut extensions = self.certificate.iter().filter_map(|it| it.extension());
+        let has_pfx = extensions.any(|it| it.eq_ignore_ascii_case("pfx") || it.eq_ignore_ascii_case("p12"));
+        match &self.pfx_password_file {
+            Some(path) => Ok(files::text(path, PEM_BYTES_MAX)?.lines().next().map(str::to_owned)),
+            None if has_pfx && std::io::stdin().is_terminal() => {
+                let typed = crate::terminal::secret("PFX password", "--pfx-password-file FILE");
+                typed.map(Some).map_err(|error| {
+                    error.remedy("if the file has no password, add: --pfx-password-file /dev/null")
+                })
+            }
+            None => Ok(None),
+        }
+    }
+}
+
+/// Prints why clients may refuse the certificate.
+pub fn warn(issued: Option<&v1::IssuedCertificate>, app: &App) {
+    for warning in issued.into_iter().flat_map(|it| &it.warnings) {
+        app.out.note(&format!("warning: {warning}"));
     }
 }
 
@@ -92,6 +131,7 @@ impl Shown for Certificate {
             ("issuer", self.issued.as_ref().map(|it| it.issuer.clone()).unwrap_or_default()),
             ("expires", expires),
             ("failure", self.failure.clone().unwrap_or_default()),
+            ("warnings", self.issued.as_ref().map(|it| it.warnings.join("\n")).unwrap_or_default()),
         ]
     }
 }
@@ -116,6 +156,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 files: files.read()?,
             };
             let set = app.client().await?.create_resource::<Certificate>(&order).await?;
+            warn(set.spec.issued.as_ref(), app);
             app.out.data(&if app.global.wait { issued(&set, app).await? } else { set }, show)
         }
         Command::Console { remove: true, .. } => {
@@ -141,6 +182,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<Certificate> {
     let client = app.client().await?;
     let set = client.set_console_certificate(request).await?;
+    warn(set.issued.as_ref(), app);
     if !app.global.wait {
         return Ok(set);
     }
@@ -151,6 +193,27 @@ async fn set_console(request: &v1::ConsoleCertificateSet, app: &App) -> Result<C
     })
     .await?;
     check_order(&found, "the servers", &format!("scpctl certificate console {}", found.host)).map(|()| found)
+}
+
+/// Waits until ACME has issued the certificate for the city's domain, or has failed.
+pub async fn wildcard_issued(app: &App) -> Result<v1::AppSettings> {
+    let client = app.client().await?;
+    let found = wait::until(app, "the wildcard certificate", "scpctl app settings", async || {
+        let found = client.app_settings().await?;
+        Ok(found
+            .acme_wildcard
+            .as_ref()
+            .is_none_or(is_order_over)
+            .then_some(found)
+            .ok_or("being ordered".into()))
+    })
+    .await?;
+    match found.acme_wildcard.as_ref().and_then(|it| it.failure.as_ref()) {
+        None => Ok(found),
+        Some(why) => Err(CliError::failed(format!("ACME issued no certificate for *.{}", found.domain))
+            .because(why)
+            .remedy("correct the cause, then: scpctl app settings --acme-wildcard --wait")),
+    }
 }
 
 fn is_order_over(it: &Certificate) -> bool {

@@ -1,4 +1,7 @@
-//! Schedules of cron jobs: the five fields of crontab(5), in UTC.
+//! Schedules of cron jobs: the five fields of crontab(5), in UTC or, after `CRON_TZ=ZONE`, in that time zone.
+//!
+//! The state stores only the zone's name. The leader looks up its offsets, and proposes each run with a time in UTC, so
+//! servers with different time zone data reach the same state.
 
 use std::{ops::RangeInclusive, str::FromStr};
 
@@ -8,6 +11,43 @@ pub const MINUTE_MS: u64 = 60_000;
 const MONTHS: [&str; 12] =
     ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+const ZONE_PREFIX: &str = "CRON_TZ=";
+const ALL_HOURS: u64 = (1 << 24) - 1;
+
+/// The name of a schedule's time zone, and its fields.
+pub fn split_zone(schedule: &str) -> (Option<&str>, &str) {
+    let split =
+        schedule.trim_start().strip_prefix(ZONE_PREFIX).and_then(|it| it.split_once(char::is_whitespace));
+    split.map_or((None, schedule), |(zone, fields)| (Some(zone), fields))
+}
+
+/// The schedule in this time zone; unchanged without one.
+pub fn in_zone(schedule: &str, zone: Option<&str>) -> String {
+    zone.map_or_else(|| schedule.to_owned(), |zone| format!("{ZONE_PREFIX}{zone} {}", split_zone(schedule).1))
+}
+
+/// A time zone's offsets from UTC around its latest change. The default is UTC.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Offsets {
+    pub changed_at: Timestamp,
+    pub before_s: i32,
+    pub after_s: i32,
+}
+
+impl Offsets {
+    /// The local clock's reading. Both values count minutes since 1970.
+    fn local(self, minute: u64) -> u64 {
+        let offset_s = if minute < self.changed_at.0 / MINUTE_MS { self.before_s } else { self.after_s };
+        minute.saturating_add_signed(i64::from(offset_s / 60))
+    }
+
+    /// The local clock's highest reading before this minute.
+    fn reached_before(self, minute: u64) -> u64 {
+        let change = minute.min(self.changed_at.0 / MINUTE_MS);
+        self.local(minute.saturating_sub(1)).max(self.local(change.saturating_sub(1)))
+    }
+}
 
 /// Each field is a set of bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +122,19 @@ fn field(text: &str, what: &str, range: RangeInclusive<u8>, names: &[&str]) -> R
 impl Schedule {
     /// The start of the last minute after `after`, and up to `now`, in which the job is due. It looks at each minute.
     pub fn last_due(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        self.last_due_in(Offsets::default(), after, now)
+    }
+
+    /// The same in a time zone. A local time that is skipped is due at the change, and one that is repeated is due only the
+    /// first time. A job for all hours keeps its interval instead.
+    pub fn last_due_in(&self, zone: Offsets, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
+        let is_due = |minute: &u64| {
+            let local = zone.local(*minute);
+            let first = if self.hours == ALL_HOURS { local } else { zone.reached_before(*minute) + 1 };
+            (first..=local).any(|it| self.matches(Timestamp(it * MINUTE_MS)))
+        };
         let minutes = after.0 / MINUTE_MS + 1..=now.0 / MINUTE_MS;
-        minutes.rev().map(|minute| Timestamp(minute * MINUTE_MS)).find(|at| self.matches(*at))
+        minutes.rev().find(is_due).map(|minute| Timestamp(minute * MINUTE_MS))
     }
 
     fn matches(&self, at: Timestamp) -> bool {

@@ -155,7 +155,7 @@ impl Default for Scale {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CronJob {
-    /// A [`cron::Schedule`].
+    /// A [`cron::Schedule`]; from level 4 on, possibly [with a time zone](cron::split_zone).
     pub schedule: String,
     pub command: String,
 }

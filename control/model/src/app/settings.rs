@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Program, Runtime};
 use crate::{
-    Epoch, ImageId, Level, Name, ResourceId, Since,
+    Epoch, ImageId, Level, Name, ProjectId, ResourceId, Since, Timestamp,
     outbound::OutboundProxy,
     root::{Recipe, Software, Suite},
     site::Issued,
@@ -118,7 +118,7 @@ impl Default for AppSettings {
 }
 
 /// The certificate authority that issues certificates for further host names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acme {
     /// The URL of its directory.
     pub directory: String,
@@ -127,6 +127,66 @@ pub struct Acme {
     pub root: Option<String>,
     /// The account's credentials, once the leader has registered one.
     pub account: Option<String>,
+    /// The external account binding (RFC 8555, section 7.3.4).
+    #[serde(default, with = "Since::<4>")]
+    pub external_account: Option<MacKey>,
+    #[serde(default, with = "Since::<4>")]
+    pub dns: Option<DnsUpdates>,
+    /// The project that alone gets certificates for a name and the names below it.
+    #[serde(default, with = "Since::<4>")]
+    pub names: BTreeMap<String, ProjectId>,
+    /// Present if the leader obtains and renews [`AppSettings::wildcard`].
+    #[serde(default, with = "Since::<4>")]
+    pub wildcard: Option<WildcardOrder>,
+}
+
+impl Acme {
+    /// The project to which a host name is assigned. The longest match applies.
+    pub fn owner_of(&self, host: &str) -> Option<ProjectId> {
+        let parents = host.match_indices('.').map(|(at, _)| &host[at + 1..]);
+        std::iter::once(host).chain(parents).find_map(|name| self.names.get(name).copied())
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &String> {
+        let keys = self.external_account.iter().chain(self.dns.iter().map(|it| &it.key));
+        self.account.iter().chain(keys.map(|it| &it.secret))
+    }
+
+    pub fn keys_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let keys = self.external_account.iter_mut().chain(self.dns.iter_mut().map(|it| &mut it.key));
+        self.account.iter_mut().chain(keys.map(|it| &mut it.secret))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MacKey {
+    /// For TSIG, `ALGORITHM:NAME`.
+    pub id: String,
+    /// In Base64.
+    pub secret: String,
+}
+
+/// Without the secret.
+impl std::fmt::Debug for MacKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "MacKey({:?})", self.id)
+    }
+}
+
+/// The primary DNS server that takes the records of DNS-01 challenges, by RFC 2136.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DnsUpdates {
+    pub host: String,
+    pub port: u16,
+    pub key: MacKey,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WildcardOrder {
+    /// When it was requested; none once ACME has issued it.
+    pub pending_since: Option<Timestamp>,
+    /// When the last order failed, and why.
+    pub failure: Option<(Timestamp, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -146,6 +146,9 @@ catalogue! {
     runtime_unchecked(runtime, since, error) =
         "the runtime {runtime} has had no check for security updates since {since}: {error}";
 
+    // Certificates.
+    wildcard_not_issued(host, error) = "ACME issued no certificate for {host}: {error}";
+
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";

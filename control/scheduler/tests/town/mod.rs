@@ -220,7 +220,15 @@ impl Town {
     /// The view of a leader that suspects no node.
     pub fn view(&self, me: NodeId) -> View {
         let (suspicions, heard, servers_there) = Default::default();
-        View { now: self.now, me, leader_since: Timestamp(0), suspicions, heard, servers_there }
+        View {
+            now: self.now,
+            me,
+            leader_since: Timestamp(0),
+            suspicions,
+            heard,
+            time_zones: [].into(),
+            servers_there,
+        }
     }
 
     pub fn plan(&self, me: NodeId) -> Vec<Command> {

@@ -222,7 +222,7 @@ impl Digester {
     fn settings(self, settings: &mut AppSettings) {
         settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
         settings.mail.iter_mut().for_each(|relay| self.url(&mut relay.url));
-        settings.acme.iter_mut().for_each(|acme| self.optional(&mut acme.account));
+        settings.acme.iter_mut().flat_map(|acme| acme.keys_mut()).for_each(|key| self.text(key));
         let registries = &mut settings.registries;
         for url in [&mut registries.pypi, &mut registries.npm, &mut registries.composer] {
             url.iter_mut().for_each(|url| self.url(url));

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use scp_model::{
     ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject,
     app::{
-        App, INSTANCES_MAX, Program, Scale, Template, cron::Schedule, persistence::FileAccess,
+        App, INSTANCES_MAX, Program, Scale, Template,
+        cron::{Schedule, split_zone},
+        persistence::FileAccess,
         publication::Publication,
     },
     control_character,
@@ -47,7 +49,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
             return Err(invalid("template", "too many releases are still draining: try again in a minute"));
         }
     }
-    cron(&asked)?;
+    cron(state.level, &asked)?;
     if before.is_none_or(|before| before.publication != asked.publication) {
         asked.publication.iter().try_for_each(|it| publication(state, draft, it))?;
     }
@@ -261,7 +263,7 @@ fn directory(field: &str, path: &str) -> Result<(), Rejection> {
     }
 }
 
-fn cron(asked: &App) -> Result<(), Rejection> {
+fn cron(level: Level, asked: &App) -> Result<(), Rejection> {
     if asked.cron.len() > CRON_JOBS_MAX {
         return Err(Rejection::LimitReached { what: "cron jobs".into(), limit: CRON_JOBS_MAX as u64 });
     }
@@ -269,7 +271,8 @@ fn cron(asked: &App) -> Result<(), Rejection> {
         if job.schedule.len() > 200 {
             return Err(invalid("schedule", "has more than 200 bytes"));
         }
-        job.schedule.parse::<Schedule>().map_err(|why| invalid("schedule", why))?;
+        let fields = if level >= Level::FOURTH { split_zone(&job.schedule).1 } else { job.schedule.as_str() };
+        fields.parse::<Schedule>().map_err(|why| invalid("schedule", why))?;
         if !(1..=COMMAND_BYTES_MAX).contains(&job.command.len()) {
             return Err(invalid("command", format!("has 1 to {COMMAND_BYTES_MAX} bytes")));
         }

@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path, process::Stdio};
 
-use scp_model::routing::{HostCertificate, Routing};
+use scp_model::{
+    app::settings::{DnsUpdates, MacKey},
+    routing::{HostCertificate, Routing},
+};
 use scp_router::{
     acme::{Account, Directory},
     inspect,
@@ -90,7 +93,7 @@ async fn start_pebble(dir: &Path) -> (Directory, [Child; 2]) {
         until("pebble listens", async || TcpStream::connect(address).await.is_ok()).await;
     }
     let (url, contact) = ("https://127.0.0.1:14000/dir".into(), Some("it@example.org".into()));
-    (Directory { url, contact, root: Some(run("cat rsa.pem ca.pem")) }, children)
+    (Directory { url, contact, root: Some(run("cat rsa.pem ca.pem")), external_account: None }, children)
 }
 
 #[tokio::test]
@@ -121,6 +124,41 @@ async fn acme_issues_a_certificate_for_a_challenge_that_the_router_serves() {
     assert_eq!(Client::https(&root).await.get("/").await.backend(), "a");
 
     let renewal = account.order(HOST).await.unwrap();
-    assert!(renewal.challenge().is_none());
+    assert!(renewal.challenge().is_none() && !renewal.is_preauthorized());
     assert_ne!(renewal.finish().await.unwrap().key, routing.certificates[0].key);
+}
+
+#[tokio::test]
+async fn acme_issues_a_wildcard_to_an_external_account_by_dns_and_removes_the_record() {
+    const LAB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../cli/tests/inputs/files/acme-lab.sh");
+    let rig = Rig::new();
+    let dir = rig.dir.path().join("lab");
+    let mut lab = Command::new(LAB);
+    lab.arg(&dir).args(["127.0.0.1", "town.example"]).env("PEBBLE_AUTHZREUSE", "100");
+    let _lab = lab.kill_on_drop(true).spawn().unwrap();
+    until("BIND and Pebble answer", async || dir.join("root.pem").exists()).await;
+    let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
+    let (url, root) = ("https://127.0.0.1:14000/dir".into(), Some(read("server-ca.pem")));
+    let mut directory = Directory { url, contact: None, root, external_account: None };
+    let error = Account::create(&directory).await.err().unwrap().to_string();
+    assert!(error.contains("--acme-eab-id"), "{error}");
+    let secret = read("eab.key").trim().replace('-', "+").replace('_', "/");
+    directory.external_account = Some(MacKey { id: "town".into(), secret });
+    let account = Account::create(&directory).await.unwrap();
+
+    let server = |secret: &str| {
+        let key = MacKey { id: "hmac-sha256:acme".into(), secret: secret.into() };
+        DnsUpdates { host: "127.0.0.1".into(), port: 5354, key }
+    };
+    for (host, cause) in [("a.town.example", "check --acme-dns-key"), ("a.other.example", "has no zone")] {
+        let error = account.obtain_by_dns(host, &server("AAAA")).await.err().unwrap().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+    let server = server(read("tsig.key").split('"').nth(3).unwrap());
+    for host in ["*.apps.town.example", "staff.town.example"] {
+        let issued = account.obtain_by_dns(host, &server).await.unwrap();
+        assert_eq!(inspect(&issued.chain, &issued.key).unwrap().hosts, [host]);
+    }
+    assert_eq!(sh("dig +short -p 5354 @127.0.0.1 _acme-challenge.apps.town.example TXT"), "");
+    assert!(account.order("staff.town.example").await.unwrap().is_preauthorized());
 }

@@ -190,9 +190,11 @@ pub(super) fn cloud_init(analysis: &Analysis) -> String {
     let mut install = format!("{INSTALL_HEAD}{missing}{UNPACK}{start}{load}{INSTALL}{script}");
     if let Some(jobs) = settings.cron.as_ref().filter(|jobs| !jobs.is_empty()) {
         let line = |job: &crate::CronJob| {
+            let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
+            let note = zone.map(|it| format!("# This job expects: timedatectl set-timezone {it}\n"));
             format!(
-                "{} root /usr/local/sbin/{}",
-                job.schedule,
+                "{}{fields} root /usr/local/sbin/{}",
+                note.unwrap_or_default(),
                 as_application(&job.command).replace('%', "\\%")
             )
         };

@@ -3,19 +3,20 @@
 //! ```text
 //!  order ─▶ the challenge is committed ─▶ every router answers it ─▶ the CA validates ─▶ the certificate is committed
 //! ```
+//! A DNS-01 challenge goes to the DNS server instead of the routers.
 //! A leader that is replaced meanwhile leaves a challenge behind, and the next one orders again.
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use scp_model::{
-    Actor, Command, ResourceId, ResourceKey, Timestamp,
-    app::settings::{Acme, AppSettings},
+    Actor, Command, ProjectId, ResourceId, ResourceKey, Timestamp,
+    app::settings::{Acme, AppSettings, DnsUpdates, MacKey, WildcardOrder},
     command::ChangeResource,
     resource::{Of, Spec},
     site::{Certificate, Issued},
 };
-use scp_router::acme::{Account, Directory};
+use scp_router::acme::{Account, Directory, Order};
 use scp_state::State;
 
 use super::inspect_certificate;
@@ -42,13 +43,23 @@ fn next_order(certificate: &Certificate, created_at: Timestamp) -> Timestamp {
         .as_ref()
         .filter(|_| !certificate.is_interim)
         .map_or(created_at, Issued::renewal_at);
+    after_pause(needed_at, certificate.failure.as_ref())
+}
+
+fn next_wildcard_order(settings: &AppSettings) -> Option<Timestamp> {
+    let order = settings.acme.as_ref()?.wildcard.as_ref()?;
+    let needed_at = order.pending_since.or(settings.wildcard.as_ref().map(Issued::renewal_at));
+    Some(after_pause(needed_at.unwrap_or_default(), order.failure.as_ref()))
+}
+
+fn after_pause(needed_at: Timestamp, failure: Option<&(Timestamp, String)>) -> Timestamp {
     let retry =
         |at: Timestamp| at.plus_ms((at.since_ms(needed_at) / 4).clamp(*RETRY_MS.start(), *RETRY_MS.end()));
-    certificate.failure.as_ref().map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
+    failure.map_or(needed_at, |(at, _)| retry(*at).max(needed_at))
 }
 
 /// The certificate in use that has waited longest, so that names which fail slowly do not keep others waiting.
-fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
+fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, String)> {
     let has_route = |it: &Certificate| state.takers_of(&it.host).any(|(path, _)| path.is_some());
     let ordered = state
         .each::<Certificate>()
@@ -56,7 +67,7 @@ fn due(state: &State, now: Timestamp) -> Option<(ResourceId, String)> {
     let (at, resource, certificate) = ordered
         .map(|(resource, it)| (next_order(it, resource.created_at), resource, it))
         .min_by_key(|(at, ..)| *at)?;
-    (at <= now).then(|| (resource.id, certificate.host.clone()))
+    (at <= now).then(|| (resource.id, resource.project, certificate.host.clone()))
 }
 
 impl AcmeOrders {
@@ -91,8 +102,12 @@ impl AcmeOrders {
     }
 
     async fn account(&self, acme: &Acme) -> Result<Account> {
-        let directory =
-            Directory { url: acme.directory.clone(), contact: acme.contact.clone(), root: acme.root.clone() };
+        let mut directory = Directory {
+            url: acme.directory.clone(),
+            contact: acme.contact.clone(),
+            root: acme.root.clone(),
+            external_account: None,
+        };
         if let Some(credentials) = &acme.account {
             let (state, key) = (self.0.published.state(), scp_model::secret::key_of(None));
             match secrets::opened(&state, &self.0.keyring(), key, credentials).await {
@@ -100,30 +115,108 @@ impl AcmeOrders {
                 opened => return Ok(Account::restore(&directory, &opened?).await?),
             }
         }
+        if let Some(key) = &acme.external_account {
+            directory.external_account = Some(self.opened(key).await?);
+        }
         let account = Account::create(&directory).await?;
         let stored = |settings: &AppSettings| {
-            let registered = Acme { account: Some(account.credentials().to_owned()), ..acme.clone() };
-            let settings = Some(settings.clone()).filter(|it| it.acme.as_ref() == Some(acme))?;
-            Some(Spec::AppSettings(AppSettings { acme: Some(registered), ..settings }))
+            // A CA may accept an external account's key only once, so unrelated changes must not discard the account.
+            let mut settings = settings.clone();
+            let current = settings.acme.as_mut().filter(|it| {
+                it.directory == acme.directory
+                    && it.contact == acme.contact
+                    && it.external_account == acme.external_account
+            })?;
+            current.account = Some(account.credentials().to_owned());
+            Some(Spec::AppSettings(settings))
         };
         self.change(AppSettings::ID, stored).await?;
         Ok(account)
     }
 
-    async fn obtain(&self, acme: &Acme, id: ResourceId, host: &str) -> Result<Issued> {
-        let order = self.account(acme).await?.order(host).await?;
+    async fn opened(&self, key: &MacKey) -> Result<MacKey> {
+        let (state, name) = (self.0.published.state(), scp_model::secret::key_of(None));
+        let secret = secrets::opened(&state, &self.0.keyring(), name, &key.secret).await;
+        Ok(MacKey {
+            id: key.id.clone(),
+            secret: secret.with_context(|| format!("cannot read the key {}", key.id))?,
+        })
+    }
+
+    async fn by_dns(&self, acme: &Acme, account: &Account, host: &str) -> Result<Issued> {
+        let server = acme.dns.as_ref().context("no DNS server is set: scpctl app settings --help")?;
+        let server = DnsUpdates { key: self.opened(&server.key).await?, ..server.clone() };
+        inspected(&account.obtain_by_dns(host, &server).await?)
+    }
+
+    async fn by_http(&self, order: Order, id: ResourceId, host: &str) -> Result<Issued> {
         if let Some(challenge) = order.challenge() {
             let challenge = (challenge.token.clone(), challenge.key_authorization.clone());
             self.change_certificate(id, host, |it| it.challenge = Some(challenge)).await?;
             tokio::time::sleep(SPREAD).await;
         }
-        let issued = order.finish().await?;
-        Ok(inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?.0)
+        inspected(&order.finish().await?)
     }
+
+    /// Any project can add a route for any free name. The city's DNS key and its contract with a CA therefore vouch only for
+    /// names that are assigned to the project; other names must lead to the router.
+    async fn obtain(
+        &self,
+        acme: &Acme,
+        id: ResourceId,
+        project: Option<ProjectId>,
+        host: &str,
+    ) -> Result<Issued> {
+        let owner = acme.owner_of(host);
+        let is_assigned = project.is_none() || owner == project;
+        let refusal = format!(
+            "{host} is not assigned to this project; an administrator assigns it: scpctl app settings --acme-name {host}=PROJECT"
+        );
+        ensure!(is_assigned || owner.is_none() && acme.external_account.is_none(), refusal);
+        let account = self.account(acme).await?;
+        if !is_assigned || acme.dns.is_none() {
+            let order = account.order(host).await?;
+            ensure!(is_assigned || !order.is_preauthorized(), refusal);
+            return self.by_http(order, id, host).await;
+        }
+        let error = match self.by_dns(acme, &account, host).await {
+            Ok(issued) => return Ok(issued),
+            Err(error) => error,
+        };
+        // The name may be outside the DNS server's zones, or its key's rights.
+        let second = async { self.by_http(account.order(host).await?, id, host).await };
+        second.await.with_context(|| format!("{error:#}. HTTP-01 failed too"))
+    }
+
+    async fn order_wildcard(&self, acme: &Acme, domain: &str) -> Result<()> {
+        let host = format!("*.{domain}");
+        let outcome = async { self.by_dns(acme, &self.account(acme).await?, &host).await }.await;
+        let now = self.0.clock.now();
+        // Unless a user has changed the request meanwhile.
+        let record = |before: &AppSettings| {
+            let mut settings = Some(before.clone()).filter(|it| it.domain == domain)?;
+            let order =
+                settings.acme.as_mut().filter(|it| it.wildcard == acme.wildcard)?.wildcard.as_mut()?;
+            match outcome {
+                Ok(issued) => (*order, settings.wildcard) = (WildcardOrder::default(), Some(issued)),
+                Err(error) => order.failure = Some((now, clipped(&format!("{error:#}")))),
+            }
+            Some(Spec::AppSettings(settings))
+        };
+        self.change(AppSettings::ID, record)
+            .await
+            .with_context(|| format!("the certificate of {host} is not stored"))
+    }
+}
+
+fn inspected(issued: &scp_router::acme::Issued) -> Result<Issued> {
+    Ok(inspect_certificate(&issued.chain, &issued.key).map_err(anyhow::Error::msg)?.0)
 }
 
 impl Service for AcmeOrders {
     const NAME: &str = "acme";
+    /// Longer than the limits of all steps of an order by DNS-01 and one by HTTP-01, so that a failure is recorded.
+    const DEADLINE: Duration = Duration::from_secs(1200);
 
     /// A failed order is the certificate's matter, and shows there.
     async fn reconcile(&mut self) -> Result<()> {
@@ -131,11 +224,12 @@ impl Service for AcmeOrders {
             (self.0.published.state(), self.0.raft.status().borrow().leader == Some(self.0.me()));
         let acme =
             state.app_settings().acme.as_ref().filter(|_| is_leader && !state.backups.lineage.is_rehearsal);
-        let Some((acme, (id, host))) = acme.and_then(|acme| Some((acme, due(&state, self.0.clock.now())?)))
-        else {
-            return Ok(());
-        };
-        let (outcome, now) = (self.obtain(acme, id, &host).await, self.0.clock.now());
+        let Some(acme) = acme else { return Ok(()) };
+        if next_wildcard_order(state.app_settings()).is_some_and(|at| at <= self.0.clock.now()) {
+            return Box::pin(self.order_wildcard(acme, &state.app_settings().domain)).await;
+        }
+        let Some((id, project, host)) = due(&state, self.0.clock.now()) else { return Ok(()) };
+        let (outcome, now) = (Box::pin(self.obtain(acme, id, project, &host)).await, self.0.clock.now());
         let record = |it: &mut Certificate| {
             (it.challenge, it.failure) = (None, None);
             match outcome {

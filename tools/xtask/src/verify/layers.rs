@@ -69,6 +69,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-app",
             "scp-client",
             "scp-cluster",
+            "scp-package",
             "scp-workflow",
             "scp-api",
             "scp-web",

@@ -78,6 +78,7 @@ impl Served for App {
             invalid.check(job.is_some(), "remove_cron", format!("there is no job {name}"));
         }
         for (name, job) in &body.cron {
+            invalid.take("time_zone", check_time_zone(look.state, &job.schedule));
             let job = CronJob { schedule: job.schedule.clone(), command: job.command.clone() };
             app.cron.extend(invalid.take("cron", Name::new(name)).map(|name| (name, job)));
         }
@@ -105,6 +106,16 @@ impl Made for App {
         let (scale, site, cron) = (Scale::default(), Site::default(), BTreeMap::new());
         Self { template, scale, power: Power::Running, site, network, groups: None, cron, publication: None }
             .changed(look, &body.settings, invalid)
+    }
+}
+
+fn check_time_zone(state: &State, schedule: &str) -> Result<(), String> {
+    match scp_model::app::cron::split_zone(schedule).0 {
+        None => Ok(()),
+        Some(_) if state.level < Level::FOURTH => {
+            Err("needs release 0.4 on all servers: scpctl status".into())
+        }
+        Some(zone) => scp_package::time_zone::checked(zone).map(drop),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Certificates of host names: uploaded, or by ACME. No answer has a key.
 
-use scp_cluster::requests::{InspectCertificate, QUICK};
+mod formats;
+
+use scp_cluster::requests::QUICK;
 use scp_model::{
     Command, Kind, Name, ResourceId, ResourceKey, Subject,
     command::{ChangeResource, CreateResource},
@@ -17,7 +19,7 @@ use crate::{
     invalid::{Invalid, Unusable, valid},
     labels::{self, Labelled},
     v1::{self, Problem},
-    view,
+    view::certificates,
 };
 
 pub(super) const NEEDS_FILES: &str =
@@ -28,11 +30,14 @@ impl Served for Certificate {
     type Create = v1::CertificateCreate;
     type Change = v1::NothingToChange;
 
-    fn view(&self, _: &State, _: &Resource) -> Self::View {
+    fn view(&self, state: &State, _: &Resource) -> Self::View {
         v1::Certificate {
             host: self.host.clone(),
             acme: self.is_acme,
-            issued: self.issued.as_ref().map(view::issued),
+            issued: self.issued.as_ref().map(|it| match self.is_acme {
+                true => certificates::issued(it),
+                false => certificates::uploaded(it, state.time),
+            }),
             interim: self.is_interim,
             failure: self.failure.as_ref().map(|(_, why)| why.clone()),
         }
@@ -49,7 +54,9 @@ pub(super) async fn inspected(
     files: &v1::CertificateFiles,
     host: &str,
 ) -> Result<Issued, Problem> {
-    let request = InspectCertificate { chain: files.chain.clone(), key: files.key.clone() };
+    let mut unreadable = Invalid::default();
+    let request = unreadable.take("chain", formats::as_pem(files.clone()).await);
+    let request = unreadable.finish().map(|()| valid(request))?;
     let found = call.cluster().call(call.cluster().node(), request, QUICK).await?;
     let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}"));
     let checked = found.and_then(|(issued, hosts)| match () {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use scp_client::v1::{AppSettings, AppSettingsChange, CertificateFiles};
 
-use super::super::certificate::{Files, PEM_BYTES_MAX};
+use super::super::certificate::{self, Files, PEM_BYTES_MAX};
 use crate::{app::App, error::Result, files, output::fields, quantity};
 
 #[derive(Debug, clap::Args)]
@@ -41,6 +41,24 @@ pub struct Args {
     /// PEM of the CA that signed a private ACME server's own certificate
     #[arg(long, value_name = "FILE")]
     acme_root: Option<String>,
+    /// The key identifier of your account at the CA (external account binding)
+    #[arg(long, value_name = "ID")]
+    acme_eab_id: Option<String>,
+    /// A file with that account's HMAC key (- for stdin)
+    #[arg(long, value_name = "FILE")]
+    acme_eab_key: Option<String>,
+    /// The primary DNS server that takes DNS-01 challenges as dynamic updates (RFC 2136)
+    #[arg(long, value_name = "HOST[:PORT]")]
+    acme_dns_server: Option<String>,
+    /// A file with its TSIG key, as tsig-keygen prints it (- for stdin)
+    #[arg(long, value_name = "FILE")]
+    acme_dns_key: Option<String>,
+    /// Reserve ACME certificates for a name, and the names below it, for a project; NAME= removes that
+    #[arg(long, value_name = "NAME=PROJECT", value_parser = quantity::assignment)]
+    acme_name: Vec<(String, String)>,
+    /// Have ACME issue and renew the certificate for *.DOMAIN; --wait waits for it
+    #[arg(long, conflicts_with_all = ["certificate", "no_certificate"])]
+    acme_wildcard: bool,
     /// Where builds get dependencies from: pypi=URL, npm=URL, composer=URL or debian=URL
     #[arg(long, value_name = "MANAGER=URL", value_parser = quantity::assignment)]
     registry: Vec<(String, String)>,
@@ -65,10 +83,21 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             None | Some("") => args.acme_root.clone(),
             Some(file) => Some(read(file)?),
         },
+        acme_eab_id: args.acme_eab_id.clone(),
+        acme_eab_key: args.acme_eab_key.as_deref().map(read).transpose()?,
+        acme_dns_server: args.acme_dns_server.clone(),
+        acme_dns_key: args.acme_dns_key.as_deref().map(read).transpose()?,
+        acme_names: args.acme_name.iter().cloned().collect(),
+        acme_wildcard: args.acme_wildcard.then_some(true),
         registries: args.registry.iter().cloned().collect(),
         ..AppSettingsChange::default()
     };
-    app.out.data(&changed(&change, app).await?, show)
+    let mut settings = changed(&change, app).await?;
+    if args.acme_wildcard && app.global.wait {
+        settings = certificate::wildcard_issued(app).await?;
+    }
+    certificate::warn(settings.wildcard.as_ref(), app);
+    app.out.data(&settings, show)
 }
 
 pub(super) async fn changed(change: &AppSettingsChange, app: &App) -> Result<AppSettings> {
@@ -82,6 +111,7 @@ pub(super) async fn changed(change: &AppSettingsChange, app: &App) -> Result<App
 fn show(it: &AppSettings) -> String {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
     let wildcard = it.wildcard.as_ref().map(|it| format!("by {}, until {}", it.issuer, it.expires_at));
+    let names = it.acme_names.iter().map(|(name, project)| format!("{name}={}", project.name));
     let holder = it.address_on.as_ref().map(|node| format!(" (floating, on {})", node.name));
     let registries = it.registries.iter().map(|(manager, url)| format!("{manager}={url}"));
     let runtimes = it.runtimes.iter().filter(|it| !it.nodes.is_empty()).map(|it| it.name.as_str());
@@ -95,6 +125,11 @@ fn show(it: &AppSettings) -> String {
         ("mail sender", text(&it.mail_sender)),
         ("acme directory", text(&it.acme_directory)),
         ("acme contact", text(&it.acme_contact)),
+        ("acme eab id", text(&it.acme_eab_id)),
+        ("acme dns server", text(&it.acme_dns_server)),
+        ("acme names", names.collect::<Vec<_>>().join("\n")),
+        ("acme wildcard", text(&it.acme_wildcard.as_ref().map(certificate::summary))),
+        ("acme failure", text(&it.acme_wildcard.as_ref().and_then(|it| it.failure.clone()))),
         ("registries", registries.collect::<Vec<_>>().join("\n")),
         ("runtimes", runtimes.collect::<Vec<_>>().join(", ")),
     ])

@@ -74,9 +74,12 @@ pub enum Cron {
         name: String,
         /// Name of the job
         job: String,
-        /// The five fields of crontab in UTC, such as "30 2 * * *", or a word such as @daily
+        /// The five fields of crontab, such as "30 2 * * *", or a word such as @daily
         #[arg(long)]
         schedule: String,
+        /// The schedule's time zone, such as Europe/Lisbon; UTC by default
+        #[arg(long, value_name = "ZONE", alias = "timezone", value_parser = scp_package::time_zone::checked)]
+        time_zone: Option<String>,
         /// The command, after --; a single word is run by sh -c
         #[arg(required = true)]
         command: Vec<String>,
@@ -119,8 +122,9 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
     let mut change = AppChange::default();
     let found = match command {
         Cron::List(Named { name }) => find(name, app).await?,
-        Cron::Add { name, job, schedule, command } => {
-            change.cron.insert(job.clone(), CronJob { schedule: schedule.clone(), command: script(command) });
+        Cron::Add { name, job, schedule, time_zone, command } => {
+            let schedule = scp_model::app::cron::in_zone(schedule, time_zone.as_deref());
+            change.cron.insert(job.clone(), CronJob { schedule, command: script(command) });
             change::apply(name, &change, false, app).await?
         }
         Cron::Remove { name, job } => {
@@ -131,9 +135,10 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
     let row = |(name, job): (&String, &CronJob)| {
         let last = found.spec.tasks.iter().rfind(|task| task.cron.as_ref() == Some(name));
         let last = last.map(|it| format!("{} {}", it.created_at, it.phase)).unwrap_or_default();
-        [name.clone(), job.schedule.clone(), last, job.command.clone()]
+        let (zone, fields) = scp_model::app::cron::split_zone(&job.schedule);
+        [name.clone(), fields.to_owned(), zone.unwrap_or("UTC").to_owned(), last, job.command.clone()]
     };
-    let headers = ["JOB", "SCHEDULE (UTC)", "LAST RUN", "COMMAND"];
+    let headers = ["JOB", "SCHEDULE", "TIME ZONE", "LAST RUN", "COMMAND"];
     app.out.data(&found.spec.cron, |jobs| table(headers, jobs.iter().map(row)))
 }
 

@@ -9,7 +9,7 @@ use scp_model::{
         order::{InstanceFact, InstanceRun, Load},
         persistence::{Conflicts, FileAccess, Persistence},
         serving::Serving,
-        settings::{AddedRoot, AppSettings, AppSupport, MailRelay},
+        settings::{Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailRelay, WildcardOrder},
         status::Job,
     },
     command::*,
@@ -287,6 +287,17 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
         https_port: line.setting("https").map_or(443, number),
         roots: line.setting("root").map(root).into_iter().collect(),
         mail: line.setting("relay").map(|url| MailRelay { url: url.into(), sender: "a@town.example".into() }),
+        acme: line.setting("acme-dns").map(|host| {
+            let key = MacKey { id: "hmac-sha256:acme".into(), secret: "a2V5".into() };
+            Acme {
+                directory: "https://ca.example".into(),
+                external_account: Some(key.clone()),
+                dns: Some(DnsUpdates { host: host.into(), port: 53, key }),
+                names: [("town.example".to_owned(), ProjectId::from_u128(1))].into(),
+                wildcard: Some(WildcardOrder::default()),
+                ..Acme::default()
+            }
+        }),
         ..AppSettings::default()
     }
 }

@@ -1,12 +1,14 @@
 //! The city's settings for applications and their router.
 
+mod acme;
+
 use std::net::Ipv4Addr;
 
 use axum::{http::header, response::IntoResponse};
 use scp_cluster::requests::LimitAuthority;
 use scp_model::{
     Command, ImageId, Kind, Name, ResourceKey,
-    app::settings::{Acme, AddedRoot, AppSettings, MailRelay},
+    app::settings::{AddedRoot, AppSettings, MailRelay},
     command::{ChangeResource, CreateResource},
     network::spec::ExternalNetwork,
     resource::Spec,
@@ -82,7 +84,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
         (settings.domain, settings.wildcard) = (domain, None);
     }
     match &body.wildcard {
-        Some(files) if files.chain.is_empty() => settings.wildcard = None,
+        Some(files) if files.chain.is_empty() && files.encoded.is_empty() => settings.wildcard = None,
         Some(files) => {
             settings.wildcard = Some(inspected(&call, files, &format!("*.{}", settings.domain)).await?)
         }
@@ -94,7 +96,7 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
         invalid.take("address", set_address(&call.state, &mut settings, text));
     }
     set_mail(&mut settings, &body, &mut invalid);
-    set_acme(&mut settings, &body, &mut invalid);
+    acme::set(&call, &mut settings, &body, &mut invalid);
     set_sources(&mut settings, &body, &mut invalid);
     invalid.finish()?;
     if !call.state.reroutings(call.state.app_settings(), &settings).is_empty() {
@@ -161,24 +163,6 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     let (url, sender) =
         (invalid.take("mail_relay", alert::relay(&relay)), invalid.take("mail_sender", sender));
     settings.mail = url.zip(sender).map(|(url, sender)| MailRelay { url, sender });
-}
-
-fn set_acme(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
-    let before = settings.acme.take();
-    let Some(directory) =
-        optional(body.acme_directory.as_deref(), before.as_ref().map(|it| it.directory.as_str()))
-    else {
-        let is_partial = [&body.acme_contact, &body.acme_root].into_iter().flatten().any(|it| !it.is_empty());
-        return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
-    };
-    let contact =
-        optional(body.acme_contact.as_deref(), before.as_ref().and_then(|it| it.contact.as_deref()));
-    let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
-    let root = optional(body.acme_root.as_deref(), before.as_ref().and_then(|it| it.root.as_deref()));
-    let account =
-        before.filter(|it| it.directory == directory && it.contact == contact).and_then(|it| it.account);
-    let directory = invalid.take("acme_directory", url(directory, &["https://"]));
-    settings.acme = directory.map(|directory| Acme { directory, contact, root, account });
 }
 
 /// Registries and added runtimes.

@@ -1,0 +1,175 @@
+//! Changes of the settings for ACME. No error quotes a key.
+
+use std::net::{IpAddr, SocketAddr};
+
+use data_encoding::{BASE64, BASE64_NOPAD};
+use scp_model::{
+    app::settings::{Acme, AppSettings, DnsUpdates, MacKey, WildcardOrder},
+    site::check_host,
+};
+
+use super::{mail_address, optional, url};
+use crate::{
+    call::Call,
+    invalid::{Invalid, Unusable},
+    v1::AppSettingsChange,
+};
+
+const TSIG_ALGORITHMS: [&str; 6] =
+    ["hmac-md5", "hmac-sha1", "hmac-sha224", "hmac-sha256", "hmac-sha384", "hmac-sha512"];
+const KEY_BYTES_MAX: usize = 512;
+const DNS_PORT: u16 = 53;
+
+pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsChange, invalid: &mut Invalid) {
+    let before = settings.acme.take().unwrap_or_default();
+    let Some(directory) = optional(body.acme_directory.as_deref(), Some(&before.directory)) else {
+        let texts = [
+            &body.acme_contact,
+            &body.acme_root,
+            &body.acme_eab_id,
+            &body.acme_eab_key,
+            &body.acme_dns_server,
+            &body.acme_dns_key,
+        ];
+        let is_partial = texts.into_iter().flatten().chain(body.acme_names.values()).any(|it| !it.is_empty())
+            || body.acme_wildcard == Some(true);
+        return invalid.check(!is_partial, "acme_directory", "is needed for the other settings of ACME");
+    };
+    let Some(directory) = invalid.take("acme_directory", url(directory, &["https://"])) else { return };
+    let contact = optional(body.acme_contact.as_deref(), before.contact.as_deref());
+    let contact = contact.and_then(|text| invalid.take("acme_contact", mail_address(&text)));
+    let root = optional(body.acme_root.as_deref(), before.root.as_deref());
+    let is_same_ca = before.directory == directory;
+    let former_id = before.external_account.as_ref().map(|it| it.id.clone());
+    let external_account = external_account(before.external_account.filter(|_| is_same_ca), body, invalid);
+    let is_same_customer = external_account.as_ref().map(|it| &it.id) == former_id.as_ref();
+    let account = before.account.filter(|_| is_same_ca && is_same_customer && before.contact == contact);
+    let dns = dns_updates(before.dns, body, invalid);
+
+    let mut names = before.names;
+    for (name, project) in &body.acme_names {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        invalid.take("acme_name", check_host(&name));
+        if project.is_empty() {
+            invalid.check(names.remove(&name).is_some(), "acme_name", format!("{name} is not assigned"));
+        } else if let Some(project) =
+            invalid.take("acme_name", call.find_project(project).map_err(Unusable::from))
+        {
+            names.insert(name, project.id);
+        }
+    }
+
+    let order = Some(WildcardOrder { pending_since: Some(call.cluster().now()), failure: None });
+    let wildcard = match body.acme_wildcard {
+        Some(true) => order,
+        Some(false) => None,
+        None if body.wildcard.is_some() => None,
+        None if settings.domain != call.state.app_settings().domain => before.wildcard.and(order),
+        None => before.wildcard,
+    };
+    let has_server = dns.is_some() || body.acme_dns_server.as_ref().is_some_and(|it| !it.is_empty());
+    invalid.check(
+        wildcard.is_none() || has_server,
+        "acme_dns_server",
+        "is needed for a wildcard certificate by ACME",
+    );
+    settings.acme = Some(Acme { directory, contact, root, account, external_account, dns, names, wildcard });
+}
+
+fn external_account(
+    before: Option<MacKey>,
+    body: &AppSettingsChange,
+    invalid: &mut Invalid,
+) -> Option<MacKey> {
+    match (body.acme_eab_id.as_deref().map(str::trim), body.acme_eab_key.as_deref()) {
+        (None, None) => before,
+        (Some(""), _) => None,
+        (Some(id), Some(key)) => {
+            let secret = base64_secret(key).ok_or("is the CA's HMAC key, in Base64");
+            Some(MacKey { id: id.into(), secret: invalid.take("acme_eab_key", secret)? })
+        }
+        (Some(id), None) => invalid
+            .take("acme_eab_key", before.filter(|it| it.id == id).ok_or("is needed with a key identifier")),
+        (None, Some(_)) => invalid.take("acme_eab_id", Err("is needed with a key")),
+    }
+}
+
+fn dns_updates(
+    before: Option<DnsUpdates>,
+    body: &AppSettingsChange,
+    invalid: &mut Invalid,
+) -> Option<DnsUpdates> {
+    let server = match (body.acme_dns_server.as_deref(), &body.acme_dns_key) {
+        (None, None) => return before,
+        (Some(""), _) => return None,
+        (Some(text), _) => dns_server(text).ok_or("is a host name or an address, with an optional port"),
+        (None, Some(_)) => before.as_ref().map(|it| (it.host.clone(), it.port)).ok_or("is needed with a key"),
+    };
+    let key = match &body.acme_dns_key {
+        Some(text) => tsig_key(text).ok_or("is the output of tsig-keygen, or hmac-sha256:NAME:SECRET"),
+        None => before.map(|it| it.key).ok_or("is needed with a DNS server"),
+    };
+    let ((host, port), key) =
+        invalid.take("acme_dns_server", server).zip(invalid.take("acme_dns_key", key))?;
+    Some(DnsUpdates { host, port, key })
+}
+
+fn dns_server(text: &str) -> Option<(String, u16)> {
+    let bare = text.parse::<IpAddr>().map(|it| SocketAddr::new(it, DNS_PORT));
+    if let Ok(address) = bare.or_else(|_| text.parse::<SocketAddr>()) {
+        return Some((address.ip().to_string(), address.port()));
+    }
+    let (host, port) = match text.split_once(':') {
+        Some((host, port)) => (host, port.parse().ok()?),
+        None => (text, DNS_PORT),
+    };
+    let host = host.trim_end_matches('.').to_ascii_lowercase();
+    check_host(&host).ok().map(|()| (host, port))
+}
+
+/// Each part of the result is one word of a script for `nsupdate`.
+fn tsig_key(text: &str) -> Option<MacKey> {
+    let lines = text.lines().map(str::trim).filter(|it| !it.starts_with('#') && !it.starts_with("//"));
+    let words = lines.flat_map(|it| it.split([' ', '\t', '"', '{', '}', ';', ':']));
+    let words: Vec<&str> = words.filter(|it| !it.is_empty()).collect();
+    let (algorithm, name, secret) = match words[..] {
+        ["key", name, "algorithm", algorithm, "secret", secret]
+        | ["key", name, "secret", secret, "algorithm", algorithm]
+        | [algorithm, name, secret] => (algorithm.to_ascii_lowercase(), name, base64_secret(secret)?),
+        _ => return None,
+    };
+    let is_name = name.len() <= 253 && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_.".contains(&c));
+    (is_name && TSIG_ALGORITHMS.contains(&algorithm.as_str()))
+        .then(|| MacKey { id: format!("{algorithm}:{name}"), secret })
+}
+
+/// Standard Base64, from either alphabet and with or without padding.
+fn base64_secret(text: &str) -> Option<String> {
+    let text = text.trim().trim_end_matches('=').replace('-', "+").replace('_', "/");
+    let bytes = BASE64_NOPAD.decode(text.as_bytes()).ok()?;
+    (1..=KEY_BYTES_MAX).contains(&bytes.len()).then(|| BASE64.encode(&bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_and_servers_are_read_in_their_usual_forms_and_stay_single_words() {
+        let key = MacKey { id: "hmac-sha256:acme".into(), secret: "+/8=".into() };
+        for text in
+            ["key \"acme\" {\r\n\talgorithm hmac-sha256;\n\tsecret \"+/8=\";\n};\n", "HMAC-SHA256:acme:-_8\n"]
+        {
+            assert_eq!(tsig_key(text).as_ref(), Some(&key));
+        }
+        for text in ["", "+/8=", "gss:acme:+/8=", "hmac-sha256:acme:+/8=\nsend"] {
+            assert_eq!(tsig_key(text), None);
+        }
+        for (text, host, port) in
+            [("NS.example.", "ns.example", 53), ("::1", "::1", 53), ("[::1]:54", "::1", 54)]
+        {
+            assert_eq!(dns_server(text), Some((host.to_owned(), port)));
+        }
+        assert_eq!(dns_server("ns\nsend"), None);
+    }
+}

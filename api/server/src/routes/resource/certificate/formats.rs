@@ -1,0 +1,96 @@
+//! Converts uploaded certificates and keys from DER and PFX (PKCS #12) to PEM.
+
+use data_encoding::BASE64;
+use p12_keystore::{Pkcs12Archive, Pkcs12Limits, error::Error};
+use rustls::pki_types::PrivateKeyDer;
+use scp_cluster::requests::InspectCertificate;
+use tokio::sync::Semaphore;
+
+use crate::v1::CertificateFiles;
+
+/// A leaf, a key and a long chain.
+const FILES_MAX: usize = 8;
+/// A PFX file states how long its key derivation takes, so a server opens one at a time.
+static CONVERSIONS: Semaphore = Semaphore::const_new(1);
+
+pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate, String> {
+    if files.encoded.is_empty() {
+        return Ok(InspectCertificate { chain: files.chain, key: files.key });
+    }
+    let permit = CONVERSIONS.acquire().await;
+    let converted = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        convert(files)
+    });
+    converted.await.map_err(|_| "a file is damaged".to_owned())?
+}
+
+fn convert(files: CertificateFiles) -> Result<InspectCertificate, String> {
+    let CertificateFiles { mut chain, mut key, encoded, password } = files;
+    if encoded.len() > FILES_MAX {
+        return Err(format!("at most {FILES_MAX} files can be uploaded"));
+    }
+    for file in encoded {
+        let bytes = BASE64.decode(file.as_bytes()).map_err(|_| "a file is not in Base64")?;
+        let text = scp_client::input::text::decode(&bytes).ok().filter(|it| it.contains("-----BEGIN"));
+        if let Some(text) = text {
+            if text.contains("PRIVATE KEY") {
+                key += &text;
+            }
+            chain = format!("{chain}\n{text}\n");
+        } else if is_pfx(&bytes) {
+            if !key.is_empty() {
+                return Err("a PFX file has its own key: upload no other".into());
+            }
+            let archive = open_pfx(&bytes, password.as_deref())?;
+            chain.extend(archive.certs.iter().map(|it| pem("CERTIFICATE", it.cert.as_der())));
+            key.extend(archive.keys.iter().map(|it| pem("PRIVATE KEY", it.key.as_der())));
+        } else if x509_parser::parse_x509_certificate(&bytes).is_ok() {
+            chain += &pem("CERTIFICATE", &bytes);
+        } else {
+            key += &pem(key_label(&bytes)?, &bytes);
+        }
+    }
+    match key.is_empty() {
+        true => {
+            Err("no file has the private key: add the key's file, or export a PFX file with the key".into())
+        }
+        false => Ok(InspectCertificate { chain, key }),
+    }
+}
+
+/// A SEQUENCE with a long or indefinite length, which starts with the version 3.
+fn is_pfx(bytes: &[u8]) -> bool {
+    let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
+    rest.get(usize::from(length - 0x80)..).is_some_and(|it| it.starts_with(&[2, 1, 3]))
+}
+
+fn open_pfx(bytes: &[u8], password: Option<&str>) -> Result<Pkcs12Archive, String> {
+    // With scrypt, a file could demand a gigabyte of memory.
+    let limits = Pkcs12Limits::default().allow_scrypt(false);
+    let opened = Pkcs12Archive::from_pkcs12_with_limits(bytes, password.unwrap_or_default(), &limits);
+    opened.map_err(|error| match error {
+        Error::MacError(_) if password.is_none() => "the PFX file needs its password (--pfx-password-file)".into(),
+        Error::MacError(_) => "the password of the PFX file is wrong".into(),
+        other => format!(
+            "the PFX file cannot be read ({other}): convert it with `openssl pkcs12 -legacy -nodes -in FILE -out site.pem`"
+        ),
+    })
+}
+
+fn key_label(bytes: &[u8]) -> Result<&'static str, &'static str> {
+    match PrivateKeyDer::try_from(bytes) {
+        Ok(PrivateKeyDer::Pkcs1(_)) => Ok("RSA PRIVATE KEY"),
+        Ok(PrivateKeyDer::Sec1(_)) => Ok("EC PRIVATE KEY"),
+        Ok(_) => Ok("PRIVATE KEY"),
+        Err(_) => Err(
+            "a file is not a certificate or key in PEM, DER or PFX: convert a .p7b file with `openssl pkcs7 -inform der \
+             -print_certs -in FILE`, and an encrypted key with `openssl pkey -in FILE`",
+        ),
+    }
+}
+
+fn pem(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}

@@ -55,6 +55,10 @@ pub struct Header {
     pub scrub: Scrub,
     /// See [`Store::record_witnesses`](crate::Store::record_witnesses).
     pub witnesses: WitnessRecord,
+    /// The number of the file with the durable snapshots, or 0. Release 0.3 writes 0.
+    pub snapshot_file: u64,
+    /// That file has at least so many commits.
+    pub snapshot_commits: u64,
 }
 
 /// The progress of scrubbing. The store only keeps it.
@@ -81,6 +85,8 @@ impl Header {
             repaired_blocks: 0,
             scrub: Scrub::default(),
             witnesses: NO_WITNESSES,
+            snapshot_file: 0,
+            snapshot_commits: 0,
         }
     }
 
@@ -108,8 +114,9 @@ impl Header {
             *self;
         let fixed = [MAGIC, VERSION, size_bytes, image_bytes, region_bytes, key, generation, repaired_blocks];
         let scrub = [scrub.offset, scrub.ended_at, scrub.requested, scrub.completed];
+        let snapshots = [self.snapshot_file, self.snapshot_commits];
         let mut page = Buffer::zeroed(BLOCK);
-        seal(&mut page[..SECTOR], 0, &[&fixed[..], &scrub[..], &self.witnesses[..]].concat());
+        seal(&mut page[..SECTOR], 0, &[&fixed[..], &scrub[..], &self.witnesses[..], &snapshots[..]].concat());
         page
     }
 
@@ -133,6 +140,8 @@ impl Header {
                 completed: numbers[11],
             },
             witnesses: std::array::from_fn(|at| numbers[12 + at]),
+            snapshot_file: numbers[24],
+            snapshot_commits: numbers[25],
         })
     }
 
@@ -207,13 +216,13 @@ pub(crate) fn table_offset(page: usize) -> u64 {
 }
 
 /// The seed is the sector's position, so a sector that was written to the wrong place is invalid.
-fn seal(sector: &mut [u8], position: u64, numbers: &[u64]) {
+pub(crate) fn seal(sector: &mut [u8], position: u64, numbers: &[u64]) {
     let (body, checksum) = sector.split_at_mut(SECTOR - 8);
     put(body, numbers.iter().copied());
     checksum.copy_from_slice(&XxHash3_64::oneshot_with_seed(position, body).to_le_bytes());
 }
 
-fn unseal(sector: &[u8], position: u64) -> Option<Vec<u64>> {
+pub(crate) fn unseal(sector: &[u8], position: u64) -> Option<Vec<u64>> {
     let (body, checksum) = sector.split_at(SECTOR - 8);
     (XxHash3_64::oneshot_with_seed(position, body).to_le_bytes() == checksum).then(|| numbers(body).collect())
 }

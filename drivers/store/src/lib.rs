@@ -1,7 +1,7 @@
 //! The replica store: a volume's blocks in one sparse file, with a checksum for each block and optional encryption.
 //!
 //! ```text
-//!  Replica   snapshots, change tracking        replica.rs
+//!  Replica   snapshots, change tracking        replica.rs   durable snapshots are in snapshots/
 //!  Store     blocks, checksums, dirty map      store/       the file format is in layout.rs
 //!  Disk      read, write, punch, sync          disk/        io_uring, a thread pool, or a simulated disk
 //! ```
@@ -34,6 +34,7 @@ mod layout;
 mod locks;
 mod rebuild;
 mod replica;
+mod snapshots;
 mod store;
 
 use std::io;
@@ -43,6 +44,7 @@ pub use cipher::Cipher;
 pub use layout::{BLOCK_BYTES, Header, NO_WITNESSES, REGION_BYTES, Scrub, WitnessRecord};
 pub use rebuild::Remains;
 pub use replica::{CHUNK_BYTES, Replica, Snapshot};
+pub use snapshots::{DurableSnapshot, SnapshotDirectory, SnapshotInfo, SnapshotSpec, UNKNOWN_DIGEST};
 pub use store::{Extent, REGION_SEGMENTS, Source, Store, contradicted};
 
 /// Whether an operation failed because stored data does not match its checksum.

@@ -1,4 +1,5 @@
-//! A store with a snapshot and with change tracking. Neither survives a restart.
+//! A store with change tracking, and with a transient snapshot for backups, which costs no sync. Neither survives a restart.
+//! For snapshots that do, see `snapshots`.
 //!
 //! ```text
 //!   write ──▶ save the old chunk, once ──▶ store ──▶ note the chunk as changed
@@ -22,6 +23,7 @@ use crate::{
     disk::Disk,
     is_zero,
     locks::{Locks, Mode},
+    snapshots::{Change, Snapshots},
     store::split,
 };
 
@@ -42,7 +44,7 @@ impl Chunks {
     }
 }
 
-fn chunks(bytes: &Range<u64>) -> Range<u64> {
+pub(crate) fn chunks(bytes: &Range<u64>) -> Range<u64> {
     bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES)
 }
 
@@ -141,7 +143,8 @@ impl Snapshot {
 pub struct Replica {
     store: Store,
     /// Shared by writes. A snapshot starts while none is in flight.
-    writes: RwLock<()>,
+    pub(crate) writes: RwLock<()>,
+    pub(crate) durable: Snapshots,
     snapshot: RefCell<Option<Rc<Snapshot>>>,
     /// Chunks that have been changed in the current round. None: changes are not tracked.
     changing: RefCell<Option<Chunks>>,
@@ -149,9 +152,15 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// For a store without durable snapshots: see [`Self::open`].
     pub fn new(store: Store) -> Self {
+        assert_eq!(store.header().snapshot_file, 0, "writes would change the store's snapshots");
+        Self::with(store, Snapshots::default())
+    }
+
+    pub(crate) fn with(store: Store, durable: Snapshots) -> Self {
         let (snapshot, changing, changed) = Default::default();
-        Self { store, writes: RwLock::new(()), snapshot, changing, changed }
+        Self { store, writes: RwLock::new(()), durable, snapshot, changing, changed }
     }
 
     /// For everything but writes and trims.
@@ -161,29 +170,50 @@ impl Replica {
 
     pub async fn write(&self, offset: u64, data: Buffer) -> io::Result<()> {
         // A snapshot could not save the damaged block, and needs the intact one.
-        if self.snapshot().is_some() && self.store.is_repair(offset, &data).await {
+        if (self.snapshot().is_some() || self.has_snapshot_file())
+            && self.store.is_repair(offset, &data).await
+        {
             return self.store.write(offset, data).await;
         }
-        self.change(offset..offset.saturating_add(data.len() as u64), self.store.write(offset, data)).await
+        let bytes = offset..offset.saturating_add(data.len() as u64);
+        if self.has_snapshot_file() {
+            // Boxed, so that the future of every other write stays small.
+            return Box::pin(self.change(bytes, Change::Write, self.write_or_free_space(offset, data))).await;
+        }
+        self.change(bytes, Change::Write, self.store.write(offset, data)).await
+    }
+
+    async fn write_or_free_space(&self, offset: u64, data: Buffer) -> io::Result<()> {
+        match self.store.write(offset, Buffer::from(&data[..])).await {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                self.discard_snapshots(&error).await?;
+                self.store.write(offset, data).await
+            }
+            result => result,
+        }
     }
 
     pub async fn zero(&self, bytes: Range<u64>) -> io::Result<()> {
-        self.change(bytes.clone(), self.store.zero(bytes)).await
+        self.change(bytes.clone(), Change::Zero, self.store.zero(bytes)).await
     }
 
     /// See [`Store::expect`].
     pub async fn expect(&self, offset: u64, checksum: u64) -> io::Result<()> {
-        self.change(offset..offset.saturating_add(1), self.store.expect(offset, checksum)).await
+        self.change(offset..offset.saturating_add(1), Change::Write, self.store.expect(offset, checksum))
+            .await
     }
 
     /// See [`Store::replace`].
     pub async fn replace(&self, offset: u64, data: Buffer) -> io::Result<()> {
-        self.change(offset..offset.saturating_add(1), self.store.replace(offset, data)).await
+        self.change(offset..offset.saturating_add(1), Change::Write, self.store.replace(offset, data)).await
     }
 
     async fn change(
         &self,
         bytes: Range<u64>,
+        kind: Change,
         change: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
         let _write = self.writes.read().await;
@@ -191,6 +221,9 @@ impl Replica {
             && snapshot.save(&self.store, &bytes).await.is_err()
         {
             snapshot.is_valid.set(false);
+        }
+        if self.has_snapshot_file() {
+            Box::pin(self.save_for_snapshots(&bytes, kind)).await?;
         }
         let result = change.await;
         // Afterwards: a reader of this round's changes must find the new data.

@@ -32,8 +32,9 @@ use scp_model::{
     op::{EnsureHead, EnsureReplica, HeadReplica, Serves, StorageOrder},
     volume::ReplicaFormat,
 };
-use scp_volume::gate;
+use scp_volume::{gate, snapshots::SnapshotTag};
 use serde_json::{Value, json};
+use tokio::{runtime::Runtime, time::Instant};
 
 use self::pair::{Home, Node};
 
@@ -122,7 +123,7 @@ fn main() -> Result<()> {
     if env::var_os(INSIDE).is_none() {
         return enter();
     }
-    let (home, runtime) = (Home(tempfile::tempdir_in("/var/tmp")?), tokio::runtime::Runtime::new()?);
+    let (home, runtime) = (Home(tempfile::tempdir_in("/var/tmp")?), Runtime::new()?);
     let dir = home.0.path();
     let program = env::var_os("SCP_BENCH_SCPD").map_or_else(env::current_exe, |scpd| Ok(scpd.into()))?;
     let nodes = runtime.block_on(async { pair::nodes(dir, &program) })?;
@@ -134,7 +135,8 @@ fn main() -> Result<()> {
     ];
     measure(&sides, dir)?;
     runtime.block_on(async { tokio::time::sleep(IDLE_AFTER).await });
-    measure_memory(&nodes)
+    measure_memory(&nodes)?;
+    measure_snapshots(&runtime, &nodes, &sides[0], dir)
 }
 
 /// Runs this program again in namespaces, which end with it.
@@ -296,6 +298,44 @@ fn measure(sides: &[Side; 4], dir: &Path) -> Result<()> {
         println!("{measure}");
     }
     Ok(())
+}
+
+/// Each load without a snapshot, directly after one, and when all chunks have been saved. Each figure is from one run.
+fn measure_snapshots(runtime: &Runtime, nodes: &[Node; 2], ours: &Side, dir: &Path) -> Result<()> {
+    let wanted = env::var("SCP_BENCH_LOADS").unwrap_or_default();
+    let peers: Vec<_> = nodes.iter().map(|node| (node.config.me, node.config.gate.ip())).collect();
+    for (id, (name, load, ..)) in (1..).zip(LOADS).filter(|(_, load)| load.0.contains(&wanted)) {
+        // At most one pass, so that no run of the sequence writes a chunk twice.
+        let rate = || run_fio(ours, &format!("{load} --runtime={RUN_S}"), dir).map(|result| result.0.round());
+        let (without, started) = (rate()?, Instant::now());
+        runtime.block_on(
+            nodes[0].driver.take_snapshot(SnapshotTag { id, index: 0 }, &[(OURS, peers.clone())]),
+        )?;
+        let (take_s, first) = (started.elapsed().as_secs_f64(), rate()?);
+        run_fio(ours, "--rw=write --bs=1m --iodepth=4 --end_fsync=1", dir)?;
+        let saved = rate()?;
+        let measure = json!({
+            "name": format!("{name}_under_snapshot"), "value": first / without, "unit": "times without", "goal": null, "met": null,
+            "writes_per_s": { "without": without, "new_snapshot": first, "all_saved": saved }, "take_s": take_s,
+        });
+        println!("{measure}");
+        nodes.iter().try_for_each(|node| runtime.block_on(remove_snapshot(node)))?;
+    }
+    Ok(())
+}
+
+async fn remove_snapshot(node: &Node) -> Result<()> {
+    let count = || node.driver.snapshots(OURS).map(|held| held.len());
+    if count() != Some(1) {
+        return Err("a replica has lost its snapshot".into());
+    }
+    node.driver.keep_snapshots(OURS, 0, &[]).await?;
+    let removed = async {
+        while count() != Some(0) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    Ok(tokio::time::timeout(Duration::from_secs(20), removed).await?)
 }
 
 /// The proportional set size of the head and both replicas.

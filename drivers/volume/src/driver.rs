@@ -3,6 +3,7 @@
 
 mod health;
 mod last_head;
+mod snapshots;
 mod upgrade;
 mod waiting;
 
@@ -249,7 +250,9 @@ impl Volumes {
         let volumes = volumes_in(&self.paths().run)?;
         let published =
             volumes.iter().filter_map(|volume| Some((*volume, Status::read(self.paths(), *volume)?)));
-        let published: BTreeMap<_, _> = published.collect();
+        // No fact describes snapshots, and their sizes change with the guest's writes.
+        let published: BTreeMap<_, _> =
+            published.map(|(volume, status)| (volume, Status { snapshots: None, ..status })).collect();
         let before = std::mem::replace(&mut *lock(&self.published), published.clone());
         published.iter().for_each(|(volume, status)| status.log_changes(*volume, before.get(volume)));
         for volume in &volumes {

@@ -8,7 +8,8 @@
 //! A head sends `open VOLUME EPOCH`; `look VOLUME EPOCH` for an extra connection beside the one that it writes through; or
 //! `ping`, which echoes each byte to show that this server is alive. A snapshot's reader sends `freeze VOLUME` and then reads:
 //! see [`frozen`]. `marks VOLUME EPOCH` goes to [`marks`]. `switching VOLUME` asks whether the replica's
-//! absence is planned and short. `migration` goes to [`relay`], and all other requests go to [`Others`].
+//! absence is planned and short. `migration` goes to [`relay`], `snapshot` and `snapshots` to [`crate::snapshots`],
+//! and all other requests go to [`Others`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,6 +38,7 @@ use tokio::{
 use crate::{
     copy, marks,
     paths::{Paths, volumes_in},
+    snapshots::protocol::Call,
     store::{self, ReplicaStore},
 };
 
@@ -121,6 +123,7 @@ enum Hello {
     Look(ResourceId, Epoch),
     Marks(ResourceId, Epoch),
     Switching(ResourceId),
+    Snapshot(Call),
     Other(String),
 }
 
@@ -140,7 +143,7 @@ async fn hello(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Hello> {
                 _ => Hello::Marks(volume, epoch),
             })
         }
-        _ => Ok(Hello::Other(line)),
+        _ => Ok(Call::parse(&line).map_or(Hello::Other(line), Hello::Snapshot)),
     }
 }
 
@@ -162,7 +165,9 @@ impl Gate {
                 }
                 return;
             }
-            Ok(Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Other(_)) => Ok(()),
+            Ok(
+                Hello::Ping | Hello::Look(..) | Hello::Switching(_) | Hello::Snapshot(_) | Hello::Other(_),
+            ) => Ok(()),
             Err(error) => Err(error),
         };
         let _ = reply(&mut stream, &answer).await;
@@ -181,6 +186,7 @@ impl Gate {
     async fn serve(&self, node: NodeId, mut stream: impl Stream + 'static) -> io::Result<()> {
         match hello(&mut stream).await? {
             Hello::Ping => echo(stream).await,
+            Hello::Snapshot(call) => call.serve(&self.config.paths, stream).await,
             Hello::Switching(volume) => {
                 reply(&mut stream, &fs::metadata(self.config.paths.switching(volume)).map(drop)).await
             }

@@ -40,6 +40,7 @@ pub mod paths;
 mod qmp;
 pub mod read;
 mod sealed;
+pub mod snapshots;
 mod stamp;
 pub mod store;
 mod write;

@@ -5,6 +5,7 @@
 //! DATA/VOLUME/EPOCH/base.img     the image that it is a clone of; base.raw is a qcow2 image unpacked
 //! DATA/unpacked                  one more link to each base.raw, by which replicas share it
 //! DATA/VOLUME/EPOCH/stamp        the replica's last mark; on an added disk it is beside the file there
+//! DATA/VOLUME/EPOCH/snapshots-*  the replica's snapshots; also beside the file
 //! DATA/VOLUME/served             the newest head that the replica ever served
 //! DATA/VOLUME/head               the newest head that ever ran here, and whether it stopped gracefully
 //! DATA/../disks                  added disks, each with replica files: see `disks`

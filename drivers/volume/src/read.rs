@@ -32,6 +32,7 @@ use crate::{
         pipeline::{Pipeline, REPLY_TIMEOUT},
     },
     paths::Paths,
+    snapshots::protocol,
 };
 
 /// The size of one request. It occupies a link of 100 Mbit/s for 84 ms.
@@ -70,7 +71,7 @@ async fn ask(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), volume: Resourc
     })
 }
 
-/// A replica as it was at one instant. The snapshot ends when this is dropped, or when a request fails.
+/// A replica as it was at one instant. A transient snapshot ends when this is dropped, or when a request fails.
 pub struct FrozenVolume {
     pipeline: Pipeline,
     size_bytes: u64,
@@ -110,6 +111,26 @@ impl FrozenVolume {
         Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests })
     }
 
+    /// `stream` leads to the process of a replica that has this durable snapshot.
+    pub(crate) async fn open_snapshot(
+        mut stream: impl gate::Stream + 'static,
+        lineage: Lineage,
+        id: u128,
+    ) -> io::Result<Self> {
+        let export = format!("{}{id}", protocol::EXPORT);
+        let size_bytes =
+            match patience::timeout(REPLY_TIMEOUT, client::open_structured(&mut stream, &export)).await? {
+                Err(error) if error.kind() == client::REFUSED => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::NotFound,
+                        "the replica does not have the snapshot",
+                    ));
+                }
+                opened => opened?,
+            };
+        Ok(Self { pipeline: Pipeline::start(stream, IN_FLIGHT_MAX), size_bytes, lineage, has_digests: true })
+    }
+
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -144,7 +165,7 @@ impl FrozenVolume {
     }
 
     /// A replica without digests gets random ones, which match nothing and denote no hole.
-    async fn digests(&self, kind: Kind, region: u64, count: usize) -> io::Result<Vec<u64>> {
+    pub(crate) async fn digests(&self, kind: Kind, region: u64, count: usize) -> io::Result<Vec<u64>> {
         if !self.has_digests {
             return Ok(vec![RandomState::new().hash_one(region).max(1); count]);
         }

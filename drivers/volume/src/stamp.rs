@@ -355,6 +355,7 @@ impl ReplicaFiles {
     pub(crate) fn discard(&self) -> io::Result<()> {
         // The file before its stamp: a file without a stamp would pass for one of release 0.2.
         let place = place::dir_of_file(&self.dir);
+        crate::snapshots::files::remove_except(&place, 0)?;
         let files =
             [place.join(DISK), place.join(FILE), self.stamp_path(), self.dir.join(DISK), self.dir.join(FILE)];
         files.iter().try_for_each(|file| ignore_missing(fs::remove_file(file)))

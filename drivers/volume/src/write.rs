@@ -78,6 +78,24 @@ impl VolumeWriter {
         Ok(())
     }
 
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Like [`Self::write`], for a range that may have other contents: zeros are not skipped.
+    pub(crate) async fn overwrite(&mut self, offset: u64, data: &Bytes) -> io::Result<()> {
+        for at in (0..data.len()).step_by(PIECE_BYTES) {
+            let piece = data.slice(at..data.len().min(at + PIECE_BYTES));
+            self.wait_until(IN_FLIGHT_MAX - 1).await?;
+            self.start(
+                if scp_store::is_zero(&piece) { Kind::Zero } else { Kind::Write },
+                offset + at as u64,
+                piece,
+            );
+        }
+        Ok(())
+    }
+
     /// Makes all earlier writes durable on every replica in sync.
     pub async fn flush(&mut self) -> io::Result<()> {
         self.wait_until(0).await?;
@@ -85,9 +103,10 @@ impl VolumeWriter {
         self.wait_until(0).await
     }
 
-    fn start(&mut self, kind: Kind, offset: u64, payload: Bytes) {
-        let pipeline = self.pipeline.clone();
-        self.requests.spawn(async move { pipeline.call(kind, offset, payload.len() as u32, payload).await });
+    fn start(&mut self, kind: Kind, offset: u64, data: Bytes) {
+        let (pipeline, length) = (self.pipeline.clone(), data.len() as u32);
+        let payload = if kind.has_payload() { data } else { Bytes::new() };
+        self.requests.spawn(async move { pipeline.call(kind, offset, length, payload).await });
     }
 
     async fn wait_until(&mut self, in_flight: usize) -> io::Result<()> {

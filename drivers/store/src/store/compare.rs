@@ -4,7 +4,7 @@ use std::{io, ops::Range};
 
 use super::{Store, regions::Stored, split};
 use crate::{
-    damage,
+    CHUNK_BYTES, UNKNOWN_DIGEST, damage,
     layout::{BLOCK_BYTES, Entry, Summary},
 };
 
@@ -30,6 +30,20 @@ pub enum Source {
 pub struct Extent {
     pub bytes: u64,
     pub source: Source,
+}
+
+/// From the [`Store::entries`] of a chunk.
+fn chunk_digest(numbers: &[u64]) -> u64 {
+    let mut entries = [Entry::UNWRITTEN; (CHUNK_BYTES / BLOCK_BYTES) as usize];
+    for (entry, found) in entries.iter_mut().zip(numbers.iter().copied().map(Entry)) {
+        if found == Entry::LOST || found.is_unverified() {
+            return UNKNOWN_DIGEST;
+        }
+        if found.is_data() {
+            *entry = found;
+        }
+    }
+    Entry::digest(&entries)
 }
 
 impl Store {
@@ -101,6 +115,28 @@ impl Store {
             false => Entry::digest(entries),
         };
         Ok((0..).zip(region.entries.borrow().chunks(part_blocks as usize)).map(digest).collect())
+    }
+
+    /// A number for each chunk, which replicas of one volume share only for equal contents, or [`UNKNOWN_DIGEST`]. It is 0 for
+    /// a chunk that is known to be zero, or is beyond the end.
+    pub async fn chunk_digests(&self, chunks: Range<u64>) -> io::Result<Vec<u64>> {
+        const BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES;
+        self.ensure_usable()?;
+        let (header, mut digests) = (self.header(), Vec::new());
+        for first in chunks.map(|chunk| chunk.saturating_mul(BLOCKS)) {
+            let blocks = first..first.saturating_add(BLOCKS).min(header.size_bytes / BLOCK_BYTES);
+            let is_empty = |part: Range<u64>| {
+                self.summary(part.start / header.region_blocks()) == Summary::EMPTY
+                    && !self.is_in_image(part.start)
+            };
+            if self.by_region(blocks.clone()).all(is_empty) {
+                digests.push(0);
+                continue;
+            }
+            let numbers = self.entries(first * BLOCK_BYTES, (blocks.end - first) as usize).await?;
+            digests.push(chunk_digest(&numbers));
+        }
+        Ok(digests)
     }
 
     /// A digest for each segment of a region, or 0 if the segment is known to be zero. Checksums cover the ciphertext, so

@@ -80,6 +80,8 @@ pub struct Store {
     /// How many blocks of a region are known to be damaged.
     damaged: RefCell<BTreeMap<u64, u64>>,
     repaired_blocks: Cell<u64>,
+    /// For the next write of the header.
+    pub(crate) snapshot_commits: Cell<u64>,
     block_locks: Locks,
     region_locks: Locks,
     /// Held while the header, the table or entries are written.
@@ -142,6 +144,7 @@ impl Store {
             recording: Mutex::new(()),
             damaged: RefCell::default(),
             repaired_blocks: Cell::new(header.repaired_blocks),
+            snapshot_commits: Cell::new(header.snapshot_commits),
             block_locks: Locks::default(),
             region_locks: Locks::default(),
             metadata: Mutex::new(()),
@@ -274,10 +277,20 @@ impl Store {
         if header == self.header() { Ok(()) } else { self.write_header(header).await }
     }
 
+    pub(crate) async fn set_snapshot_file(&self, snapshot_file: u64) -> io::Result<()> {
+        let _metadata = self.metadata.lock().await;
+        self.snapshot_commits.set(0);
+        self.write_header(Header { snapshot_file, ..self.header() }).await
+    }
+
     async fn write_header(&self, header: Header) -> io::Result<()> {
         self.verify_header_locked().await?;
-        let header =
-            Header { generation: header.generation + 1, repaired_blocks: self.repaired_blocks(), ..header };
+        let header = Header {
+            generation: header.generation + 1,
+            repaired_blocks: self.repaired_blocks(),
+            snapshot_commits: self.snapshot_commits.get(),
+            ..header
+        };
         let written = self.write_at(0, header.encode()).await;
         written.map_err(|error| self.fail(format!("the header cannot be written: {error}")))?;
         self.sync().await?;
@@ -328,7 +341,7 @@ impl Store {
     }
 }
 
-async fn read(disk: &dyn Disk, offset: u64, bytes: usize) -> io::Result<Buffer> {
+pub(crate) async fn read(disk: &dyn Disk, offset: u64, bytes: usize) -> io::Result<Buffer> {
     disk.run(Operation::Read { offset, buffer: Buffer::zeroed(bytes) }).await
 }
 

@@ -6,6 +6,7 @@ mod damage;
 mod disk;
 mod files;
 mod power;
+mod snapshots;
 mod unverified;
 
 use std::{io, rc::Rc};

@@ -18,7 +18,8 @@ use tokio::{
     task::spawn_local,
 };
 
-use super::{Daemon, Opening};
+use super::{Daemon, Opening, snapshots::Wanted};
+use crate::snapshots::SnapshotTag;
 
 /// A request takes milliseconds, unless the disk hangs.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(20);
@@ -50,6 +51,9 @@ pub(crate) enum Request {
     HandOver(Epoch),
     /// In place of SIGKILL, for a daemon inside a head.
     End,
+    /// Under the replica's lock.
+    TakeSnapshot(SnapshotTag),
+    KeepSnapshots(Wanted),
 }
 
 pub(crate) async fn send(socket: &Path, request: &Request) -> io::Result<Option<Opening>> {
@@ -133,6 +137,14 @@ impl Daemon {
             Request::Clean => self.store().clean().await?,
             Request::HandOver(head) => return self.hand_over(head).await.map(Some),
             Request::End => self.is_ending.set(true),
+            Request::TakeSnapshot(tag) => {
+                self.replica.take_snapshot(tag.id, tag.index).await?;
+                self.publish().await?;
+            }
+            Request::KeepSnapshots(wanted) => {
+                self.wanted.replace(Some(wanted));
+                self.wanted_arrived.notify_one();
+            }
         }
         Ok(None)
     }

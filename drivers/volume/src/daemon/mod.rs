@@ -12,6 +12,7 @@
 pub(crate) mod control;
 pub(crate) mod direct;
 mod serve;
+pub(crate) mod snapshots;
 mod upkeep;
 
 use std::{
@@ -40,7 +41,7 @@ use tokio::{
     task::spawn_local,
 };
 
-use crate::native::Status;
+use crate::{disks::place, native::Status, snapshots::files::Directory};
 
 /// `scpd` may end between starting the process and sending the key.
 const OPENED_WITHIN: Duration = Duration::from_secs(20);
@@ -86,6 +87,10 @@ struct Daemon {
     /// Requests of heads that have started and not completed.
     in_flight: watch::Sender<usize>,
     check_requested: Notify,
+    wanted: RefCell<Option<snapshots::Wanted>>,
+    wanted_arrived: Notify,
+    /// Cloned by whatever reads, receives or removes a durable snapshot. The replica is not handed over meanwhile.
+    snapshot_users: Rc<()>,
     /// Notified for each request, which ends the long pause of an idle replica.
     used: Notify,
     published: RefCell<Option<Status>>,
@@ -138,7 +143,7 @@ impl Hosted {
 }
 
 /// Writes that the previous daemon has submitted can outlive it. They keep its lock until they have completed.
-async fn lock(file: &fs::File) -> io::Result<()> {
+pub(crate) async fn lock(file: &fs::File) -> io::Result<()> {
     let locked = async {
         loop {
             match flock(file, FlockOperation::NonBlockingLockExclusive) {
@@ -162,6 +167,7 @@ impl Daemon {
     async fn run(self: Rc<Self>, control: UnixListener) -> io::Result<()> {
         spawn_local(control::serve(control, self.clone()));
         spawn_local(upkeep::scrub(self.clone()));
+        spawn_local(snapshots::run(self.clone()));
         tokio::select! {
             failed = upkeep::run(&self) => failed,
             () = self.ended.notified() => Ok(()),
@@ -194,10 +200,12 @@ impl Daemon {
             // The witnesses may have received writes that this file has lost.
             store.record_witnesses(NO_WITNESSES).await?;
         }
+        let place = place::dir_of_file(config.file.parent().ok_or(io::ErrorKind::InvalidInput)?);
+        let replica = Replica::open(store, Box::new(Directory { place, engine: engine.clone() })).await?;
         Ok(Self {
             config,
             key,
-            replica: Replica::new(store),
+            replica,
             engine,
             file,
             head: Cell::new(None),
@@ -205,6 +213,9 @@ impl Daemon {
             cuts: watch::Sender::new(0),
             in_flight: watch::Sender::new(0),
             check_requested: Notify::new(),
+            wanted: RefCell::new(None),
+            wanted_arrived: Notify::new(),
+            snapshot_users: Rc::new(()),
             used: Notify::new(),
             published: RefCell::new(None),
             failure: RefCell::new(None),
@@ -238,7 +249,8 @@ impl Daemon {
 
     /// Cuts the head off and stores everything, so that the head can open the file itself.
     async fn hand_over(&self, head: Epoch) -> io::Result<Opening> {
-        if self.head.get() != Some(head) || self.replica.snapshot().is_some() || self.replica.is_tracking() {
+        let serves_snapshot = self.replica.snapshot().is_some() || Rc::strong_count(&self.snapshot_users) > 1;
+        if self.head.get() != Some(head) || serves_snapshot || self.replica.is_tracking() {
             return Err(io::Error::other("the replica serves another head, a snapshot or a conversion"));
         }
         self.serve(None).await?;

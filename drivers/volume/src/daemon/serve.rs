@@ -2,7 +2,9 @@
 
 use std::{io, rc::Rc, sync::Arc, time::Duration};
 
-use scp_store::{Buffer, CHUNK_BYTES, Extent, Snapshot, Source, WitnessRecord, is_damage, is_zero};
+use scp_store::{
+    Buffer, CHUNK_BYTES, DurableSnapshot, Extent, Snapshot, Source, WitnessRecord, is_damage, is_zero,
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::{UnixListener, UnixStream},
@@ -23,6 +25,7 @@ use crate::{
         exports::{self, Context, Offer, Session},
         map::{self, BLOCK_STATUS, DATA, HOLE, IS_ERROR},
     },
+    snapshots::protocol,
 };
 
 /// Requests of one connection whose replies have not been sent. A head has 64 writes in flight, and its reads.
@@ -46,6 +49,10 @@ pub(super) enum Export {
     /// With the number of cuts when it was chosen.
     Head(u64),
     Snapshot(Rc<Snapshot>),
+    Durable {
+        snapshot: DurableSnapshot,
+        _user: Rc<()>,
+    },
     /// The present contents, read-only.
     Conversion,
 }
@@ -88,6 +95,14 @@ impl Daemon {
             return Some(Offer {
                 size: snapshot.size_bytes(),
                 export: Export::Snapshot(snapshot),
+                is_writable: false,
+            });
+        }
+        if let Some(id) = name.strip_prefix(protocol::EXPORT) {
+            let snapshot = self.replica.find_snapshot(id.parse().ok()?)?;
+            return Some(Offer {
+                size: snapshot.spec.size_bytes,
+                export: Export::Durable { snapshot, _user: self.snapshot_users.clone() },
                 is_writable: false,
             });
         }
@@ -226,7 +241,9 @@ impl Connection {
         }
         match (kind, &offer.export) {
             (Kind::Read, _) if bytes > REQUEST_BYTES_MAX => Err(io::ErrorKind::InvalidInput.into()),
-            (Kind::Read, Export::Snapshot(snapshot)) => self.read_snapshot(snapshot, from, bytes).await,
+            (Kind::Read, Export::Snapshot(_) | Export::Durable { .. }) => {
+                self.read_snapshot(from, bytes).await
+            }
             (Kind::Read, _) => store.read(from, bytes as usize).await,
             (Kind::Flush, _) => store.flush().await.map(nothing),
             (Kind::BlockStatus, _) => self.status(from, u64::from(bytes).min(STATUS_BYTES_MAX)).await,
@@ -234,6 +251,7 @@ impl Connection {
             (Kind::SegmentDigests, Export::Snapshot(snapshot)) => {
                 snapshot.segment_digests(store, from).await.map(numbers)
             }
+            (_, Export::Durable { snapshot, .. }) => self.describe(snapshot, request).await.map(numbers),
             _ if !offer.is_writable => Err(io::ErrorKind::InvalidInput.into()),
             (Kind::Write, _) => replica.write(from, payload).await.map(nothing),
             (Kind::Zero | Kind::Trim, _) => replica.zero(range).await.map(nothing),
@@ -262,6 +280,9 @@ impl Connection {
             (
                 Kind::RegionDigests
                 | Kind::SegmentDigests
+                | Kind::SnapshotChunks
+                | Kind::PresentChunks
+                | Kind::FreeBytes
                 | Kind::Damage
                 | Kind::UnverifiedRegions
                 | Kind::Entries
@@ -271,11 +292,27 @@ impl Connection {
         }
     }
 
+    async fn describe(&self, snapshot: &DurableSnapshot, request: Request) -> io::Result<Vec<u64>> {
+        let (store, count) = (self.daemon.store(), request.bytes / 8);
+        let chunks = request.from..request.from.saturating_add(count.into());
+        match request.kind {
+            Kind::SegmentDigests => snapshot.segment_digests(store, request.from).await,
+            Kind::SnapshotChunks if count <= NUMBERS_MAX => snapshot.chunk_digests(store, chunks).await,
+            Kind::PresentChunks if count <= NUMBERS_MAX => store.chunk_digests(chunks).await,
+            Kind::FreeBytes => {
+                let disk = rustix::fs::fstatvfs(&self.daemon.file)?;
+                Ok(vec![disk.f_bavail * disk.f_frsize])
+            }
+            _ => Err(io::ErrorKind::InvalidInput.into()),
+        }
+    }
+
     async fn region_digests(&self, first: u64, count: u32) -> io::Result<Buffer> {
         let (store, mut digests) = (self.daemon.store(), Vec::new());
         for region in first..first.saturating_add(count.into()) {
             digests.push(match &self.session.offer.export {
                 Export::Snapshot(snapshot) => snapshot.region_digest(store, region).await?,
+                Export::Durable { snapshot, .. } => snapshot.region_digest(store, region).await?,
                 Export::Head(_) | Export::Conversion => store.region_digest(region).await?,
             });
         }
@@ -283,10 +320,15 @@ impl Connection {
     }
 
     /// A read records the damage that it meets. The city then has a head repair it from another replica.
-    async fn read_snapshot(&self, snapshot: &Snapshot, from: u64, bytes: u32) -> io::Result<Buffer> {
-        let deadline = Instant::now() + REPAIRED_WITHIN;
+    async fn read_snapshot(&self, from: u64, bytes: u32) -> io::Result<Buffer> {
+        let (store, deadline) = (self.daemon.store(), Instant::now() + REPAIRED_WITHIN);
         loop {
-            match snapshot.read(self.daemon.store(), from, bytes as usize).await {
+            let result = match &self.session.offer.export {
+                Export::Snapshot(snapshot) => snapshot.read(store, from, bytes as usize).await,
+                Export::Durable { snapshot, .. } => snapshot.read(store, from, bytes as usize).await,
+                Export::Head(_) | Export::Conversion => Err(io::ErrorKind::InvalidInput.into()),
+            };
+            match result {
                 Err(error) if is_damage(&error) && Instant::now() < deadline => sleep(REPAIR_POLL).await,
                 result => return result,
             }
@@ -311,7 +353,9 @@ impl Connection {
                     chunks.map(extent).collect()
                 }
                 // All of it may be data.
-                (context, Export::Snapshot(_)) => vec![(bytes, u64::from(context == Context::Depth))],
+                (context, Export::Snapshot(_) | Export::Durable { .. }) => {
+                    vec![(bytes, u64::from(context == Context::Depth))]
+                }
                 (context, Export::Head(_) | Export::Conversion) => {
                     // Another replica of a flattened volume may still have the image where this one has a hole.
                     let owns_holes = matches!(self.session.offer.export, Export::Head(_))

@@ -9,7 +9,10 @@ use scp_store::Scrub;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Daemon;
-use crate::native::{Status, format_of, now_s};
+use crate::{
+    native::{Status, format_of, now_s},
+    snapshots::{SnapshotTag, held},
+};
 
 const TICK: Duration = Duration::from_secs(1);
 /// An idle replica only checks that its file is still there.
@@ -69,7 +72,10 @@ impl Daemon {
             is_standalone: header.image_bytes == 0,
         };
         let file = ReplicaFile { storage, check: header.scrub.requested, is_converting: false };
-        let status = Status { file, damaged_offsets };
+        let snapshots = self.replica.snapshots();
+        let complete = snapshots.iter().filter(|it| it.is_complete);
+        let tags = complete.map(|it| SnapshotTag { id: it.spec.id, index: it.spec.index }).collect();
+        let status = Status { file, damaged_offsets, snapshots: Some(held(snapshots)), tags };
         if self.published.borrow().as_ref() == Some(&status) {
             return Ok(());
         }
@@ -132,6 +138,11 @@ async fn pass(daemon: &Daemon, began: Scrub, share: Option<f64>) -> io::Result<(
             stored_at = Instant::now();
             save(Scrub { offset, ..began }).await?;
         }
+    }
+    let mut step = 0;
+    while let Some(bytes) = daemon.replica.scrub_snapshots(step).await? {
+        background::spend(bytes).await;
+        step += 1;
     }
     save(Scrub { offset: 0, ended_at: now_s(), completed: began.requested, ..began }).await?;
     daemon.publish().await

@@ -167,6 +167,9 @@ async fn ask(
             Kind::UnverifiedRegions
             | Kind::Entries
             | Kind::SegmentDigests
+            | Kind::SnapshotChunks
+            | Kind::PresentChunks
+            | Kind::FreeBytes
             | Kind::Replace
             | Kind::Accept
             | Kind::RecordWitnesses => None,

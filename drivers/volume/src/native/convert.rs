@@ -1,5 +1,5 @@
 //! Converts a replica to a later format on its own disk, while its head keeps writing: from qcow2, or from plain to encrypted.
-//! It can also [flatten] the replica.
+//! It can also [flatten] the replica. The new file receives the snapshots of the old one.
 //!
 //! ```text
 //!  copy all ─▶ read it back ─▶ copy what has changed, until that is little ─▶ cut the head off, copy the rest ─▶ switch
@@ -22,19 +22,21 @@ use std::{
 
 use scp_host::{background, lock};
 use scp_model::{Epoch, ResourceId, backoff::Backoff, op::EnsureReplica, volume::ReplicaFormat};
-use scp_store::{Buffer, Store, is_zero};
+use scp_store::{Buffer, Replica, Store, disk::Engine, is_zero};
 use tokio::time::sleep;
 
 use super::{
-    block_on, end_daemon, file_in, flatten, image,
+    Status, block_on, end_daemon, file_in, flatten, image,
     source::{Source, stop_tracking},
 };
 use crate::{
+    FrozenVolume, Lineage,
     copy::{self, Copies, Turn},
     core::{BLOCK_BYTES, proof::Trust},
     disks::place,
     frozen,
     nbd::map,
+    snapshots::{SnapshotTag, files::Directory, protocol, transfer},
     stamp::ReplicaFiles,
 };
 
@@ -175,18 +177,21 @@ impl Conversion {
         }
         let store = self.copies.create_store(&target, &place, source.connect().await?.1).await?;
         drop(turn);
-        self.copy(&source, &store).await?;
-        self.read_back(&store).await?;
+        let replica = Replica::open(store, Box::new(Directory { place, engine: Engine::threads() })).await?;
+        self.copy(&source, &replica).await?;
+        self.read_back(replica.store()).await?;
         if target.storage.flattens {
             flatten::verify_image(&self.dir(), &self.order)?;
         }
         for _ in 0..ROUNDS_MAX {
+            self.copy_snapshots(&replica).await?;
             let turn = self.lock().await?;
             source.next_round().await?;
             drop(turn);
-            if self.copy(&source, &store).await? <= LAST_ROUND_BYTES {
+            if self.copy(&source, &replica).await? <= LAST_ROUND_BYTES {
                 match self.lock_unless_frozen().await? {
-                    Some(_turn) => return self.finish(source, store).await,
+                    Some(_) if !self.missing_snapshots(&replica).is_empty() => {}
+                    Some(_turn) => return self.finish(source, replica).await,
                     None => sleep(FROZEN_PAUSE).await,
                 }
             }
@@ -196,11 +201,30 @@ impl Conversion {
         ))
     }
 
+    /// Those that only the old file has. None is taken under the replica's lock.
+    fn missing_snapshots(&self, replica: &Replica) -> Vec<SnapshotTag> {
+        let tags = Status::read(&self.copies.paths, self.order.volume).map(|status| status.tags);
+        tags.into_iter().flatten().filter(|tag| replica.find_snapshot(tag.id).is_none()).collect()
+    }
+
+    async fn copy_snapshots(&self, replica: &Replica) -> io::Result<()> {
+        let place = place::dir_of_file(&self.dir());
+        let may_continue = || self.ensure_wanted().and_then(|()| ensure_space(&place, PIECE_BYTES));
+        for tag in self.missing_snapshots(replica).into_iter().rev() {
+            let stream = protocol::connect(&self.copies.paths, self.order.volume).await?;
+            let source = FrozenVolume::open_snapshot(stream, Lineage::default(), tag.id).await?;
+            replica.store().grow(source.size_bytes()).await?;
+            let received = transfer::receive(replica, tag, &source, &may_continue).await;
+            received.map_err(|error| io::Error::other(format!("a snapshot cannot be copied: {error}")))?;
+        }
+        Ok(())
+    }
+
     /// Copies the blocks of the current round, and flushes. Returns their bytes.
-    async fn copy(&self, source: &Source<'_>, store: &Store) -> io::Result<u64> {
+    async fn copy(&self, source: &Source<'_>, replica: &Replica) -> io::Result<u64> {
         let (mut blocks, (mut stream, size)) = (source.blocks().await?, source.connect().await?);
         let (bytes, place) = (blocks.bytes(), place::dir_of_file(&self.dir()));
-        store.grow(size).await?;
+        replica.store().grow(size).await?;
         while let Some(range) = blocks.take_first(PIECE_BYTES) {
             self.ensure_wanted()?;
             ensure_space(&place, PIECE_BYTES)?;
@@ -211,9 +235,9 @@ impl Conversion {
                 let end = offset + run.len() as u64 * BLOCK_BYTES;
                 let part = &data[(offset - range.from) as usize..(end - range.from) as usize];
                 if run[0] {
-                    store.zero(offset..end).await?
+                    replica.zero(offset..end).await?
                 } else {
-                    store.write(offset, Buffer::from(part)).await?
+                    replica.write(offset, Buffer::from(part)).await?
                 }
                 offset = end;
             }
@@ -222,7 +246,7 @@ impl Conversion {
                 background::spend(range.bytes()).await;
             }
         }
-        store.clean().await?;
+        replica.store().clean().await?;
         Ok(bytes)
     }
 
@@ -241,7 +265,7 @@ impl Conversion {
     }
 
     /// Under the replica's lock.
-    async fn finish(&self, mut source: Source<'_>, store: Store) -> io::Result<()> {
+    async fn finish(&self, mut source: Source<'_>, replica: Replica) -> io::Result<()> {
         let (paths, volume, files) = (&self.copies.paths, self.order.volume, self.files());
         source.verify()?;
         // A new stamp would hide the doubt about a restored file.
@@ -253,13 +277,16 @@ impl Conversion {
             scp_host::file::write_private(paths.switching(volume), "")?;
             copy::serve(paths, volume, None).await?;
             source.next_round().await?;
-            self.copy(&source, &store).await?;
+            self.copy(&source, &replica).await?;
+            if !self.missing_snapshots(&replica).is_empty() {
+                return Err(io::Error::other("the new file lacks a snapshot"));
+            }
             files.prepare_switch()
         };
         if let Err(error) = last_round.await {
             return copy::serve(paths, volume, head).await.and(Err(error));
         }
-        drop(store);
+        drop(replica);
         end_daemon(paths, volume).await?;
         files.switch()?;
         // From here on, the agent's next order repeats whatever fails.
@@ -269,7 +296,7 @@ impl Conversion {
     }
 }
 
-fn ensure_space(dir: &Path, bytes: u64) -> io::Result<()> {
+pub(crate) fn ensure_space(dir: &Path, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let reserve = (disk.f_blocks * disk.f_frsize / 20).min(RESERVE_BYTES_MAX);
     if disk.f_bavail * disk.f_frsize >= bytes + reserve {

@@ -3,7 +3,11 @@
 use scp_model::{ResourceId, fact::ReplicaFile};
 use serde::{Deserialize, Serialize};
 
-use crate::{paths::Paths, stamp};
+use crate::{
+    paths::Paths,
+    snapshots::{HeldSnapshot, SnapshotTag},
+    stamp,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Status {
@@ -12,6 +16,12 @@ pub(crate) struct Status {
     /// Of the first damaged blocks, in bytes from the start of the volume.
     #[serde(default)]
     pub(crate) damaged_offsets: Vec<u64>,
+    /// None: the process is of release 0.3.
+    #[serde(default)]
+    pub(crate) snapshots: Option<Vec<HeldSnapshot>>,
+    /// Of the complete snapshots, in the order of their serials.
+    #[serde(default)]
+    pub(crate) tags: Vec<SnapshotTag>,
 }
 
 impl Status {

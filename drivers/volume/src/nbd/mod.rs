@@ -76,6 +76,12 @@ pub enum Kind {
     RecordWitnesses = 0x530a,
     /// The digests of the segments of region `from`: see [`scp_store::Snapshot::segment_digests`].
     SegmentDigests = 0x530b,
+    /// The digests of a durable snapshot's chunks, from number `from` on: see [`scp_store::Store::chunk_digests`].
+    SnapshotChunks = 0x530c,
+    /// The same for the present contents of the snapshot's replica.
+    PresentChunks = 0x530d,
+    /// The free space on the disk of a durable snapshot's replica.
+    FreeBytes = 0x530e,
 }
 
 impl Kind {
@@ -100,6 +106,9 @@ impl Kind {
                 | Self::RegionDigests
                 | Self::BlockDigests
                 | Self::SegmentDigests
+                | Self::SnapshotChunks
+                | Self::PresentChunks
+                | Self::FreeBytes
                 | Self::Damage
                 | Self::UnverifiedRegions
         )
@@ -167,6 +176,9 @@ impl Request {
             0x5309 => Kind::Accept,
             0x530a => Kind::RecordWitnesses,
             0x530b => Kind::SegmentDigests,
+            0x530c => Kind::SnapshotChunks,
+            0x530d => Kind::PresentChunks,
+            0x530e => Kind::FreeBytes,
             other => return Err(invalid(format!("the NBD request {other} was not offered"))),
         };
         let bytes = u32::try_from(number(24..28)).expect("four bytes are a number of 32 bits");

@@ -13,7 +13,8 @@ use super::{ReplicaFiles, read_stamp, write_stamp};
 use crate::{
     copy::DISK,
     disks::place,
-    native::{FILE, UNFINISHED},
+    native::{FILE, UNFINISHED, header_of},
+    snapshots,
 };
 
 const NEXT: &str = "stamp.next";
@@ -49,6 +50,9 @@ impl ReplicaFiles {
         // Durably: it would set the mark back, or fit a later file with the same inode.
         if found(fs::remove_file(place.join(NEXT)))?.is_some() {
             sync_dir(&place)?;
+        }
+        if let Ok(header) = header_of(&place.join(UNFINISHED)) {
+            ignore_missing(fs::remove_file(snapshots::files::path(&place, header.snapshot_file)))?;
         }
         ignore_missing(fs::remove_file(place.join(UNFINISHED)))
     }

@@ -3,6 +3,7 @@
 mod absence;
 mod backup;
 mod hardship;
+mod snapshots;
 mod witnesses;
 
 use std::{

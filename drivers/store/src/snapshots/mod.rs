@@ -1,0 +1,289 @@
+//! Durable snapshots: earlier versions of chunks, in one file beside the store.
+//!
+//! Snapshots and versions have serials. **A snapshot reads the version with the lowest serial that is not below its own, and
+//! the store if there is none.** Everything else follows from this rule:
+//!
+//! | operation | steps |
+//! |---|---|
+//! | take | flush the store; commit a snapshot with the highest serial |
+//! | write | unless the snapshot with the highest serial has a version of the chunk, commit one; then write |
+//! | remove | commit the removal; then free the versions that no snapshot reads. No data is copied |
+//! | receive | as take, with the lowest serial, whose versions no other snapshot reads; put the chunks that differ; commit |
+//!
+//! # Guarantees
+//! - After a power cut, a complete snapshot has its exact contents. Damage fails the read of a chunk.
+//! - The store's header names the file, and each has a counter of the other. The snapshots are discarded if either file is
+//!   from before the last checkpoint, or if a release without snapshots has written the header.
+//! - If a chunk cannot be saved, or the store has no space, all snapshots are discarded durably before the write proceeds.
+//!
+//! # Caveats
+//! - The first write to a chunk waits for two syncs, which concurrent writes share.
+//! - All records are in memory. A damaged sector of records discards all snapshots when the file is opened.
+
+mod file;
+mod table;
+mod view;
+
+use std::{cell::RefCell, io, ops::Range, rc::Rc};
+
+use futures::future::LocalBoxFuture;
+use tokio::sync::Mutex;
+
+pub use self::view::DurableSnapshot;
+use self::{
+    file::SnapshotFile,
+    table::{Point, Record},
+};
+use crate::{Replica, Store, disk::Disk};
+
+/// The digest of a chunk whose contents are not known. Two such chunks are not equal.
+pub const UNKNOWN_DIGEST: u64 = u64::MAX;
+
+/// Where a replica's snapshot files are. A number is never used again after the store's header has named it.
+pub trait SnapshotDirectory {
+    /// An empty file with a durable name.
+    fn create(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
+    fn open(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>>;
+    /// Frees the file's space, although it is still open. `failure` is given if snapshots are lost with it.
+    fn remove(&self, number: u64, failure: Option<String>) -> LocalBoxFuture<'_, ()>;
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotSpec {
+    pub id: u128,
+    /// The store only keeps it.
+    pub index: u64,
+    pub size_bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotInfo {
+    pub spec: SnapshotSpec,
+    pub is_complete: bool,
+    pub is_damaged: bool,
+    /// A version that several snapshots read counts for one of them.
+    pub saved_bytes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    Write,
+    /// It leaves a chunk of zeros as it is.
+    Zero,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Taken,
+    Received,
+}
+
+/// The locks are taken in the order of the fields.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    directory: Option<Box<dyn SnapshotDirectory>>,
+    file: RefCell<Option<Rc<SnapshotFile>>>,
+    /// Held while versions are freed: a snapshot with a new lowest serial would read them after a crash.
+    reclaiming: Mutex<()>,
+    /// Held while a snapshot is added or removed.
+    listing: Mutex<()>,
+    discarding: Mutex<()>,
+}
+
+impl Replica {
+    /// A replica with its durable snapshots. They are discarded if their file cannot be used.
+    pub async fn open(store: Store, directory: Box<dyn SnapshotDirectory>) -> io::Result<Self> {
+        let (number, mut snapshots) = (store.header().snapshot_file, Snapshots::default());
+        if number != 0 {
+            let opened = async { SnapshotFile::open(&store, directory.open(number).await?).await }.await;
+            match opened {
+                Ok(file) => snapshots.file = RefCell::new(Some(Rc::new(file))),
+                Err(error) => {
+                    store.set_snapshot_file(0).await?;
+                    directory.remove(number, Some(error.to_string())).await;
+                }
+            }
+        }
+        snapshots.directory = Some(directory);
+        Ok(Self::with(store, snapshots))
+    }
+
+    fn snapshot_file(&self) -> Option<Rc<SnapshotFile>> {
+        self.durable.file.borrow().clone()
+    }
+
+    pub(crate) fn has_snapshot_file(&self) -> bool {
+        self.durable.file.borrow().is_some()
+    }
+
+    fn directory(&self) -> io::Result<&dyn SnapshotDirectory> {
+        match &self.durable.directory {
+            Some(directory) => Ok(&**directory),
+            None => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// In the order of their serials. An id occurs twice while a damaged snapshot is received again.
+    pub fn snapshots(&self) -> Vec<SnapshotInfo> {
+        let Some(file) = self.snapshot_file().filter(|file| !file.has_ended.get()) else { return Vec::new() };
+        let table = file.table.borrow();
+        table.points.values().map(|(_, point)| table.describe(*point)).collect()
+    }
+
+    /// A complete snapshot.
+    pub fn find_snapshot(&self, id: u128) -> Option<DurableSnapshot> {
+        let file = self.snapshot_file().filter(|file| !file.has_ended.get())?;
+        let point = file
+            .table
+            .borrow()
+            .points
+            .values()
+            .map(|it| it.1)
+            .find(|it| it.spec.id == id && it.is_complete)?;
+        Some(DurableSnapshot { spec: point.spec, file, serial: point.serial })
+    }
+
+    /// Takes a snapshot of all completed writes, unless one with this id exists.
+    pub async fn take_snapshot(&self, id: u128, index: u64) -> io::Result<()> {
+        let _listing = self.durable.listing.lock().await;
+        if self.find_snapshot(id).is_some() {
+            return Ok(());
+        }
+        let spec = SnapshotSpec { id, index, size_bytes: self.store().header().size_bytes };
+        self.complete(&self.begin(spec, Origin::Taken).await?).await
+    }
+
+    /// Starts a snapshot with arbitrary contents, which only [`DurableSnapshot::put`] changes. One is received at a time.
+    pub async fn begin_receive(&self, spec: SnapshotSpec) -> io::Result<DurableSnapshot> {
+        if spec.size_bytes > self.store().header().size_bytes {
+            return Err(io::Error::other("the snapshot is larger than the replica"));
+        }
+        let _reclaiming = self.durable.reclaiming.lock().await;
+        self.retain_locked(&|_| true).await?;
+        let _listing = self.durable.listing.lock().await;
+        self.begin(spec, Origin::Received).await
+    }
+
+    /// Completes the snapshot durably. It replaces an earlier one with its id.
+    pub async fn finish_receive(&self, snapshot: &DurableSnapshot) -> io::Result<()> {
+        let _reclaiming = self.durable.reclaiming.lock().await;
+        // The records of one commit become durable in any order.
+        snapshot.file.commit(self.store()).await?;
+        self.complete(snapshot).await?;
+        self.retain_locked(&|_| true).await
+    }
+
+    /// Removes the snapshots that are unwanted, incomplete or replaced, and frees their space.
+    pub async fn retain_snapshots(&self, is_wanted: &dyn Fn(SnapshotSpec) -> bool) -> io::Result<()> {
+        let _reclaiming = self.durable.reclaiming.lock().await;
+        self.retain_locked(is_wanted).await
+    }
+
+    async fn retain_locked(&self, is_wanted: &dyn Fn(SnapshotSpec) -> bool) -> io::Result<()> {
+        let listing = self.durable.listing.lock().await;
+        let Some(file) = self.usable_file().await? else { return Ok(()) };
+        let (kept, removed): (Vec<(usize, Point)>, Vec<(usize, Point)>) =
+            file.table.borrow().points.values().copied().partition(|(_, point)| {
+                is_wanted(point.spec)
+                    && self.find_snapshot(point.spec.id).is_some_and(|it| it.serial == point.serial)
+            });
+        if kept.is_empty() {
+            return self.discard(&file, None).await;
+        }
+        if !removed.is_empty() {
+            removed.iter().for_each(|(slot, _)| file.table.borrow_mut().stage(*slot, Record::Free));
+            // Until then, writes save chunks for them.
+            file.commit(self.store()).await?;
+            let _no_writes = self.writes.write().await;
+            for (slot, point) in removed {
+                file.table.borrow_mut().points.remove(&point.serial);
+                file.table.borrow_mut().activate(slot, Record::Free);
+            }
+        }
+        drop(listing);
+        file.reclaim(self.store()).await
+    }
+
+    /// One step of a scrub, from step 0 on. Returns the bytes read; none after the last step.
+    pub async fn scrub_snapshots(&self, step: usize) -> io::Result<Option<u64>> {
+        let Some(file) = self.usable_file().await? else { return Ok(None) };
+        file.scrub(self.store(), step).await
+    }
+
+    /// Discards a file that has failed.
+    async fn usable_file(&self) -> io::Result<Option<Rc<SnapshotFile>>> {
+        match self.snapshot_file() {
+            Some(file) if file.has_ended.get() => {
+                self.discard(&file, Some("their file cannot be written".into())).await.map(|()| None)
+            }
+            file => Ok(file),
+        }
+    }
+
+    async fn ensure_file(&self) -> io::Result<Rc<SnapshotFile>> {
+        if let Some(file) = self.usable_file().await? {
+            return Ok(file);
+        }
+        let number = self.store().header().generation;
+        let file = Rc::new(SnapshotFile::new(number, self.directory()?.create(number).await?));
+        self.store().set_snapshot_file(number).await?;
+        self.durable.file.replace(Some(file.clone()));
+        Ok(file)
+    }
+
+    /// Under the lock on the list. The snapshot exists only in memory until it is complete.
+    async fn begin(&self, spec: SnapshotSpec, origin: Origin) -> io::Result<DurableSnapshot> {
+        let (store, file) = (self.store(), self.ensure_file().await?);
+        let slot = file.allocate().await?;
+        let is_verified = store.unverified_regions(0, 1).await?.is_empty();
+        let _no_writes = self.writes.write().await;
+        // The snapshot shares the store's blocks, so these and their checksums must be durable.
+        store.clean().await?;
+        store.checkpoint().await?;
+        let serials = file.table.borrow().serials.clone();
+        let serial = if origin == Origin::Taken { serials.end } else { serials.start - 2 };
+        file.table
+            .borrow_mut()
+            .activate(slot, Record::Point(Point { spec, serial, is_complete: false, is_verified }));
+        Ok(DurableSnapshot { spec, file, serial })
+    }
+
+    async fn complete(&self, snapshot: &DurableSnapshot) -> io::Result<()> {
+        let file = &snapshot.file;
+        let found = file.table.borrow().points.get(&snapshot.serial).copied();
+        let (slot, point) = found.ok_or_else(|| io::Error::other("the snapshot has been removed"))?;
+        let record = Record::Point(Point { is_complete: true, ..point });
+        file.table.borrow_mut().stage(slot, record);
+        file.commit(self.store()).await?;
+        file.table.borrow_mut().activate(slot, record);
+        Ok(())
+    }
+
+    /// Before a change of the store. It fails only if the store does.
+    pub(crate) async fn save_for_snapshots(&self, bytes: &Range<u64>, change: Change) -> io::Result<()> {
+        let Some(file) = self.snapshot_file() else { return Ok(()) };
+        match file.save(self.store(), bytes, change).await.and_then(|()| file.ensure_valid()) {
+            Ok(()) => Ok(()),
+            Err(error) => self.discard(&file, Some(error.to_string())).await,
+        }
+    }
+
+    pub(crate) async fn discard_snapshots(&self, failure: &io::Error) -> io::Result<()> {
+        match self.snapshot_file() {
+            Some(file) => self.discard(&file, Some(failure.to_string())).await,
+            None => Ok(()),
+        }
+    }
+
+    /// It overwrites the store's header, which needs no space.
+    async fn discard(&self, file: &SnapshotFile, failure: Option<String>) -> io::Result<()> {
+        file.has_ended.set(true);
+        let _discarding = self.durable.discarding.lock().await;
+        if self.store().header().snapshot_file == file.number {
+            self.store().set_snapshot_file(0).await?;
+            self.directory()?.remove(file.number, failure).await;
+            self.durable.file.take();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,198 @@
+//! The records of a snapshot file in memory, and the rule by which a snapshot finds its chunks. No I/O.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use super::{SnapshotInfo, SnapshotSpec, UNKNOWN_DIGEST};
+use crate::CHUNK_BYTES;
+
+pub(super) const RECORD_NUMBERS: usize = 5;
+pub(super) const SECTOR_RECORDS: usize = 12;
+pub(super) const PAGE_RECORDS: usize = 8 * SECTOR_RECORDS;
+/// Serials extend from here in both directions.
+const FIRST_SERIAL: u64 = 1 << 48;
+
+/// The earlier contents of one chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Version {
+    pub(super) chunk: u64,
+    pub(super) serial: u64,
+    /// Of the data in its slot. 0: there is none.
+    pub(super) checksum: u64,
+    /// See [`Store::chunk_digests`](crate::Store::chunk_digests). [`UNKNOWN_DIGEST`]: the contents are lost.
+    pub(super) digest: u64,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Point {
+    pub(super) spec: SnapshotSpec,
+    /// Even. Received chunks have this serial, and chunks saved before a write have the next one.
+    pub(super) serial: u64,
+    pub(super) is_complete: bool,
+    /// The store had no unverified block at this point, so one that appears in an unchanged chunk is damage.
+    pub(super) is_verified: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Record {
+    Free,
+    Version(Version),
+    Point(Point),
+}
+
+impl Record {
+    pub(super) fn encode(self) -> [u64; RECORD_NUMBERS] {
+        match self {
+            Self::Free => [0; RECORD_NUMBERS],
+            Self::Version(it) => [(it.serial << 8) | 1, it.chunk, it.checksum, it.digest, 0],
+            Self::Point(Point { spec, serial, is_complete, is_verified }) => {
+                let first = (serial << 8) | (u64::from(is_verified) << 3) | (u64::from(is_complete) << 2) | 2;
+                [first, (spec.id >> 64) as u64, spec.id as u64, spec.index, spec.size_bytes]
+            }
+        }
+    }
+
+    pub(super) fn decode(numbers: &[u64]) -> Self {
+        let (flags, serial) = (numbers[0], numbers[0] >> 8);
+        match flags & 3 {
+            0 => Self::Free,
+            1 => {
+                Self::Version(Version { chunk: numbers[1], serial, checksum: numbers[2], digest: numbers[3] })
+            }
+            _ => {
+                let id = (u128::from(numbers[1]) << 64) | u128::from(numbers[2]);
+                let spec = SnapshotSpec { id, index: numbers[3], size_bytes: numbers[4] };
+                Self::Point(Point { spec, serial, is_complete: flags & 4 != 0, is_verified: flags & 8 != 0 })
+            }
+        }
+    }
+}
+
+pub(super) struct Table {
+    /// By slot, as the next commit writes them.
+    pub(super) records: Vec<Record>,
+    pub(super) changed_pages: BTreeSet<usize>,
+    /// Slots whose records are durably free.
+    pub(super) free: BTreeSet<usize>,
+    /// The snapshots and their slots, by serial.
+    pub(super) points: BTreeMap<u64, (usize, Point)>,
+    /// Contains the serials of all records. Both ends are even.
+    pub(super) serials: Range<u64>,
+    /// Slots by chunk and serial.
+    versions: BTreeMap<(u64, u64), usize>,
+    /// The number of versions with data, by serial.
+    counts: BTreeMap<u64, u64>,
+    /// Chunks that have had a lost version.
+    lost: BTreeSet<u64>,
+}
+
+impl Table {
+    pub(super) fn new() -> Self {
+        let (records, changed_pages, free, points, versions, counts, lost) = Default::default();
+        Self {
+            records,
+            changed_pages,
+            free,
+            points,
+            serials: FIRST_SERIAL..FIRST_SERIAL,
+            versions,
+            counts,
+            lost,
+        }
+    }
+
+    /// Appends a record that is on the disk.
+    pub(super) fn push(&mut self, record: Record) {
+        self.records.push(record);
+        self.activate(self.records.len() - 1, record);
+    }
+
+    /// Changes what the next commit writes, and not what readers and writers find.
+    pub(super) fn stage(&mut self, slot: usize, record: Record) {
+        self.records[slot] = record;
+        self.changed_pages.insert(slot / PAGE_RECORDS);
+    }
+
+    /// Lets readers and writers find a record.
+    pub(super) fn activate(&mut self, slot: usize, record: Record) {
+        let serial = match record {
+            Record::Free => {
+                self.free.insert(slot);
+                return;
+            }
+            Record::Point(point) => {
+                self.points.insert(point.serial, (slot, point));
+                point.serial
+            }
+            Record::Version(version) => {
+                if self.versions.insert((version.chunk, version.serial), slot).is_none() {
+                    *self.counts.entry(version.serial).or_default() += u64::from(version.checksum != 0);
+                }
+                self.lost.extend((version.digest == UNKNOWN_DIGEST).then_some(version.chunk));
+                version.serial & !1
+            }
+        };
+        self.serials = self.serials.start.min(serial)..self.serials.end.max(serial + 2);
+    }
+
+    pub(super) fn set_version(&mut self, slot: usize, version: Version) {
+        self.stage(slot, Record::Version(version));
+        self.activate(slot, Record::Version(version));
+    }
+
+    pub(super) fn version_in(&self, slot: usize) -> Option<Version> {
+        if let Some(Record::Version(version)) = self.records.get(slot) { Some(*version) } else { None }
+    }
+
+    /// The version that the snapshot with this serial reads, and its slot. None: it reads the store.
+    pub(super) fn find(&self, chunk: u64, serial: u64) -> Option<(usize, Version)> {
+        let slot = *self.versions.range((chunk, serial)..(chunk + 1, 0)).next()?.1;
+        Some((slot, self.version_in(slot)?))
+    }
+
+    pub(super) fn last(&self) -> Option<Point> {
+        self.points.last_key_value().map(|(_, (_, point))| *point)
+    }
+
+    /// No snapshot has a byte from this offset on.
+    pub(super) fn size_bytes(&self) -> u64 {
+        self.points.values().map(|(_, point)| point.spec.size_bytes).max().unwrap_or(0)
+    }
+
+    /// Hides the versions that no snapshot reads, and returns their slots in ascending order.
+    pub(super) fn take_garbage(&mut self) -> Vec<usize> {
+        let (mut garbage, mut previous) = (Vec::new(), (u64::MAX, 0_u64));
+        let points = &self.points;
+        self.versions.retain(|key, slot| {
+            let first = if previous.0 == key.0 { previous.1 + 1 } else { 0 };
+            previous = *key;
+            let is_read = points.range(first..=key.1).next().is_some();
+            if !is_read {
+                garbage.push(*slot);
+            }
+            is_read
+        });
+        for slot in &garbage {
+            if let Some(version) = self.version_in(*slot) {
+                *self.counts.entry(version.serial).or_default() -= u64::from(version.checksum != 0);
+            }
+        }
+        garbage.sort_unstable();
+        garbage
+    }
+
+    pub(super) fn describe(&self, point: Point) -> SnapshotInfo {
+        let next = self.points.range(point.serial + 1..).next().map_or(u64::MAX, |(serial, _)| *serial);
+        let chunks: u64 = self.counts.range(point.serial..next).map(|(_, count)| *count).sum();
+        let is_lost =
+            |chunk: &u64| self.find(*chunk, point.serial).is_some_and(|it| it.1.digest == UNKNOWN_DIGEST);
+        SnapshotInfo {
+            spec: point.spec,
+            is_complete: point.is_complete,
+            is_damaged: self.lost.range(..point.spec.size_bytes.div_ceil(CHUNK_BYTES)).any(is_lost),
+            saved_bytes: chunks * CHUNK_BYTES,
+        }
+    }
+}

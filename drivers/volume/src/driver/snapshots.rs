@@ -1,0 +1,121 @@
+//! The driver's calls for [durable snapshots](crate::snapshots).
+
+use std::{io, net::SocketAddr};
+
+use futures::future::join_all;
+use scp_host::{patience, process};
+use scp_model::{NodeId, ResourceId};
+use tokio::time::timeout;
+
+use super::Volumes;
+use crate::{
+    FrozenVolume, Lineage,
+    daemon::{control::Request, snapshots::Wanted},
+    gate,
+    head::HOLD_MAX,
+    native::{self, Status},
+    nbd::pipeline::REPLY_TIMEOUT,
+    snapshots::{
+        HeldSnapshot, Peer, Revert, SnapshotTag, WantedSnapshot,
+        protocol::{self, Call},
+        transfer, unsupported,
+    },
+};
+
+impl Volumes {
+    /// Takes a snapshot in these replicas, whose heads must hold writes meanwhile. Returns the holders of each volume. Fails
+    /// with [`io::ErrorKind::Unsupported`] if a volume has only replicas that cannot hold snapshots.
+    pub async fn take_snapshot(
+        &self,
+        tag: SnapshotTag,
+        volumes: &[(ResourceId, Vec<Peer>)],
+    ) -> io::Result<Vec<Vec<NodeId>>> {
+        let mut takes = Vec::new();
+        for (volume, replicas) in volumes {
+            takes.push(self.take_in_all(tag, *volume, replicas));
+        }
+        let Ok(taken) = timeout(HOLD_MAX, join_all(takes)).await else {
+            let why = format!("a replica has not taken the snapshot within {} s", HOLD_MAX.as_secs());
+            return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+        };
+        taken.into_iter().collect()
+    }
+
+    async fn take_in_all(
+        &self,
+        tag: SnapshotTag,
+        volume: ResourceId,
+        replicas: &[Peer],
+    ) -> io::Result<Vec<NodeId>> {
+        if replicas.is_empty() {
+            return Err(io::Error::other(format!(
+                "volume {volume} has no current replica that is reachable"
+            )));
+        }
+        let (mut takes, mut holders) = (Vec::new(), Vec::new());
+        for peer in replicas {
+            takes.push(self.take_in(tag, volume, *peer));
+        }
+        for (taken, (node, _)) in join_all(takes).await.into_iter().zip(replicas) {
+            match taken {
+                Ok(()) => holders.push(*node),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
+                Err(error) => {
+                    return Err(io::Error::other(format!("volume {volume} on node {node}: {error}")));
+                }
+            }
+        }
+        if holders.is_empty() { Err(unsupported()) } else { Ok(holders) }
+    }
+
+    async fn take_in(&self, tag: SnapshotTag, volume: ResourceId, peer: Peer) -> io::Result<()> {
+        if peer.0 == self.config.me {
+            return protocol::take(self.paths(), volume, tag).await;
+        }
+        let address = SocketAddr::new(peer.1, self.config.gate.port());
+        let mut stream = gate::reach(&self.config.identity, peer.0, address).await?;
+        Call::Take(volume, tag).send(&mut stream).await
+    }
+
+    /// Has this node's replica remove the snapshots up to index `as_of` that are not wanted, and receive those that it lacks, in
+    /// the background. `wanted` starts with the oldest. The call must be repeated, because a new process has no list.
+    pub async fn keep_snapshots(
+        &self,
+        volume: ResourceId,
+        as_of: u64,
+        wanted: &[WantedSnapshot],
+    ) -> io::Result<()> {
+        protocol::ensure_supported(self.paths(), volume)?;
+        let mut snapshots = wanted.to_vec();
+        for snapshot in &mut snapshots {
+            snapshot.sources.retain(|source| source.0 != self.config.me);
+        }
+        let (identity, gate_port) = (self.config.identity.clone(), self.config.gate.port());
+        let wanted = Wanted { volume, as_of, snapshots, identity, gate_port };
+        native::request(self.paths(), volume, Request::KeepSnapshots(wanted)).await
+    }
+
+    /// The snapshots of this node's replica. None: it has no process that knows snapshots.
+    pub fn snapshots(&self, volume: ResourceId) -> Option<Vec<HeldSnapshot>> {
+        process::find(&self.paths().copy_pid(volume))?;
+        Status::read(self.paths(), volume)?.snapshots
+    }
+
+    /// Fails with [`io::ErrorKind::NotFound`] if that replica lacks the snapshot.
+    pub async fn read_snapshot(&self, lineage: Lineage, id: u128, from: Peer) -> io::Result<FrozenVolume> {
+        if from.0 == self.config.me {
+            let stream =
+                patience::timeout(REPLY_TIMEOUT, protocol::connect(self.paths(), lineage.volume)).await??;
+            return FrozenVolume::open_snapshot(stream, lineage, id).await;
+        }
+        protocol::read(&self.config.identity, self.config.gate.port(), from, lineage, id).await
+    }
+
+    /// Writes the chunks that differ from the snapshot through the head on this node, and flushes. Returns their bytes. After a
+    /// failure the volume is partly reverted, and the call can be repeated. `progress` gets the offset that has been reached.
+    pub async fn revert(&self, revert: Revert, progress: &(dyn Fn(u64) + Send + Sync)) -> io::Result<u64> {
+        let lineage = Lineage { volume: revert.volume, ..Lineage::default() };
+        let source = self.read_snapshot(lineage, revert.id, revert.from).await?;
+        transfer::revert(self.paths(), revert, &source, progress).await
+    }
+}

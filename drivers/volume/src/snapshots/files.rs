@@ -1,0 +1,87 @@
+//! The snapshot files in the directory of a replica's file.
+
+use std::{
+    fs, io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    rc::Rc,
+};
+
+use futures::future::LocalBoxFuture;
+use scp_drivers::disk::sync_dir;
+use scp_host::file::{found, ignore_missing};
+use scp_store::{
+    SnapshotDirectory,
+    disk::{Disk, Engine, FileDisk},
+};
+use tokio::task::spawn_blocking;
+
+const PREFIX: &str = "snapshots-";
+
+pub(crate) fn path(place: &Path, number: u64) -> PathBuf {
+    place.join(format!("{PREFIX}{number:016x}.raw"))
+}
+
+/// Removes the files that have another number. No process may have the replica open.
+pub(crate) fn remove_except(place: &Path, number: u64) -> io::Result<()> {
+    for entry in found(fs::read_dir(place))?.into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(PREFIX) && entry.path() != path(place, number) {
+            ignore_missing(fs::remove_file(entry.path()))?;
+        }
+    }
+    Ok(())
+}
+
+/// It blocks only other threads: a disk that hangs must not stop a head.
+pub(crate) struct Directory {
+    pub(crate) place: PathBuf,
+    pub(crate) engine: Engine,
+}
+
+impl SnapshotDirectory for Directory {
+    fn create(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>> {
+        let place = self.place.clone();
+        let create = move || -> io::Result<()> {
+            fs::File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(path(&place, number))?;
+            sync_dir(&place)
+        };
+        Box::pin(async move {
+            spawn_blocking(create).await??;
+            self.open(number).await
+        })
+    }
+
+    fn open(&self, number: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>> {
+        let path = path(&self.place, number);
+        Box::pin(async move {
+            let file =
+                spawn_blocking(move || fs::File::options().read(true).write(true).open(path)).await??;
+            crate::daemon::lock(&file).await?;
+            Ok(Rc::new(FileDisk::new(file, &self.engine)?) as Rc<dyn Disk>)
+        })
+    }
+
+    fn remove(&self, number: u64, failure: Option<String>) -> LocalBoxFuture<'_, ()> {
+        let (path, is_urgent) = (path(&self.place, number), failure.is_some());
+        if let Some(failure) = failure {
+            tracing::warn!(%failure, "the replica has discarded its snapshots");
+        }
+        // What fails here is removed when the replica's next process starts.
+        let removed = spawn_blocking(move || {
+            let _ = fs::File::options().write(true).truncate(true).open(&path);
+            let _ = fs::remove_file(&path);
+        });
+        Box::pin(async move {
+            // Writes wait for this, which is only useful if they may need the space.
+            if is_urgent {
+                let _ = removed.await;
+            }
+        })
+    }
+}

@@ -1,0 +1,84 @@
+//! Durable snapshots in the replicas. The store keeps them, and heads know nothing about them.
+//!
+//! ```text
+//!  take     any node ── "snapshot VOLUME ID INDEX" ─▶ gateway ─▶ replica     while the heads hold writes
+//!  read     any node ── "snapshots VOLUME" ─────────▶ gateway ─▶ replica     NBD, the export snapshot/ID
+//!  keep     scpd ─▶ its replica, which removes snapshots, and reads missing ones from other replicas
+//!  revert   the head's node reads the chunks that differ, and writes them through the head
+//! ```
+//! An id names one instant. A replica may execute a request late, so the id of a failed attempt must never be used again.
+
+pub(crate) mod files;
+pub(crate) mod protocol;
+pub(crate) mod transfer;
+
+use std::{io, net::IpAddr};
+
+use scp_model::{Epoch, NodeId, ResourceId};
+use scp_store::SnapshotInfo;
+use serde::{Deserialize, Serialize};
+
+/// A node with its mesh address.
+pub type Peer = (NodeId, IpAddr);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotTag {
+    pub id: u128,
+    /// A list of wanted snapshots from before this index does not remove the snapshot.
+    pub index: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedSnapshot {
+    pub id: u128,
+    /// Where a replica that lacks the snapshot receives it from.
+    pub sources: Vec<Peer>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldSnapshot {
+    pub id: u128,
+    pub state: SnapshotState,
+    pub size_bytes: u64,
+    /// Its share of the space that the replica's snapshots take.
+    pub saved_bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotState {
+    Complete,
+    Receiving,
+    /// Some chunks cannot be read.
+    Damaged,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Revert {
+    pub volume: ResourceId,
+    pub id: u128,
+    /// It is on this node, and has no guest.
+    pub head: Epoch,
+    /// A revision of the volume at which `from` is current.
+    pub revision: u64,
+    pub from: Peer,
+}
+
+/// One entry for each id. A damaged snapshot is listed as such until its replacement is complete.
+pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
+    snapshots.sort_by_key(|it| (it.spec.id, !it.is_complete));
+    snapshots.dedup_by_key(|it| it.spec.id);
+    let describe = |it: SnapshotInfo| {
+        let state = match (it.is_complete, it.is_damaged) {
+            (false, _) => SnapshotState::Receiving,
+            (true, true) => SnapshotState::Damaged,
+            (true, false) => SnapshotState::Complete,
+        };
+        HeldSnapshot { id: it.spec.id, state, size_bytes: it.spec.size_bytes, saved_bytes: it.saved_bytes }
+    };
+    snapshots.into_iter().map(describe).collect()
+}
+
+pub(crate) fn unsupported() -> io::Error {
+    let why = "the replica cannot hold snapshots: it is a qcow2 file, or its process is of release 0.3";
+    io::Error::new(io::ErrorKind::Unsupported, why)
+}

@@ -1,0 +1,143 @@
+//! Copies the chunks in which a snapshot differs from its destination: another replica's snapshot, or the volume itself.
+
+use std::{io, ops::Range, time::Duration};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use scp_store::{CHUNK_BYTES, Replica, SnapshotSpec, UNKNOWN_DIGEST};
+
+use super::{Revert, SnapshotTag};
+use crate::{
+    FrozenVolume, Paths, VolumeWriter,
+    head::orders,
+    nbd::{Kind, checksums::NUMBERS_MAX},
+};
+
+/// One request describes 64 MiB.
+const BATCH_CHUNKS: u64 = NUMBERS_MAX as u64;
+/// Bounds the memory of a transfer to 4 MiB.
+const RUN_CHUNKS_MAX: u64 = 64;
+/// A head may first have to wait for a lost replica.
+const HEAD_READY_WITHIN: Duration = Duration::from_secs(60);
+
+/// Consecutive chunks that differ.
+struct Run {
+    chunks: Range<u64>,
+    is_zero: bool,
+}
+
+impl Run {
+    /// `size_bytes` is the destination's size. Chunks beyond the snapshot's end are zeros.
+    async fn read(&self, source: &FrozenVolume, size_bytes: u64) -> io::Result<Bytes> {
+        let offset = self.chunks.start * CHUNK_BYTES;
+        let length = (self.chunks.end * CHUNK_BYTES).min(size_bytes) - offset;
+        if self.is_zero { Ok(vec![0_u8; length as usize].into()) } else { source.read(offset, length).await }
+    }
+}
+
+fn batches(size_bytes: u64) -> Vec<Range<u64>> {
+    let count = size_bytes.div_ceil(CHUNK_BYTES);
+    (0..count).step_by(BATCH_CHUNKS as usize).map(|first| first..count.min(first + BATCH_CHUNKS)).collect()
+}
+
+async fn differences(source: &FrozenVolume, first: u64, present: &[u64]) -> io::Result<Vec<Run>> {
+    let wanted = source.digests(Kind::SnapshotChunks, first, present.len()).await?;
+    let mut runs: Vec<Run> = Vec::new();
+    for (chunk, (wanted, present)) in (first..).zip(wanted.into_iter().zip(present)) {
+        if wanted == *present && wanted != UNKNOWN_DIGEST {
+            continue;
+        }
+        let is_zero = wanted == 0;
+        match runs.last_mut() {
+            Some(run)
+                if run.chunks.end == chunk
+                    && run.is_zero == is_zero
+                    && chunk - run.chunks.start < RUN_CHUNKS_MAX =>
+            {
+                run.chunks.end += 1;
+            }
+            _ => runs.push(Run { chunks: chunk..chunk + 1, is_zero }),
+        }
+    }
+    Ok(runs)
+}
+
+/// Gives a replica the snapshot, while its head may write. An error of `may_continue` ends the transfer. After a failure,
+/// [`Replica::retain_snapshots`] frees what was received.
+pub(crate) async fn receive(
+    replica: &Replica,
+    tag: SnapshotTag,
+    source: &FrozenVolume,
+    may_continue: &dyn Fn() -> io::Result<()>,
+) -> io::Result<()> {
+    let (store, size_bytes) = (replica.store(), source.size_bytes());
+    may_continue()?;
+    let snapshot = replica.begin_receive(SnapshotSpec { id: tag.id, index: tag.index, size_bytes }).await?;
+    for batch in batches(size_bytes) {
+        let present = snapshot.chunk_digests(store, batch.clone()).await?;
+        for run in differences(source, batch.start, &present).await? {
+            may_continue()?;
+            let data = run.read(source, size_bytes).await?;
+            let chunks = run.chunks.zip(data.chunks(CHUNK_BYTES as usize));
+            let results = join_all(chunks.map(|(chunk, data)| snapshot.put(store, chunk, data))).await;
+            results.into_iter().collect::<io::Result<()>>()?;
+        }
+    }
+    replica.finish_receive(&snapshot).await
+}
+
+/// Returns the bytes written.
+pub(crate) async fn revert(
+    paths: &Paths,
+    revert: Revert,
+    source: &FrozenVolume,
+    progress: &(dyn Fn(u64) + Send + Sync),
+) -> io::Result<u64> {
+    let mut writer = VolumeWriter::open(paths, revert.volume, revert.head, HEAD_READY_WITHIN).await?;
+    let (size_bytes, mut written) = (writer.size_bytes(), 0);
+    if source.size_bytes() > size_bytes {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the snapshot is larger than the volume"));
+    }
+    writer.flush().await?;
+    ensure_current(paths, revert).await?;
+    let mut runs = Vec::new();
+    for batch in batches(size_bytes) {
+        let present =
+            source.digests(Kind::PresentChunks, batch.start, (batch.end - batch.start) as usize).await?;
+        runs.extend(differences(source, batch.start, &present).await?);
+        progress(0);
+    }
+    ensure_space(source, &runs).await?;
+    for run in runs {
+        let data = run.read(source, size_bytes).await?;
+        writer.overwrite(run.chunks.start * CHUNK_BYTES, &data).await?;
+        written += data.len() as u64;
+        progress(size_bytes.min(run.chunks.end * CHUNK_BYTES));
+    }
+    writer.flush().await?;
+    ensure_current(paths, revert).await.map(|()| written)
+}
+
+/// The source's digests describe the volume only while the source is in sync.
+async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
+    let (head, node) = (orders::ask(&paths.head_socket(revert.volume)).await?, revert.from.0);
+    let is_lost = head.sync.lost.contains(&node) || head.sync.refused.contains(&node);
+    if head.epoch == revert.head && head.sync.revision == revert.revision && !is_lost {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::Interrupted, "the volume's replicas changed during the revert"))
+}
+
+/// A replica without space would discard the snapshot in the middle of the revert. A chunk may need space in both of its files.
+async fn ensure_space(source: &FrozenVolume, runs: &[Run]) -> io::Result<()> {
+    let free = source.digests(Kind::FreeBytes, 0, 1).await?[0];
+    let needed: u64 = runs.iter().map(|run| 2 * (run.chunks.end - run.chunks.start) * CHUNK_BYTES).sum();
+    if needed <= free {
+        return Ok(());
+    }
+    let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
+    let why = format!(
+        "the revert may need {needed} MiB, and the replica's disk has {free} MiB free; see: scpctl storage list"
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, why))
+}

@@ -1,0 +1,166 @@
+//! Durable snapshots with real heads, gateways and replicas.
+
+use std::{fs, io::ErrorKind};
+
+use futures::TryStreamExt;
+use scp_drivers::process;
+use scp_model::{op::StorageOrder, volume::ReplicaFormat};
+use scp_volume::{
+    Lineage,
+    head::orders::Held,
+    snapshots::{Peer, Revert, SnapshotState, SnapshotTag, WantedSnapshot},
+};
+
+use super::{Mirror, SIZE_MIB};
+use crate::{VOLUME, eventually};
+
+/// Ids need all 128 bits.
+const FIRST: SnapshotTag = SnapshotTag { id: u128::MAX - 1, index: 10 };
+const SECOND: SnapshotTag = SnapshotTag { id: u128::MAX, index: 20 };
+const LINEAGE: Lineage = Lineage { volume: VOLUME, base: None, reverts: 0 };
+
+impl Mirror {
+    fn address(&self, node: usize) -> Peer {
+        (self.nodes[node].config.me, self.nodes[node].config.gate.ip())
+    }
+
+    async fn take_snapshot(&self, tag: SnapshotTag) {
+        let held = Held::begin(&self.nodes[0].config.paths.head_socket(VOLUME)).await.expect("a hold");
+        let peers = vec![self.address(0), self.address(1)];
+        let holders = self.nodes[0].driver.take_snapshot(tag, &[(VOLUME, peers)]).await.expect("a snapshot");
+        assert_eq!(holders[0].len(), 2);
+        held.release().await.expect("the hold has lasted");
+    }
+
+    /// The first three MiB are 1 1 0 in the first snapshot, 1 2 2 in the second, and 0 2 3 afterwards.
+    async fn with_two_snapshots(format: ReplicaFormat) -> Self {
+        let mirror = Self::new(format).await;
+        mirror.hosted().await;
+        assert!(mirror.guest(&["write -P 1 0 2M"]));
+        mirror.take_snapshot(FIRST).await;
+        assert!(mirror.guest(&["write -P 2 1M 2M"]));
+        mirror.take_snapshot(SECOND).await;
+        assert!(mirror.guest(&["write -z -u 0 1M", "write -P 3 2M 1M"]));
+        mirror
+    }
+
+    async fn assert_snapshot(&self, node: usize, tag: SnapshotTag) {
+        let frozen = self.nodes[0].driver.read_snapshot(LINEAGE, tag.id, self.address(node)).await;
+        let pieces: Vec<bytes::Bytes> =
+            frozen.expect("a reader").into_contents().1.try_collect().await.expect("data");
+        let expected: [u8; 3] = if tag == FIRST { [1, 1, 0] } else { [1, 2, 2] };
+        assert_eq!(pieces.len() as u64, SIZE_MIB);
+        for (mib, piece) in pieces.into_iter().enumerate() {
+            assert!(
+                piece == vec![expected.get(mib).copied().unwrap_or(0); 1 << 20],
+                "node {node}, {tag:?}, MiB {mib}"
+            );
+        }
+    }
+
+    /// Sends the wanted snapshots until the replica has the expected ones.
+    async fn keep_snapshots(
+        &self,
+        node: usize,
+        as_of: u64,
+        wanted: &[SnapshotTag],
+        expected: &[SnapshotTag],
+    ) {
+        let (driver, sources) = (&self.nodes[node].driver, vec![self.address(0), self.address(1)]);
+        let wanted: Vec<_> =
+            wanted.iter().map(|it| WantedSnapshot { id: it.id, sources: sources.clone() }).collect();
+        eventually(async || {
+            driver.keep_snapshots(VOLUME, as_of, &wanted).await.expect("the replica answers");
+            let held = driver.snapshots(VOLUME).expect("a list");
+            held.iter()
+                .map(|it| (it.id, it.state))
+                .eq(expected.iter().map(|it| (it.id, SnapshotState::Complete)))
+        })
+        .await;
+    }
+
+    fn snapshot_files(&self, node: usize) -> Vec<fs::DirEntry> {
+        let entries = fs::read_dir(self.path(node).parent().expect("a directory")).expect("its files");
+        entries.flatten().filter(|it| it.file_name().to_string_lossy().starts_with("snapshots-")).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_revert_writes_only_what_differs_and_keeps_all_snapshots() {
+    let mirror = Mirror::with_two_snapshots(ReplicaFormat::Encrypted).await;
+    let (driver, from) = (&mirror.nodes[0].driver, mirror.address(1));
+    mirror.take_snapshot(FIRST).await;
+    let backup = driver.freeze(LINEAGE, from).await.unwrap();
+    let revert = Revert {
+        volume: VOLUME,
+        id: FIRST.id,
+        head: mirror.head.epoch,
+        revision: mirror.head.revision,
+        from,
+    };
+    for (wrong, kind) in [
+        (Revert { id: 7, ..revert }, ErrorKind::NotFound),
+        (Revert { revision: 0, ..revert }, ErrorKind::Interrupted),
+    ] {
+        assert_eq!(driver.revert(wrong, &|_| ()).await.unwrap_err().kind(), kind);
+    }
+    for bytes in [3_u64 << 20, 0] {
+        assert_eq!(driver.revert(revert, &|_| ()).await.unwrap(), bytes);
+    }
+    assert!(mirror.guest(&["read -P 1 0 2M", "read -P 0 2M 1M"]));
+    assert!(backup.read(2 << 20, 4096).await.unwrap() == vec![3_u8; 4096]);
+
+    // A list from before the second snapshot does not remove it.
+    mirror.keep_snapshots(0, SECOND.index - 1, &[], &[SECOND]).await;
+    mirror.assert_snapshot(0, SECOND).await;
+    mirror.keep_snapshots(1, SECOND.index, &[FIRST], &[FIRST]).await;
+    mirror.assert_snapshot(1, FIRST).await;
+    mirror.keep_snapshots(1, SECOND.index, &[], &[]).await;
+    eventually(async || mirror.snapshot_files(1).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_stale_replica_keeps_its_snapshots_and_an_empty_one_receives_them() {
+    let mut mirror = Mirror::with_two_snapshots(ReplicaFormat::Encrypted).await;
+    for kept in [2, 0] {
+        process::kill(&mirror.nodes[1].config.paths.copy_pid(VOLUME)).await.unwrap();
+        mirror.set_in_sync(1, false).await;
+        assert!(mirror.guest(&[format!("write -P {} 1M 3M", 5 + kept)]));
+        if kept == 0 {
+            fs::remove_file(mirror.path(1)).unwrap();
+        }
+        mirror
+            .order_replica(1, StorageOrder { format: ReplicaFormat::Encrypted, ..StorageOrder::default() })
+            .await;
+        eventually(async || mirror.sync().await.level.contains(&mirror.address(1).0)).await;
+        mirror.set_in_sync(1, true).await;
+        assert_eq!(mirror.nodes[1].driver.snapshots(VOLUME).unwrap().len(), kept);
+        mirror.keep_snapshots(1, SECOND.index, &[FIRST, SECOND], &[FIRST, SECOND]).await;
+        assert!(mirror.guest(&["write -P 9 4M 1M"]));
+        mirror.assert_snapshot(1, FIRST).await;
+        mirror.assert_snapshot(1, SECOND).await;
+    }
+}
+
+#[tokio::test]
+async fn the_conversion_of_a_replica_encrypts_its_snapshots() {
+    let (mirror, format) = (Mirror::with_two_snapshots(ReplicaFormat::Plain).await, ReplicaFormat::Encrypted);
+    let has_plain_text = || {
+        let mut files = mirror.snapshot_files(1).into_iter().map(|it| fs::read(it.path()).unwrap());
+        files.any(|bytes| bytes.chunks(512).any(|sector| sector == [1_u8; 512]))
+    };
+    assert!(has_plain_text());
+    mirror.order_replica(1, StorageOrder { format, converts: true, ..StorageOrder::default() }).await;
+    eventually(async || mirror.file(1).await.storage.format == Some(format)).await;
+    assert!(mirror.guest(&["write -P 9 0 4M"]) && !has_plain_text());
+    mirror.assert_snapshot(1, FIRST).await;
+    mirror.assert_snapshot(1, SECOND).await;
+}
+
+#[tokio::test]
+async fn qcow2_replicas_refuse_snapshots_as_unsupported() {
+    let mirror = Mirror::new(ReplicaFormat::Qcow2).await;
+    let (driver, volumes) = (&mirror.nodes[0].driver, [(VOLUME, vec![mirror.address(0), mirror.address(1)])]);
+    assert_eq!(driver.take_snapshot(FIRST, &volumes).await.unwrap_err().kind(), ErrorKind::Unsupported);
+    assert_eq!(driver.snapshots(VOLUME), None);
+}

@@ -9,7 +9,7 @@ pub use scp_server::fuzz;
 pub use scp_server::{
     Action, Bundle, Claims, Code, Denial, FromCity, Identity, Options, PasswordCost, Scope, TOKEN_CHARACTERS,
     Visitor, WithToken, authorize, exchange_audit_hashes, listen, password, reader, release_node, seen_here,
-    view::device as device_view,
+    staff::StaffLogins, view::device as device_view,
 };
 
 /// One node's API: a router for the network and one for the local socket, over the same bounds.

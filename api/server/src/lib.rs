@@ -62,6 +62,7 @@ pub mod session;
 mod shared;
 mod signature_cache;
 pub mod ssh_keys;
+pub mod staff;
 mod staging;
 mod tag;
 mod throttle;

@@ -11,7 +11,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    operations, problem, routes, upload,
+    operations, problem, routes,
+    staff::StaffLogins,
+    upload,
     v1::{BODY_BYTES_MAX, Problem},
 };
 
@@ -58,6 +60,11 @@ impl<T: Translation + Default> Api<T> {
     /// Runs the operations that the state assigns to this node, until `stop` is cancelled.
     pub fn run_operations(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<T> {
         operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
+    }
+
+    /// For the router's requests about staff-only sites.
+    pub fn staff_logins(&self) -> StaffLogins {
+        StaffLogins::new(Server { shared: self.shared.clone(), door: Door::Network })
     }
 
     fn routes(&self, door: Door) -> Router {

@@ -16,9 +16,13 @@ use scp_model::{
     network::node::NetNumber,
     node::Node,
     resource::Resource,
-    routing::{Backend, Check, HostCertificate, HttpRoute, Pool, Routing, TcpRoute, member_id, pool_name},
+    routing::{
+        Backend, Check, HostCertificate, HttpRoute, Pool, RestrictedSite, Routing, TcpRoute, member_id,
+        pool_name,
+    },
     sandbox::Power,
     site::{Certificate, Front, Issued, LoadBalancer, PrivateFront, Site},
+    staff::LOGIN_LABEL,
     vm::VmPhase,
     volume::{APPEND_LOCK_PORT, NFS_PORT, Volume, share_namespace},
 };
@@ -84,10 +88,19 @@ impl Builder<'_> {
         let settings = self.state.app_settings();
         self.routing.http = Some(everywhere(settings.http_port));
         self.routing.https = Some(everywhere(settings.https_port));
+        self.routing.trusted_proxies = settings.trusted_proxies.iter().copied().collect();
+        let mut pool = pool_name(resource.key());
+        if !site.access.is_public() {
+            let (pool, access) = (std::mem::take(&mut pool), site.access.clone());
+            self.routing.restricted.push(RestrictedSite { owner: resource.id, pool, access });
+        }
+        if !site.access.groups.is_empty() {
+            self.routing.login_host = Some(format!("{LOGIN_LABEL}.{}", settings.domain));
+        }
         self.routing.routes.extend(self.state.routes_of(site).into_iter().map(|route| HttpRoute {
             host: route.host,
             path: route.path,
-            pool: pool_name(resource.key()),
+            pool: pool.clone(),
             allows_http: site.allows_http,
             owner: resource.id,
         }));

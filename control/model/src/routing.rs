@@ -9,7 +9,9 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, site::Monitor};
+use crate::{
+    Epoch, ResourceId, ResourceKey, endpoint::NodeAddress, network::IpRange, site::Monitor, staff::Access,
+};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routing {
@@ -24,6 +26,21 @@ pub struct Routing {
     pub certificates: Vec<HostCertificate>,
     /// ACME's HTTP-01 answers, by token.
     pub challenges: BTreeMap<String, String>,
+    #[serde(default)]
+    pub restricted: Vec<RestrictedSite>,
+    /// The host name of the login page, if a site requires a login.
+    #[serde(default)]
+    pub login_host: Option<String>,
+    #[serde(default)]
+    pub trusted_proxies: Vec<IpRange>,
+}
+
+/// A staff-only site. Its routes name no pool, so a router of release 0.3, which ignores this record, answers them with 503.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestrictedSite {
+    pub owner: ResourceId,
+    pub pool: String,
+    pub access: Access,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +130,12 @@ pub fn member_id(balancer: ResourceId, placement: Epoch) -> String {
 
 /// The cookie of a console session. Browsers send it to every port of a host, so the router keeps it from applications.
 pub const SESSION_COOKIE: &str = "__Host-scp-session";
+/// Starts the names of that cookie and of the cookies of staff logins.
+pub const COOKIE_PREFIX: &str = "__Host-scp-";
+
+/// The login name, full name, mail address and groups of the person who uses a staff-only site.
+pub const USER_HEADERS: [&str; 4] =
+    ["x-forwarded-user", "x-forwarded-name", "x-forwarded-email", "x-forwarded-groups"];
 
 /// Request headers that applications take for a proxy's statement about the client or the URL.
 pub const PROXY_HEADERS: [&str; 20] = [

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ResourceId, Since, Timestamp, VmId, label::Labels};
+use crate::{ResourceId, Since, Timestamp, VmId, label::Labels, staff::Access};
 
 /// The host names of an application or of an HTTP load balancer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,9 @@ pub struct Site {
     pub routes: BTreeSet<Route>,
     /// Plain HTTP is served too, instead of being redirected to HTTPS.
     pub allows_http: bool,
+    /// Applies to all of its host names.
+    #[serde(default, with = "Since::<4>")]
+    pub access: Access,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

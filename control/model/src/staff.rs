@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Timestamp, network::range::IpRange};
+use crate::{Timestamp, network::IpRange};
 
 /// The login page's label below the city's domain. No tenant's script runs on that origin.
 pub const LOGIN_LABEL: &str = "scp-login";
@@ -24,6 +24,12 @@ pub struct Access {
 impl Access {
     pub fn is_public(&self) -> bool {
         self.groups.is_empty() && self.networks.is_empty()
+    }
+
+    /// An unknown address is in no network.
+    pub fn admits_address(&self, address: Option<IpAddr>) -> bool {
+        self.networks.is_empty()
+            || address.is_some_and(|address| self.networks.iter().any(|it| it.contains(address)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The router beside HAProxy, and its memory.
 //!
 //! ```text
-//!   wrk ──TLS, HTTP/1.1──▶ router or HAProxy, one thread each ──▶ a second HAProxy that answers with 1 KiB
+//!   wrk ──TLS, HTTP/1.1──▶ router or HAProxy, each on all cores ──▶ a second HAProxy that answers with 1 KiB
 //! ```
 //! Both have the same certificate, set the same headers and reuse their connections to the upstream. Only the router writes
 //! an access log. They take turns, and the median of the pairs' ratios counts. On a busy machine the CPU time of a request
@@ -152,8 +152,10 @@ fn proxy_section(dir: &Path) -> String {
 /// `section` continues the line that binds the address.
 async fn start_haproxy(dir: &Path, name: &str, address: &str, section: &str) -> Result<Pid> {
     let [config, pid, log] = ["cfg", "pid", "log"].map(|extension| dir.join(name).with_extension(extension));
-    let common = "global\nnbthread 1\nmaxconn 1000\ndefaults\nmode http\ntimeout connect 1s\ntimeout client 75s\ntimeout server 75s";
-    fs::write(&config, format!("{common}\nlisten site\nbind {address}{section}\n"))?;
+    let threads = if address == UPSTREAM { "nbthread 1\n" } else { "" };
+    let common =
+        "maxconn 1000\ndefaults\nmode http\ntimeout connect 1s\ntimeout client 75s\ntimeout server 75s";
+    fs::write(&config, format!("global\n{threads}{common}\nlisten site\nbind {address}{section}\n"))?;
     process::start(Command::new("haproxy").arg("-f").arg(&config), &pid, &log)?;
     loop {
         let pid = process::find(&pid).with_context(|| {

@@ -6,8 +6,8 @@
 //!  client ─▶ listener ─▶ route ─▶ pool ─┬─▶ socket in the backend's namespace
 //!                                       └─▶ tunnel ═TLS═▶ gateway ─▶ router of the backend's node
 //! ```
-//! The router is a process of its own (`scpd router-serve`), which keeps serving while `scpd` is away. One thread serves all
-//! connections, a second creates sockets in namespaces, and logs are written in the background.
+//! The router is a process of its own (`scpd router-serve`), which keeps serving while `scpd` is away. Up to one thread for each
+//! core serves connections, another creates sockets in namespaces, and logs are written in the background.
 //!
 //! # Guarantees
 //! - A change of configuration closes only the connections to backends that have left their pools.
@@ -15,6 +15,8 @@
 //!   connection, so an idle one that the backend is just closing cannot fail them.
 //! - A backend connection on which a client has logged in by NTLM, Negotiate or an unknown scheme serves only that client, and
 //!   all of its requests.
+//! - A staff-only site gets only requests that meet its rule, and no backend gets the platform's cookies.
+//! - Bodies are buffered in memory only.
 //! - A truncated response is never passed on as complete.
 //! - Private keys are on no command line and in no file: they come through `router.sock`, which only root can open.
 //! - Other nodes reach only the backends that the configuration places on this node.
@@ -28,6 +30,7 @@
 //! | a port is taken, a certificate is invalid | [`Router::apply`] reports it; the rest is served, and binding is retried |
 //! | a namespace is missing or replaced | its listeners are bound when it is there |
 //! | the log's disk is full or slow | log lines are dropped |
+//! | `scpd` is away | recently verified staff sessions continue; logins and other sessions get 503 |
 //! | the process dies or hangs | [`Router::apply`] replaces it |
 //! | the program is upgraded | a new process inherits the listening sockets; the old one finishes its connections |
 
@@ -37,6 +40,7 @@ mod control;
 mod limits;
 pub mod probe;
 mod serve;
+pub mod staff;
 mod stats;
 mod supervisor;
 

@@ -12,7 +12,7 @@ pub struct Limits {
     /// Client connections in all. Fewer if the process may not open two files for each. Each concurrent HTTP/2 request
     /// beyond a connection's first counts as one.
     pub connections: usize,
-    /// From one IPv4 address or IPv6 /64. Loopback is exempt: a local proxy stands for many clients.
+    /// From one IPv4 address or IPv6 /64. Loopback and trusted proxies are exempt: a proxy stands for many clients.
     pub connections_per_client: usize,
     /// Beyond so many, the one that has been idle longest is closed with GOAWAY, which fails no request.
     pub idle_http2_connections: usize,
@@ -26,6 +26,14 @@ pub struct Limits {
     pub stream_idle_time: Duration,
     /// For the connections of a process that has been replaced.
     pub drain_time: Duration,
+    /// Between two checks of a staff session that is in use.
+    #[serde(default = "default_recheck_interval")]
+    pub recheck_interval: Duration,
+}
+
+/// An `scpd` of release 0.3 can start this program during an upgrade.
+fn default_recheck_interval() -> Duration {
+    Duration::from_secs(45)
 }
 
 impl Default for Limits {
@@ -39,6 +47,7 @@ impl Default for Limits {
             response_time: Duration::from_secs(300),
             stream_idle_time: Duration::from_secs(3_600),
             drain_time: Duration::from_secs(600),
+            recheck_interval: default_recheck_interval(),
         }
     }
 }

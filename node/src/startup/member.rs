@@ -152,7 +152,7 @@ impl Member {
         core.start_service(cities.service().reporting_to(core.contacts.clone()));
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
-        start_workload_services(&start.server, &core, &issuer);
+        start_workload_services(&start.server, &core, &issuer, &api);
         let local = api.router_local();
         Ok(Self { proposer, cluster, issuer, local, finder, core, mesh, server: start.server, audit })
     }
@@ -350,7 +350,7 @@ fn start_vaults(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, vaults: 
 }
 
 /// The services for networks, databases, applications and volumes, where this server has them.
-fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
+fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, api: &Api) {
     let (proposer, published, fresh) = (&core.proposer, &core.proposer.published, &core.fresh);
     let (shutdowns, stop) =
         (core.power.clone().run(proposer.clone(), server.engines.clone()), core.stopping());
@@ -376,7 +376,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>) {
         core.start_service(leases);
     }
     if let Some(apps) = &server.engines.apps {
-        apps.start_services(core, issuer);
+        apps.start_services(core, issuer, api.staff_logins());
     }
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));

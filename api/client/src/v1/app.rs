@@ -6,7 +6,7 @@ use scp_model::app::{HealthCheck, HealthKind, Program, Runtime, serving::Serving
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{AppOrigin, AppOriginSet, Reference, Time};
+use super::{AppOrigin, AppOriginSet, Reference, StaffOnly, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
@@ -32,6 +32,9 @@ pub struct App {
     pub router_addresses: Vec<String>,
     /// Plain HTTP is served too.
     pub allow_http: bool,
+    /// Absent: it is public.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
     /// The release that gets requests.
     pub release: Option<u64>,
     /// The release that is being rolled out.
@@ -403,6 +406,8 @@ pub struct AppChange {
     /// Whether its name below the city's domain is served.
     pub default_route: Option<bool>,
     pub allow_http: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
     /// Ids or names; replaces all.
     pub security_groups: Option<Vec<String>>,
     /// Adds or replaces jobs.

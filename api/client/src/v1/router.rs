@@ -15,6 +15,9 @@ pub struct LoadBalancer {
     pub url: Option<String>,
     pub routes: Vec<String>,
     pub allow_http: bool,
+    /// Absent: it is public.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
     /// Of a TCP one: its port on the router's addresses.
     pub port: Option<u16>,
     pub router_addresses: Vec<String>,
@@ -34,6 +37,17 @@ pub struct LoadBalancer {
     pub round_robin: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub monitor: Option<HealthMonitor>,
+}
+
+/// Who may reach an application or an HTTP load balancer, at all of its routes. A request must meet each list that is not empty.
+/// In a change, a list that is absent stays.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct StaffOnly {
+    /// A directory login of a member of one of these groups.
+    pub groups: Option<Vec<String>>,
+    /// A client address in one of these networks, in CIDR notation.
+    pub networks: Option<Vec<String>>,
 }
 
 /// How members are checked. In a change, what is absent stays.
@@ -87,6 +101,8 @@ pub struct LoadBalancerChange {
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,
     pub allow_http: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
     pub round_robin: Option<bool>,
     pub monitor: Option<HealthMonitor>,
 }
@@ -170,6 +186,9 @@ pub struct AppSettings {
     pub wildcard: Option<IssuedCertificate>,
     pub http_port: u16,
     pub https_port: u16,
+    /// The proxies in front whose `X-Forwarded-For` and `X-Forwarded-Proto` the router accepts.
+    #[serde(default)]
+    pub trusted_proxies: Vec<String>,
     /// The router's floating IP.
     pub address: Option<String>,
     /// The node that answers at it.
@@ -238,6 +257,9 @@ pub struct AppSettingsChange {
     pub wildcard: Option<CertificateFiles>,
     pub http_port: Option<u16>,
     pub https_port: Option<u16>,
+    /// Addresses or networks. Replaces all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trusted_proxies: Option<Vec<String>>,
     /// An address of an external network, `auto` or `none`.
     pub address: Option<String>,
     /// `smtp://…` or `smtps://…`.

@@ -8,6 +8,7 @@ use scp_model::{
         status::{Instance, Release, ReleasePhase, Task, TaskPhase},
     },
     sandbox::Power,
+    site::Site,
 };
 use scp_state::{State, apps::AppRecord};
 
@@ -58,6 +59,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         share: reference(state, Kind::Volume, it.share).name,
         directory: it.directory.clone(),
     });
+    let groups = spec.groups.iter().flatten().map(|id| reference(state, Kind::SecurityGroup, *id));
     let befores = std::iter::once(None).chain(status.releases.values().map(Some));
     let releases =
         status.releases.iter().zip(befores).map(|((number, it), before)| release(state, *number, it, before));
@@ -71,6 +73,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         default_route: !spec.site.omits_default_route,
         router_addresses: router_addresses(state),
         allow_http: spec.site.allows_http,
+        staff_only: staff_only(&spec.site),
         release: status.live,
         next_release: status.next,
         runtime: program.root.as_ref().map_or_else(|| program.runtime.to_string(), ToString::to_string),
@@ -99,16 +102,18 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
             .map(|it| reference(state, Kind::Volume, it.share).name),
         inherited_directories: template.persistence.iter().flat_map(|it| it.inherited.clone()).collect(),
         network: spec.network.map(|network| reference(state, Kind::Network, network)),
-        security_groups: spec
-            .groups
-            .iter()
-            .flatten()
-            .map(|id| reference(state, Kind::SecurityGroup, *id))
-            .collect(),
+        security_groups: groups.collect(),
         cron: spec.cron.iter().map(|(name, job)| (name.to_string(), cron_job(job))).collect(),
         releases: releases.collect(),
         tasks: status.tasks.iter().map(|(number, it)| task(*number, it)).collect(),
     }
+}
+
+pub(crate) fn staff_only(site: &Site) -> Option<v1::StaffOnly> {
+    (!site.access.is_public()).then(|| v1::StaffOnly {
+        groups: Some(site.access.groups.iter().cloned().collect()),
+        networks: Some(site.access.networks.iter().map(ToString::to_string).collect()),
+    })
 }
 
 fn cron_job(job: &scp_model::app::CronJob) -> v1::CronJob {
@@ -273,6 +278,7 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         wildcard: super::certificates::wildcard(settings, now),
         http_port: settings.http_port,
         https_port: settings.https_port,
+        trusted_proxies: settings.trusted_proxies.iter().map(ToString::to_string).collect(),
         address: settings.address.map(|(_, address)| address.to_string()),
         address_on: settings.address.and(state.apps.router_node).map(|node| node_reference(state, node)),
         router_addresses: router_addresses(state),

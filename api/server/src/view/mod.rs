@@ -49,7 +49,7 @@ use scp_state::State;
 
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
-    app::{app, app_settings, app_settings_at, task},
+    app::{app, app_settings, app_settings_at, staff_only, task},
     drain::drain_preview,
     event::event,
     federation::countries_in,

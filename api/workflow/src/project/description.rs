@@ -13,6 +13,8 @@ use crate::{Error, Exit, Result};
 
 /// Raised when an older `scpctl` would import an export wrongly.
 pub const FORMAT: u32 = 1;
+/// Of an export with a staff-only site, which release 0.3 would import as a public one.
+pub const STAFF_ONLY_FORMAT: u32 = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Description {
@@ -153,8 +155,12 @@ impl Description {
         // Those of instances come and go with them.
         let mut ports = list::<v1::Port>(client, id).await?;
         ports.retain(|it| it.spec.app.is_none());
+        let apps = list::<v1::App>(client, id).await?;
+        let load_balancers = list::<v1::LoadBalancer>(client, id).await?;
+        let is_restricted = apps.iter().any(|it| it.spec.staff_only.is_some())
+            || load_balancers.iter().any(|it| it.spec.staff_only.is_some());
         Ok(Self {
-            format: FORMAT,
+            format: if is_restricted { STAFF_ONLY_FORMAT } else { FORMAT },
             project,
             data_rules: client.get_data_rules(id).await?.rules,
             data_classes: parts.data_classes.clone(),
@@ -172,8 +178,8 @@ impl Description {
             shares,
             databases: list(client, id).await?,
             vms: list_vms(client, id).await?,
-            apps: list(client, id).await?,
-            load_balancers: list(client, id).await?,
+            apps,
+            load_balancers,
             taken_at: BTreeMap::new(),
             not_exported: Vec::new(),
         })

@@ -20,7 +20,7 @@ use scp_package::dump::{self, DumpError, Engine};
 use super::{
     AUTHORITY, CHECKSUMS, DESCRIPTION, SECRETS, SIGNATURE, UNFINISHED,
     checksums::{self, Checksums},
-    description::{Description, FORMAT, Item, Secrets},
+    description::{Description, FORMAT, Item, STAFF_ONLY_FORMAT, Secrets},
     share_tar,
 };
 use crate::{
@@ -118,9 +118,12 @@ fn description(text: &str) -> Result<Description> {
         format: u32,
     }
     let Head { format } = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
-    if format != FORMAT {
-        return Err(refused(DESCRIPTION, format!("it has format {format}, and this program reads {FORMAT}"))
-            .remedy("use the release of scpctl that wrote it, or a later one"));
+    if ![FORMAT, STAFF_ONLY_FORMAT].contains(&format) {
+        return Err(refused(
+            DESCRIPTION,
+            format!("it has format {format}, and this program reads {FORMAT} and {STAFF_ONLY_FORMAT}"),
+        )
+        .remedy("use the release of scpctl that wrote it, or a later one"));
     }
     let description: Description = serde_json::from_str(text).map_err(|error| refused(DESCRIPTION, error))?;
     description.check_names()?;

@@ -4,7 +4,13 @@ use scp_client::v1::{
     HealthMonitor, LoadBalancer, LoadBalancerChange, LoadBalancerCreate, MemberHealth, Resource, ResourceKind,
 };
 
-use super::{Shown, Verb, application::logs, certificate, names, run as run_verb, show, yes_no};
+use super::{
+    Shown, Verb,
+    application::logs,
+    certificate, names, run as run_verb, show,
+    staff::{self, StaffOptions},
+    yes_no,
+};
 use crate::{
     app::App,
     commands::{deletion, label},
@@ -116,6 +122,8 @@ pub struct Options {
     /// Serve plain HTTP too, instead of redirecting it to HTTPS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_http: Option<bool>,
+    #[command(flatten)]
+    staff: StaffOptions,
     /// Let members take turns, instead of choosing the least busy one
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     round_robin: Option<bool>,
@@ -154,6 +162,7 @@ impl Options {
             sticky: self.sticky,
             add_routes: self.route.clone(),
             allow_http: self.allow_http,
+            staff_only: self.staff.change(),
             ..LoadBalancerChange::default()
         }
     }
@@ -192,6 +201,7 @@ impl Shown for LoadBalancer {
                 ("router addresses", self.router_addresses.join(", ")),
                 ("sticky", yes_no(self.sticky)),
                 ("plain http", yes_no(self.allow_http)),
+                ("access", staff::describe(self.staff_only.as_ref())),
             ]);
         }
         rows

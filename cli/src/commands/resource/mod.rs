@@ -18,6 +18,7 @@ pub mod router;
 pub mod security_group;
 pub mod server_group;
 pub mod share;
+pub mod staff;
 pub mod subnet;
 pub mod volume;
 mod volume_check;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Program, Runtime};
 use crate::{
     Epoch, ImageId, Level, Name, ProjectId, ResourceId, Since, Timestamp,
+    network::IpRange,
     outbound::OutboundProxy,
     root::{Recipe, Software, Suite},
     site::Issued,
@@ -84,6 +85,9 @@ pub struct AppSettings {
     /// For everything that leaves the city, not only for applications.
     #[serde(default, with = "Since::<4>")]
     pub outbound_proxy: Option<OutboundProxy>,
+    /// The proxies in front of the router whose `X-Forwarded-For` and `X-Forwarded-Proto` it accepts.
+    #[serde(default, with = "Since::<4>")]
+    pub trusted_proxies: BTreeSet<IpRange>,
 }
 
 impl AppSettings {
@@ -107,6 +111,7 @@ impl Default for AppSettings {
             http_port: 80,
             https_port: 443,
             wants_address: true,
+            trusted_proxies: BTreeSet::new(),
             address: None,
             mail: None,
             acme: None,

@@ -149,6 +149,12 @@ catalogue! {
     // Certificates.
     wildcard_not_issued(host, error) = "ACME issued no certificate for {host}: {error}";
 
+    // Staff-only sites.
+    too_many_staff_entries(groups, networks) = "staff groups: at most {groups}; staff networks: at most {networks}";
+    staff_group_invalid(limit) = "a group's name has 1 to {limit} bytes, and neither control characters nor |";
+    login_host_taken(label) =
+        "the login page needs the host name of the application or load balancer {label}: delete that, and create it again";
+
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";

@@ -1,11 +1,12 @@
 //! Host names, certificates and load balancers. A host name belongs to the first project that uses it, for as long as it does.
 
 use scp_model::{
-    Kind, Name, ProjectId, Rejection, ResourceKey, Subject,
+    Kind, Level, Name, ProjectId, Rejection, ResourceKey, Subject, message,
     site::{
         BALANCER_PORTS, Certificate, Front, Issued, LoadBalancer, Monitor, PrivateFront, Route, Site,
         check_host, check_url_path,
     },
+    staff::{Access, LOGIN_LABEL},
     volume::Share,
 };
 
@@ -16,6 +17,10 @@ use crate::{
 };
 
 const ROUTES_MAX: usize = 100;
+/// A session's cookie holds its groups.
+const STAFF_GROUPS_MAX: usize = 10;
+const GROUP_BYTES_MAX: usize = 200;
+const STAFF_NETWORKS_MAX: usize = 100;
 const MEMBERS_MAX: usize = 200;
 /// Leaves room for a number in a DNS label.
 const STEM_BYTES_MAX: usize = 55;
@@ -30,10 +35,33 @@ pub(super) fn site(
     if asked.routes.len() > ROUTES_MAX {
         return Err(Rejection::LimitReached { what: "routes".into(), limit: ROUTES_MAX as u64 });
     }
+    access_fits(state, &asked.access)?;
     let mut new = asked.routes.iter().filter(|route| before.is_none_or(|it| !it.routes.contains(route)));
     new.try_for_each(|route| route_is_free(state, key, draft.project, route))?;
     let kept = before.and_then(|before| before.subdomain.clone());
     Ok(Site { subdomain: kept.or_else(|| free_subdomain(state, draft.name, draft.project)), ..asked })
+}
+
+fn access_fits(state: &State, access: &Access) -> Result<(), Rejection> {
+    if access.groups.len() > STAFF_GROUPS_MAX || access.networks.len() > STAFF_NETWORKS_MAX {
+        return Err(message::too_many_staff_entries(STAFF_GROUPS_MAX, STAFF_NETWORKS_MAX).limit_reached());
+    }
+    let is_name = |it: &String| {
+        (1..=GROUP_BYTES_MAX).contains(&it.len()) && !it.contains(|c: char| c.is_control() || c == '|')
+    };
+    if !access.groups.iter().all(is_name) {
+        return Err(message::staff_group_invalid(GROUP_BYTES_MAX).invalid("staff_only"));
+    }
+    // Release 0.3 did not reserve the label.
+    if !access.groups.is_empty() && state.derived.resources.subdomains.contains_key(LOGIN_LABEL) {
+        return Err(message::login_host_taken(LOGIN_LABEL).invalid("staff_only"));
+    }
+    Ok(())
+}
+
+fn is_subdomain_free(state: &State, label: &str) -> bool {
+    let is_reserved = state.level >= Level::FOURTH && label == LOGIN_LABEL;
+    !is_reserved && !state.derived.resources.subdomains.contains_key(label)
 }
 
 /// Nodes store logs by the id of their owner, so with the id of another project's resource one could read its log.
@@ -47,7 +75,7 @@ pub(super) fn id_is_free(state: &State, key: ResourceKey) -> Result<(), Rejectio
 
 pub(super) fn restored(state: &State, key: ResourceKey, project: ProjectId, mut site: Site) -> Site {
     site.routes.retain(|route| route_is_free(state, key, Some(project), route).is_ok());
-    let kept = site.subdomain.take().filter(|label| !state.derived.resources.subdomains.contains_key(label));
+    let kept = site.subdomain.take().filter(|label| is_subdomain_free(state, label));
     let other = || free_subdomain(state, state.name_of(Subject::Resource(key))?, Some(project));
     Site { subdomain: kept.or_else(other), ..site }
 }
@@ -63,7 +91,7 @@ fn free_subdomain(state: &State, name: &Name, project: Option<ProjectId>) -> Opt
     let (plain, with_project) = (label(name.as_str()), label(&format!("{name}-{project}")));
     let numbered = (2..).map(|number: u32| format!("{with_project}-{number}"));
     let mut all = [plain, with_project.clone()].into_iter().chain(numbered);
-    all.find(|label| !state.derived.resources.subdomains.contains_key(label))
+    all.find(|label| is_subdomain_free(state, label))
 }
 
 fn route_is_free(

@@ -5,7 +5,7 @@ use std::io;
 use rustix::{mount::mount_bind_recursive, process::Signal};
 use scp_model::{
     app::{CODE_DIR, PORT, Program, Runtime},
-    routing::PROXY_HEADERS,
+    routing::{PROXY_HEADERS, USER_HEADERS},
 };
 
 use super::{HEADER_BYTES_MAX, HEADERS_MAX, Launch, Site, php, private, shell, url_path};
@@ -46,7 +46,12 @@ pub(super) fn prepare(site: &Site, launch: &mut Launch) -> io::Result<()> {
             quoted(&format!("{CODE_DIR}{}", url_path(file)?))
         );
     }
-    text.extend(PROXY_HEADERS.map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")));
+    text.extend(
+        PROXY_HEADERS
+            .iter()
+            .chain(&USER_HEADERS)
+            .map(|name| format!("RequestHeader unset {name} env=SCP_DIRECT\n")),
+    );
     text += &directories(site, &documents)?;
     if let Some(identity) = site.tls {
         let path = format!("{PLATFORM_DIR}/tls.pem");

@@ -51,7 +51,7 @@ pub fn connect_card(node: &Node) {
 
 async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     let node = Node::new();
-    let page = r#"<?php echo $_SERVER["REMOTE_ADDR"], " ", $_SERVER["HTTPS"] ?? "off", " ", $_SERVER["HTTP_X_FORWARDED_PROTO"] ?? $_SERVER["HTTP_CLIENT_IP"] ?? "-";"#;
+    let page = r#"<?php echo $_SERVER["REMOTE_ADDR"], " ", $_SERVER["HTTPS"] ?? "off", " ", $_SERVER["REMOTE_USER"] ?? $_SERVER["HTTP_X_FORWARDED_USER"] ?? $_SERVER["HTTP_X_FORWARDED_PROTO"] ?? $_SERVER["HTTP_CLIENT_IP"] ?? "-";"#;
     let look = r#"<?php system("ip -o link show eth0; ip route; ip -6 route; cat /etc/resolv.conf");"#;
     let mut app = node.app(Runtime::Php, &[("index.php", page), ("look.php", look)]);
     add_card(&mut app);
@@ -76,9 +76,10 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
         assert!(seen.contains(text), "{seen}");
     }
     let claim = format!(
-        "curl -s --noproxy '*' -H 'X-Forwarded-For: 198.51.100.7' -H 'X-Forwarded-Proto: https' -H 'Client-IP: 127.0.0.1' {ADDRESS}:8080"
+        "curl -s --noproxy '*' -H 'X-Forwarded-For: 198.51.100.7' -H 'X-Forwarded-Proto: https' -H 'Client-IP: 127.0.0.1' -H 'X-Forwarded-User: ana' {ADDRESS}:8080"
     );
     assert_eq!(sh(node.dir.path(), &claim), "10.9.0.1 off -");
+    assert_eq!(app.curl("/", &["-H", "X-Forwarded-User: joão"]).await, "198.51.100.7 on joão 200");
     node.driver.remove(app.order.key).await.unwrap();
     assert!(!sh(node.dir.path(), "ip link").contains("card"));
 }

@@ -8,6 +8,7 @@ use std::{
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use scp_host::lock;
+use scp_model::network::IpRange;
 
 use crate::Limits;
 
@@ -32,6 +33,7 @@ struct Counts {
 pub(super) struct Permit {
     clients: Arc<Clients>,
     client: IpAddr,
+    client_max: usize,
 }
 
 impl Clients {
@@ -44,20 +46,25 @@ impl Clients {
         })
     }
 
-    pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
+    pub fn admit(self: &Arc<Self>, address: IpAddr, proxies: &[IpRange]) -> Option<Permit> {
         let client = match address {
             IpAddr::V4(_) => address,
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         };
+        let is_proxy = address.is_loopback() || proxies.iter().any(|it| it.contains(address));
+        self.permit(client, if is_proxy { usize::MAX } else { self.per_client_max })
+    }
+
+    fn permit(self: &Arc<Self>, client: IpAddr, client_max: usize) -> Option<Permit> {
         let mut counts = lock(&self.counts);
         let of_client = counts.by_client.get(&client).copied().unwrap_or(0);
-        if counts.total >= self.total_max || (of_client >= self.per_client_max && !address.is_loopback()) {
+        if counts.total >= self.total_max || of_client >= client_max {
             counts.refused += 1;
             return None;
         }
         counts.total += 1;
         counts.by_client.insert(client, of_client + 1);
-        Some(Permit { clients: self.clone(), client })
+        Some(Permit { clients: self.clone(), client, client_max })
     }
 
     pub fn count(&self) -> usize {
@@ -72,7 +79,7 @@ impl Clients {
 impl Permit {
     /// For a further request on an HTTP/2 connection, which needs a further connection to a backend.
     pub fn another(&self) -> Option<Self> {
-        self.clients.admit(self.client)
+        self.clients.permit(self.client, self.client_max)
     }
 }
 

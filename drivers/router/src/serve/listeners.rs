@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
-use rustix::net::sockopt;
+use rustix::{io::Errno, net::sockopt};
 use serde::{Deserialize, Serialize};
-use tokio::{net::TcpListener, time::sleep};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
@@ -102,6 +105,8 @@ impl Listeners {
                     self.open.insert(endpoint.clone(), Listener { bound, task });
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // The kernel has no IPv6.
+                Err(error) if Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {}
                 Err(error) => self.problems.push(describe(endpoint, &error)),
             }
         }
@@ -127,6 +132,8 @@ async fn bind(server: &Server, endpoint: &Endpoint) -> io::Result<TcpListener> {
         sockopt::set_ip_freebind(&socket, true)?;
     } else {
         sockopt::set_ipv6_freebind(&socket, true)?;
+        // IPv4 has its own socket, which a process of release 0.3 hands over.
+        sockopt::set_ipv6_v6only(&socket, true)?;
     }
     // Accepted sockets inherit these. The probes find a client that has vanished.
     socket.set_nodelay(true)?;
@@ -144,6 +151,10 @@ async fn accept(server: Arc<Server>, endpoint: Endpoint, socket: Arc<TcpListener
             continue;
         };
         let address = from.ip().to_canonical();
+        let runtime = server.workers.choose();
+        // The stream and its task belong to the runtime that is entered.
+        let _entered = runtime.enter();
+        let Ok(stream) = stream.into_std().and_then(TcpStream::from_std) else { continue };
         match server.table().services.get(&endpoint) {
             Some(Service::Web(scheme)) => {
                 http::spawn(&server, Box::new(stream), *scheme, Origin { address, app: None })

@@ -14,6 +14,7 @@ mod table;
 mod tcp;
 pub(crate) mod tls;
 mod tunnel;
+mod workers;
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -27,8 +28,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
-    access_log::AccessLog, clients::Clients, http::recent::RecentConnections, listeners::Listeners,
-    sockets::Sockets, table::Table,
+    access_log::AccessLog,
+    clients::Clients,
+    http::{recent::RecentConnections, staff::sessions::Sessions},
+    listeners::Listeners,
+    sockets::Sockets,
+    table::Table,
+    workers::Workers,
 };
 use crate::{Limits, Stats, control::Status};
 
@@ -54,6 +60,8 @@ struct Server {
     /// Held while the configuration changes.
     listeners: Mutex<Listeners>,
     sockets: Sockets,
+    workers: Workers,
+    sessions: Arc<Sessions>,
     clients: Arc<Clients>,
     recent_http2: Arc<RecentConnections>,
     log: AccessLog,
@@ -71,6 +79,8 @@ pub(crate) async fn run(settings: Settings) -> io::Result<()> {
     let server = Arc::new(Server {
         listeners: Mutex::default(),
         sockets: Sockets::start()?,
+        workers: Workers::new(),
+        sessions: Sessions::new(settings.run.clone(), settings.limits.recheck_interval),
         clients: Clients::new(&settings.limits),
         recent_http2: RecentConnections::new(settings.limits.idle_http2_connections),
         log: AccessLog::new(settings.logs.clone()),
@@ -121,9 +131,10 @@ impl Server {
         }
     }
 
-    /// Needs both threads that a client's request needs.
+    /// Needs all threads that a client's request needs.
     async fn status(&self) -> io::Result<Status> {
         self.sockets.probe().await?;
+        self.workers.probe().await?;
         let listeners = self.listeners.lock().await;
         let table = self.table();
         let problems = listeners.problems().iter().chain(&table.problems).cloned().collect();

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::backend::{Backend, Lease};
 use crate::{BackendStats, Health, LATENCY_BOUNDS_MS, PoolStats, digest};
 
+pub(super) const STICKY_COOKIE_PREFIX: &str = "scp_route_";
 /// A dead server sends no reset, so only time tells.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// When no other healthy backend is left, a slow one is better than an error.
@@ -60,7 +61,9 @@ impl Pool {
             holds_requests: spec.holds_requests,
             is_round_robin: spec.is_round_robin,
             monitor: spec.monitor.clone(),
-            cookie: spec.is_sticky.then(|| format!("scp_route_{}", &digest(name.as_bytes())[..8])),
+            cookie: spec
+                .is_sticky
+                .then(|| format!("{STICKY_COOKIE_PREFIX}{}", &digest(name.as_bytes())[..8])),
             usage: before.map(|pool| pool.usage.clone()).unwrap_or_default(),
         };
         let is_same = |before: &Self| {
@@ -92,10 +95,12 @@ impl Pool {
         let is_usable = |backend: &&Arc<Backend>| backend.health() != Health::Unhealthy;
         let usable = candidates().filter(is_usable).count();
         let eligible = || candidates().filter(|backend| usable == 0 || is_usable(backend));
-        let first = turn.checked_rem(eligible().count())?;
+        let first = turn.checked_rem(eligible().count()).unwrap_or(0);
         let rotated = eligible().skip(first).chain(eligible().take(first));
         let load = |backend: &Backend| if self.is_round_robin { 0 } else { backend.active() };
-        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), load(it)))?;
+        let backend = rotated.min_by_key(|it| (sticky != Some(&it.cookie), load(it)));
+        // Another thread may have marked the usable ones as unhealthy meanwhile.
+        let backend = backend.or_else(|| candidates().next())?;
         let is_last = usable == 1 || candidates().count() == 1;
         let connect_timeout = if is_last { LAST_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
         Some(Choice { lease: backend.lease(), connect_timeout })

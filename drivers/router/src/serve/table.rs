@@ -3,13 +3,16 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
 use scp_model::{
     ResourceId,
     endpoint::NodeAddress,
+    network::IpRange,
     routing::{self, Routing},
+    staff::Access,
 };
 
 use super::{
@@ -39,14 +42,20 @@ pub(super) struct Table {
     peers: Vec<Arc<Peer>>,
     pub certificates: Certificates,
     pub challenges: BTreeMap<String, String>,
+    /// The rules of staff-only sites, by owner.
+    pub restricted: BTreeMap<ResourceId, Arc<Access>>,
+    pub login_host: Option<String>,
+    pub trusted_proxies: Vec<IpRange>,
 }
 
 pub(super) struct Route {
     pub host: String,
-    path: String,
+    pub path: String,
     pub pool: Option<Arc<Pool>>,
     pub allows_http: bool,
     pub owner: ResourceId,
+    /// None: it is public.
+    pub access: Option<Arc<Access>>,
 }
 
 impl Table {
@@ -61,12 +70,22 @@ impl Table {
         for (name, pool) in routing.pools {
             table.add_pool(name, pool, old, settings);
         }
+        (table.login_host, table.trusted_proxies) = (routing.login_host, routing.trusted_proxies);
+        let mut restricted_pools = BTreeMap::new();
+        for routing::RestrictedSite { owner, pool, access } in routing.restricted {
+            table.restricted.insert(owner, Arc::new(access));
+            restricted_pools.insert(owner, pool);
+        }
         for route in routing.routes {
             let routing::HttpRoute { host, path, pool, allows_http, owner } = route;
-            let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(&pool).cloned());
+            let (access, pool) =
+                (table.restricted.get(&owner).cloned(), restricted_pools.get(&owner).unwrap_or(&pool));
+            // A session needs HTTPS.
+            let allows_http = allows_http && access.as_ref().is_none_or(|it| it.groups.is_empty());
+            let (path, pool) = (path.trim_end_matches('/').to_owned(), table.pools.get(pool).cloned());
             let routes = table.routes.entry(host.clone()).or_default();
             let at = routes.partition_point(|other| other.path.len() >= path.len());
-            routes.insert(at, Arc::new(Route { host, path, pool, allows_http, owner }));
+            routes.insert(at, Arc::new(Route { host, path, pool, allows_http, owner, access }));
         }
         Ok(table)
     }
@@ -93,7 +112,16 @@ impl Table {
     }
 
     fn add_services(&mut self, routing: &Routing) {
-        let web = [(routing.http, Scheme::Http), (routing.https, Scheme::Https)];
+        let in_ipv6 = |address: Option<SocketAddr>| {
+            let everywhere = address.filter(|it| it.ip() == Ipv4Addr::UNSPECIFIED);
+            everywhere.map(|it| SocketAddr::from((Ipv6Addr::UNSPECIFIED, it.port())))
+        };
+        let web = [
+            (routing.http, Scheme::Http),
+            (routing.https, Scheme::Https),
+            (in_ipv6(routing.http), Scheme::Http),
+            (in_ipv6(routing.https), Scheme::Https),
+        ];
         let web = web.into_iter().filter_map(|(address, scheme)| {
             Some((Endpoint { namespace: None, address: address? }, Service::Web(scheme)))
         });

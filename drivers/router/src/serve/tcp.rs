@@ -37,7 +37,7 @@ pub(super) struct Opened {
 
 /// Serves a connection to a TCP listener.
 pub(super) fn spawn(server: &Arc<Server>, client: TcpStream, pool: String, address: IpAddr) {
-    let Some(permit) = server.clients.admit(address) else { return };
+    let Some(permit) = server.clients.admit(address, &server.table().trusted_proxies) else { return };
     let (connections, server) = (&server.connections, server.clone());
     connections.spawn(async move {
         let _permit = permit;

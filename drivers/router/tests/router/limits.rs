@@ -151,3 +151,39 @@ async fn concurrent_http2_requests_count_as_connections() {
     assert_eq!(tokio::join!(status("/hold"), status("/hold"), further), (200, 200, ()));
     assert_eq!(status("/").await, 200);
 }
+
+#[tokio::test]
+async fn a_slow_client_occupies_no_backend() {
+    let rig = Rig::new();
+    let origin = Origin::start("a");
+    rig.apply(&routing([rig.near.backend("a")])).await;
+    // Far more than the buffers of a unix socket hold.
+    let body: String = (0..450_000).map(|number| format!("{number} ")).collect();
+    let mut stream = UnixStream::connect(scp_router::socket(&rig.near.config.run)).await.unwrap();
+    let head =
+        format!("POST /collect HTTP/1.0\r\nHost: {HOST}\r\nContent-Length: {}\r\n\r\n", body.len() + 1);
+    soon(stream.write_all(format!("http 10.0.0.1\n{head}{body}").as_bytes())).await.unwrap();
+    assert_eq!(rig.near.stats().await.backends["a"].active, 0);
+    stream.write_all(b".").await.unwrap();
+    origin.wait_for("complete").await;
+    until("the backend is free", async || rig.near.stats().await.backends["a"].active == 0).await;
+    assert!(rest(stream).await.ends_with(&format!("\r\n\r\n{body}.")));
+}
+
+#[tokio::test]
+async fn further_threads_start_with_the_load() {
+    let rig = Rig::new();
+    let _origin = Origin::start("a");
+    rig.apply(&routing([rig.near.backend("a")])).await;
+    let names = format!("cat /proc/{}/task/*/comm || true", rig.near.pid().unwrap().as_raw_nonzero());
+    let has_worker = || sh(&names).lines().any(|name| name == "worker");
+    assert!(!has_worker());
+    let mut clients = Vec::new();
+    for _ in 0..80 {
+        clients.push(Client::plain().await);
+    }
+    for client in &mut clients {
+        assert_eq!(client.get("/").await.backend(), "a");
+    }
+    assert_eq!(has_worker(), std::thread::available_parallelism().unwrap().get() > 1);
+}

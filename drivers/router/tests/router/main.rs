@@ -10,5 +10,6 @@ mod logs;
 mod origin;
 mod process;
 mod rig;
+mod staff;
 mod tcp;
 mod web;

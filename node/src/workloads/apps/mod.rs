@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `driver` | carries out the agent's ops on instances |
 //! | `router` | gives the router its configuration, and certificates of the city's CA |
+//! | `staff` | checks the logins of staff-only sites for the router |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
 //! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
 //! | `probes` | sends test requests for `status` and `--wait` |
@@ -20,6 +21,7 @@ mod probes;
 mod roots;
 mod router;
 mod shares;
+mod staff;
 mod upkeep;
 
 use std::{
@@ -29,6 +31,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use scp_api::server::StaffLogins;
 use scp_app::Instances;
 use scp_cluster::PoolTraffic;
 use scp_drivers::Images;
@@ -115,7 +118,7 @@ impl Applications {
         })
     }
 
-    pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
+    pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>, logins: StaffLogins) {
         let (proposer, fresh) = (&core.proposer, &core.fresh);
         let certificate = router::RouterCertificates::new(self, proposer.clone(), issuer.clone());
         core.start_service(router::RouterConfiguration::new(
@@ -125,6 +128,7 @@ impl Applications {
             certificate.follow(),
         ));
         core.start_service(certificate);
+        core.start_service(staff::StaffSocket::new(self.router_run.clone(), logins));
         core.start_service(core.power.pausing(shares::ShareProcesses::new(
             self.clone(),
             proposer,

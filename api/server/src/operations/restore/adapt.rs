@@ -108,7 +108,7 @@ impl Adapter<'_> {
                 control.is_locked = false;
                 self.copy_vm(name, spec);
             }
-            SavedSpec::Resource(Spec::App(app)) => self.copy_app(name, app),
+            SavedSpec::Resource(Spec::App(app)) => self.copy_app(subject, name, app),
             SavedSpec::Resource(Spec::Port(port)) if self.shares_networks() => self.copy_port(port),
             SavedSpec::Resource(Spec::Network(network)) => network.external = None,
             SavedSpec::Resource(Spec::Subnet(subnet)) => self.unbridge(subject, subnet),
@@ -129,7 +129,7 @@ impl Adapter<'_> {
                 ));
             }
             SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
-                Front::Http(site) => *site = Site { allows_http: site.allows_http, ..Site::default() },
+                Front::Http(site) => *site = self.copy_site(subject, site),
                 Front::Tcp(port) => *port = None,
                 Front::Private(_) | Front::Closed => {}
             },
@@ -198,11 +198,23 @@ impl Adapter<'_> {
         all
     }
 
-    fn copy_app(&self, name: &Name, app: &mut App) {
+    /// A copy has none of its original's host names. It is restricted like the original, also if the backup predates that rule.
+    fn copy_site(&self, original: Subject, saved: &Site) -> Site {
+        let present = match original {
+            Subject::Resource(key) => self.run.call.state.resources.get(&key),
+            _ => None,
+        };
+        let present =
+            present.filter(|it| it.project == Some(self.request.project)).and_then(|it| it.spec.site());
+        let access = present.filter(|it| !it.access.is_public()).unwrap_or(saved).access.clone();
+        Site { allows_http: saved.allows_http, access, ..Site::default() }
+    }
+
+    fn copy_app(&self, original: Subject, name: &Name, app: &mut App) {
         // An application that had no host name gets none.
         let omits_default_route =
             self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
-        app.site = Site { allows_http: app.site.allows_http, omits_default_route, ..Site::default() };
+        app.site = Site { omits_default_route, ..self.copy_site(original, &app.site) };
         for (job, it) in take(&mut app.cron) {
             self.say(format!(
                 "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",

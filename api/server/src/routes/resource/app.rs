@@ -19,6 +19,7 @@ use scp_model::{
         serving::Serving,
     },
     database::Database,
+    network::IpRange,
     resource::{Resource, Spec},
     root::{Recipe, Software},
     sandbox::Power,
@@ -66,6 +67,7 @@ impl Served for App {
             .running
             .map_or(self.power, |is_running| if is_running { Power::Running } else { Power::Stopped });
         change_site(&mut app.site, &body.add_routes, &body.remove_routes, body.allow_http, invalid);
+        change_access(&mut app.site, body.staff_only.as_ref(), invalid);
         app.site.omits_default_route = body.default_route.map_or(self.site.omits_default_route, |it| !it);
         if let Some(groups) = &body.security_groups {
             let found = groups
@@ -284,6 +286,20 @@ fn bind(look: &Look<'_>, template: &mut Template, asked: &v1::AppBind, invalid: 
     };
     template.databases.insert(database.engine, binding);
     Some(())
+}
+
+fn ranges(field: &str, texts: &[String], invalid: &mut Invalid) -> BTreeSet<IpRange> {
+    texts.iter().filter_map(|text| invalid.take(field, text.parse::<IpRange>())).collect()
+}
+
+pub(super) fn change_access(site: &mut Site, change: Option<&v1::StaffOnly>, invalid: &mut Invalid) {
+    let Some(v1::StaffOnly { groups, networks }) = change else { return };
+    if let Some(groups) = groups {
+        site.access.groups = groups.iter().map(|it| it.trim().to_owned()).collect();
+    }
+    if let Some(networks) = networks {
+        site.access.networks = ranges("staff_only.networks", networks, invalid);
+    }
 }
 
 pub(super) fn change_site(

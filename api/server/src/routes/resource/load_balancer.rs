@@ -15,7 +15,11 @@ use scp_model::{
 };
 use scp_state::State;
 
-use super::{Look, Made, Served, app::change_site, reference, vm_reference};
+use super::{
+    Look, Made, Served,
+    app::{change_access, change_site},
+    reference, vm_reference,
+};
 use crate::{
     authorize::{Action, Scope},
     body::Params,
@@ -43,6 +47,7 @@ impl Served for LoadBalancer {
             url: routes.first().map(|route| state.app_settings().url(&route.host, &route.path)),
             routes: routes.iter().map(ToString::to_string).collect(),
             allow_http: resource.spec.site().is_some_and(|site| site.allows_http),
+            staff_only: resource.spec.site().and_then(view::staff_only),
             port,
             router_addresses: view::router_addresses(state),
             member_port: self.member_port,
@@ -85,9 +90,11 @@ impl Served for LoadBalancer {
         }
         match &mut it.front {
             Front::Http(site) => {
+                change_access(site, body.staff_only.as_ref(), invalid);
                 change_site(site, &body.add_routes, &body.remove_routes, body.allow_http, invalid)
             }
             Front::Tcp(_) | Front::Private(_) | Front::Closed => {
+                invalid.check(body.staff_only.is_none(), "staff_only", "needs an HTTP load balancer");
                 let is_http = !body.add_routes.is_empty() || !body.remove_routes.is_empty() || it.is_sticky;
                 invalid.check(
                     !is_http,

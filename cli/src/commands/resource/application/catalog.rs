@@ -224,6 +224,7 @@ pub async fn install(args: &Install, app: &App) -> Result<()> {
     let package = save(source.catalog_package(name), push::temporary_file()?).await?;
     check_digest(package.path(), &entry.digest)?;
     let blueprint = Blueprint {
+        staff_only: None,
         name: args.target.new_name.as_ref().map_or_else(|| name.to_owned(), ToString::to_string),
         package,
         is_persistent: scp_package::push::can_write(&entry.program),

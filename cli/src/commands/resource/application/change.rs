@@ -9,7 +9,10 @@ use scp_package::{
 use scp_workflow::push::{bind, create_shares};
 
 use super::{
-    super::show,
+    super::{
+        show,
+        staff::{STAFF_OPTIONS, StaffOptions},
+    },
     Application, find, persistent, push, rollout,
     services::{self, BindOptions, DatabaseOptions},
 };
@@ -86,8 +89,8 @@ pub enum Command {
         /// The directory, as it was mounted
         path: String,
     },
-    /// Allow plain HTTP, turn its default route off or on, or set its security groups
-    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+    /// Restrict it to staff, allow plain HTTP, turn its default route off or on, or set its security groups
+    #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true).args(STAFF_OPTIONS))]
     Set {
         /// Name or id of the application
         name: String,
@@ -102,6 +105,8 @@ pub enum Command {
         /// The security groups of its instances, in place of the present ones
         #[arg(long, value_name = "GROUP", value_delimiter = ',', group = "setting")]
         security_group: Option<Vec<String>>,
+        #[command(flatten)]
+        staff: StaffOptions,
     },
 }
 
@@ -156,9 +161,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             mounts.remove(at);
             (name, AppChange { mounts: Some(mounts), ..none })
         }
-        Command::Set { name, allow_http, default_route, security_group } => {
+        Command::Set { name, allow_http, default_route, security_group, staff } => {
             let (allow_http, default_route) = (*allow_http, *default_route);
-            (name, AppChange { allow_http, default_route, security_groups: security_group.clone(), ..none })
+            let (security_groups, staff_only) = (security_group.clone(), staff.change());
+            (name, AppChange { allow_http, default_route, security_groups, staff_only, ..none })
         }
     };
     app.out.data(&apply(name, &change, app.global.wait, app).await?, show)

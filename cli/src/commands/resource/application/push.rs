@@ -21,7 +21,7 @@ use scp_workflow::{
 };
 
 use super::{
-    super::{database::dumps, find_if_any},
+    super::{database::dumps, find_if_any, staff::StaffOptions},
     Application, pull, rollout,
     services::{self, BindOptions, DatabaseOptions},
 };
@@ -92,6 +92,8 @@ pub struct Args {
     /// Serve plain HTTP too, instead of redirecting it to HTTPS
     #[arg(long)]
     allow_http: bool,
+    #[command(flatten)]
+    staff: StaffOptions,
     /// Lay a local file over a path in the package
     #[arg(long, value_name = "FILE:PATH", value_parser = overlay)]
     overlay: Vec<(String, PathBuf)>,
@@ -248,6 +250,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         package: Some(pack_and_upload(prepared, &owner, app).await?.id),
         conflicts: args.merge.conflicts.clone(),
         allow_http: args.allow_http.then_some(true),
+        staff_only: args.staff.change(),
         ..plan.into_change(&owner, before)
     };
     let pushed =

@@ -23,6 +23,9 @@ pub struct Args {
     /// The router's port for HTTPS
     #[arg(long, value_name = "PORT")]
     https_port: Option<u16>,
+    /// The proxies in front of the router, which state each client's address and scheme; replaces the present ones; '' for none
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    trusted_proxy: Option<Vec<String>>,
     /// The router's floating IP: an address of an external network, auto or none
     #[arg(long)]
     address: Option<String>,
@@ -71,6 +74,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         wildcard: args.wildcard.read()?.or(args.no_certificate.then(CertificateFiles::default)),
         http_port: args.http_port,
         https_port: args.https_port,
+        trusted_proxies: args
+            .trusted_proxy
+            .as_ref()
+            .map(|all| all.iter().filter(|it| !it.is_empty()).cloned().collect()),
         address: args.address.clone(),
         mail_relay: match args.mail_relay.as_deref() {
             Some("-") => Some(read("-")?.trim().into()),
@@ -121,6 +128,7 @@ fn show(it: &AppSettings) -> String {
         ("router addresses", it.router_addresses.join(", ") + &text(&holder)),
         ("http port", it.http_port.to_string()),
         ("https port", it.https_port.to_string()),
+        ("trusted proxies", it.trusted_proxies.join(", ")),
         ("mail relay", text(&it.mail_relay)),
         ("mail sender", text(&it.mail_sender)),
         ("acme directory", text(&it.acme_directory)),

@@ -60,6 +60,7 @@ impl Shown for v1::App {
             ("routes", self.routes.join(", ")),
             ("router addresses", self.router_addresses.join(", ")),
             ("plain http", yes_no(self.allow_http)),
+            ("access", super::super::staff::describe(self.staff_only.as_ref())),
             ("release", self.release.map(|number| number.to_string()).unwrap_or_default()),
             ("published", self.published_release.map(|it| format!("release {it}")).unwrap_or_default()),
             ("origin", self.origin.as_ref().map(origin).unwrap_or_default()),

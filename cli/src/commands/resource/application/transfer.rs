@@ -25,7 +25,7 @@ use scp_workflow::{
 use tempfile::NamedTempFile;
 
 use super::{
-    super::{database::dumps, find_if_any},
+    super::{database::dumps, find_if_any, staff::StaffOptions},
     Application, find, push, rollout,
     services::{self, BindOptions, DatabaseOptions},
 };
@@ -60,6 +60,8 @@ pub struct Target {
     share_size: Option<u64>,
     #[command(flatten)]
     merge: push::MergeOptions,
+    #[command(flatten)]
+    staff: StaffOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -97,6 +99,8 @@ pub struct Blueprint {
     pub shared: Vec<String>,
     /// For a new application.
     pub is_persistent: bool,
+    /// For a new application.
+    pub staff_only: Option<v1::StaffOnly>,
     pub variables: Vec<String>,
     pub cron: BTreeMap<String, v1::CronJob>,
     pub memory_mib: u64,
@@ -198,6 +202,7 @@ pub async fn promote(args: &Promote, app: &App) -> Result<()> {
         is_persistent: it.persistent_share.is_some(),
         shared: it.mounts.into_iter().map(|mount| mount.path).collect(),
         variables: it.env,
+        staff_only: it.staff_only,
         cron: it.cron,
         memory_mib: it.memory_mib,
         vcpus: it.vcpus,
@@ -298,6 +303,7 @@ impl Target {
             persistent_share,
             conflicts: self.merge.conflicts.clone(),
             running: Some(true),
+            staff_only: self.staff.change_over(blueprint.staff_only.filter(|_| before.is_none())),
             cron,
             ..AppChange::default()
         };

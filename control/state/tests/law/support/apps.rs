@@ -176,7 +176,13 @@ fn instance(world: &mut World, line: &Line<'_>, at: usize) -> InstanceKey {
 
 fn site(line: &Line<'_>) -> Site {
     let routes = list(line, "routes").into_iter().map(|route| route.parse().expect("a route"));
-    Site { routes: routes.collect(), ..Site::default() }
+    let groups = list(line, "staff").into_iter().map(String::from).collect();
+    let networks = list(line, "staff-networks").into_iter().map(|it| it.parse().expect("a range")).collect();
+    Site {
+        routes: routes.collect(),
+        access: scp_model::staff::Access { groups, networks },
+        ..Site::default()
+    }
 }
 
 /// `package=v1 build=yes migrate=yes env=A:b min=1 max=3 database=db share=files persistent=files cron=nightly stopped=yes`.
@@ -284,6 +290,10 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
     let root = |it| (name(it), AddedRoot { archive: archive(world, it), is_end_of_life: false });
     AppSettings {
         domain: line.setting("domain").unwrap_or("apps.internal").into(),
+        trusted_proxies: list(line, "trusted-proxies")
+            .into_iter()
+            .map(|it| it.parse().expect("a range"))
+            .collect(),
         https_port: line.setting("https").map_or(443, number),
         roots: line.setting("root").map(root).into_iter().collect(),
         mail: line.setting("relay").map(|url| MailRelay { url: url.into(), sender: "a@town.example".into() }),

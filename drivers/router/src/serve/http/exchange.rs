@@ -6,6 +6,8 @@ use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::Incoming,
+    header::HeaderValue,
+    http::request::Parts,
     upgrade::{self, OnUpgrade},
 };
 use hyper_util::rt::TokioIo;
@@ -16,7 +18,9 @@ use super::{
     headers::{self, Host},
     pages::{self, Failure},
     response::{Content, Record, Relayed, ResponseBody},
+    staff::{self, Credentials, Verdict, Visit},
     upstream::RequestBody,
+    visitor::{Hop, Visitor},
 };
 use crate::serve::{backend::Lease, tcp::Opened};
 
@@ -52,64 +56,116 @@ async fn route(
     request: Request<Incoming>,
     record: &mut Option<Record>,
 ) -> Response<Content> {
-    let (mut head, body) = request.into_parts();
+    let (head, body) = request.into_parts();
     if head.method == Method::CONNECT {
         return pages::error(Failure::Connect, "");
     }
     let Some(authority) = headers::authority(&head) else { return pages::error(Failure::BadHost, "") };
     let Some(host) = Host::parse(&authority) else { return pages::error(Failure::BadHost, "") };
-    let record = {
-        let (table, path) = (client.server.table(), head.uri.path());
-        if let Some(answer) = path.strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it)) {
-            return pages::challenge(answer);
-        }
-        let is_allowed = client.app.is_none_or(|app| table.has_route_of(&host.name, app));
-        let Some(route) = table.route(&host.name, path).filter(|_| is_allowed) else {
-            return pages::error(Failure::NoRoute, &host.name);
-        };
-        let record =
-            record.insert(Record::new(client.clone(), route.clone(), head.method.clone(), head.uri.clone()));
-        if client.scheme == Scheme::Http && !route.allows_http {
-            return pages::redirect(&head, &host.name, table.https_port);
-        }
-        record
-    };
-    let upgrade = if headers::wants_websocket(&head) { head.extensions.remove::<OnUpgrade>() } else { None };
-    headers::prepare_request(&mut head, client, &authority, &host);
-    let forward = Forward::new(client, &host.name, head, RequestBody::new(body, client), upgrade.is_some());
-    match forward.run(record).await {
-        Ok(forwarded) => relay(client, forwarded, upgrade).unwrap_or_else(|it| pages::error(it, &host.name)),
-        Err(failure) => pages::error(failure, &host.name),
+    let table = client.server.table();
+    if let Some(answer) = head.uri.path().strip_prefix(CHALLENGE_PATH).and_then(|it| table.challenges.get(it))
+    {
+        return pages::challenge(answer);
     }
+    let visitor = Visitor::of(client, &head.headers, &table.trusted_proxies);
+    let is_allowed = client.app.is_none_or(|app| table.has_route_of(&host.name, app));
+    let is_login = is_allowed && table.login_host.as_deref() == Some(&*host.name);
+    let route = table.route(&host.name, head.uri.path()).filter(|_| is_allowed && !is_login).cloned();
+    let https_port = table.https_port;
+    drop(table);
+    let needs_https = route.as_ref().map_or(is_login, |it| !it.allows_http);
+    *record = route.map(|route| Record::new(client.clone(), visitor.text.clone(), route, &head));
+    let answered = match record {
+        _ if needs_https && visitor.scheme == Scheme::Http => match visitor.hop {
+            Hop::Direct => Ok(pages::redirect(&head, &host.name, https_port)),
+            Hop::Proxy => Ok(pages::redirect(&head, &host.name, None)),
+            Hop::ProxyWithoutScheme => Err(Failure::UnknownScheme),
+        },
+        Some(record) => serve_site(client, &visitor, &authority, &host, head, body, record).await,
+        None if is_login => {
+            let visit = Visit { client, visitor: &visitor, host: &host, head: &head };
+            Box::pin(staff::login::answer(visit, body)).await
+        }
+        None => Err(Failure::NoRoute),
+    };
+    answered.unwrap_or_else(|failure| pages::error(failure, &host.name))
+}
+
+/// The futures that few requests need are boxed.
+async fn serve_site(
+    client: &Arc<Client>,
+    visitor: &Visitor,
+    authority: &HeaderValue,
+    host: &Host<'_>,
+    mut head: Parts,
+    body: Incoming,
+    record: &mut Record,
+) -> Result<Response<Content>, Failure> {
+    let (visit, mut person) = (Visit { client, visitor, host, head: &head }, None);
+    if let Some(access) = &record.route.access {
+        match Box::pin(visit.admit(&record.route, access)).await? {
+            Verdict::Forward(admitted) => person = admitted,
+            Verdict::Respond(response) => return Ok(response),
+        }
+        record.revoked = Some(Box::pin(visit.credentials(&record.route).until_revoked()));
+    }
+    let credentials = headers::wants_websocket(&head).then(|| visit.credentials(&record.route));
+    let upgrade = credentials
+        .and_then(|credentials| Some(Upgrade { of_client: head.extensions.remove()?, credentials }));
+    headers::prepare_request(&mut head, visitor, authority, host);
+    if let Some(person) = person {
+        staff::identify(&mut head.headers, &person)?;
+        record.user = Some(person.user);
+    }
+    let mut body = RequestBody::new(body, client);
+    body.buffer(client.server.settings.limits.idle_time).await?;
+    let forwarded = Forward::new(client, &host.name, head, body, upgrade.is_some()).run(record).await?;
+    let mut response = relay(client, visitor.scheme, forwarded, upgrade)?;
+    if record.route.access.is_some() {
+        staff::forbid_shared_caching(response.headers_mut());
+    }
+    Ok(response)
+}
+
+/// A request for a WebSocket.
+struct Upgrade {
+    of_client: OnUpgrade,
+    credentials: Credentials,
 }
 
 fn relay(
     client: &Arc<Client>,
+    scheme: Scheme,
     forwarded: Forwarded,
-    upgrade: Option<OnUpgrade>,
+    upgrade: Option<Upgrade>,
 ) -> Result<Response<Content>, Failure> {
     let Forwarded { mut response, lease, reusable, new_cookie } = forwarded;
     *response.version_mut() = Version::HTTP_11;
     headers::prepare_response(response.headers_mut());
     if let Some(name) = new_cookie {
-        headers::set_cookie(response.headers_mut(), &name, &lease.cookie, client.scheme);
+        headers::set_cookie(response.headers_mut(), &name, &lease.cookie, scheme);
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(|body| Content::Relayed(Relayed { body, lease, reusable, has_ended: false })));
     }
-    let of_client = upgrade.ok_or(Failure::BadResponse)?;
+    let requested = upgrade.ok_or(Failure::BadResponse)?;
     headers::set_websocket(response.headers_mut());
-    tokio::spawn(websocket(client.clone(), of_client, upgrade::on(&mut response), lease));
+    tokio::spawn(websocket(client.clone(), requested, upgrade::on(&mut response), lease));
     Ok(response.map(|_| Content::Own(Full::default())))
 }
 
 async fn websocket(
     client: Arc<Client>,
-    of_client: OnUpgrade,
+    requested: Upgrade,
     of_backend: OnUpgrade,
     lease: Lease,
 ) -> io::Result<()> {
+    let Upgrade { of_client, credentials } = requested;
     let (near, far) = tokio::try_join!(of_client, of_backend).map_err(io::Error::other)?;
     let idle_time = client.server.settings.limits.stream_idle_time;
-    Opened { lease, stream: Box::new(TokioIo::new(far)) }.relay(TokioIo::new(near), Some(idle_time)).await
+    let opened = Opened { lease, stream: Box::new(TokioIo::new(far)) };
+    tokio::select! {
+        result = opened.relay(TokioIo::new(near), Some(idle_time)) => result,
+        () = credentials.until_revoked() => Ok(()),
+    }
 }

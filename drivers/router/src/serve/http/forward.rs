@@ -19,7 +19,7 @@ use super::{
 };
 use crate::serve::{
     backend::Lease,
-    pool::{Choice, Pool},
+    pool::{Choice, Pool, STICKY_COOKIE_PREFIX},
 };
 
 const BACKENDS_TRIED_MAX: usize = 8;
@@ -95,8 +95,12 @@ impl<'a> Forward<'a> {
         while tried.len() < BACKENDS_TRIED_MAX && sent < BACKENDS_SENT_TO_MAX {
             // Looked up each time: the failure may be due to a new configuration.
             let table = self.client.server.table();
-            let Some(pool) = table.route(self.host, self.head.uri.path()).and_then(|it| it.pool.clone())
-            else {
+            let route = table.route(self.host, self.head.uri.path());
+            // The request was admitted under the rule of its first route only.
+            let route = route.filter(|it| {
+                it.access == record.route.access && (it.access.is_none() || it.owner == record.route.owner)
+            });
+            let Some(pool) = route.and_then(|it| it.pool.clone()) else {
                 break;
             };
             drop(table);
@@ -182,6 +186,7 @@ impl<'a> Forward<'a> {
         *request.method_mut() = self.head.method.clone();
         *request.uri_mut() = self.head.uri.clone();
         *request.headers_mut() = self.head.headers.clone();
+        headers::remove_cookies(request.headers_mut(), STICKY_COOKIE_PREFIX);
         let mut response = pin!(connection.sender.try_send_request(request));
         let limits = &self.client.server.settings.limits;
         let state = || self.upload.as_ref().map(|upload| upload.state()).unwrap_or_default();

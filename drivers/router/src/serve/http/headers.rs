@@ -7,12 +7,12 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use scp_model::routing::{SESSION_COOKIE, is_proxy_header};
+use scp_model::routing::{COOKIE_PREFIX, is_proxy_header};
 
-use super::{Client, Scheme};
+use super::{Scheme, visitor::Visitor};
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(super) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 
@@ -20,7 +20,7 @@ const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 pub(super) struct Host<'a> {
     /// In lower case, without a port or a final dot.
     pub name: Cow<'a, str>,
-    port: Option<&'a str>,
+    pub port: Option<&'a str>,
 }
 
 /// The `Host` for the backend. None: it is missing or ambiguous.
@@ -48,7 +48,10 @@ impl<'a> Host<'a> {
     }
 }
 
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+pub(super) fn tokens<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> + use<'a> {
     headers.get_all(name).iter().filter_map(|it| it.to_str().ok()).flat_map(|it| it.split(',')).map(str::trim)
 }
 
@@ -85,7 +88,7 @@ fn is_hop_by_hop(name: &str) -> bool {
 }
 
 /// Removes the hop-by-hop headers, those that `Connection` names, and those that `is_unwanted`.
-fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+pub(super) fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
     let listed: Vec<&str> = tokens(headers, &header::CONNECTION).collect();
     let is_removed = |name: &str| {
@@ -100,7 +103,7 @@ fn remove(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
 }
 
 /// Turns a client's request into one for a backend.
-pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &HeaderValue, host: &Host<'_>) {
+pub(super) fn prepare_request(head: &mut Parts, visitor: &Visitor, authority: &HeaderValue, host: &Host<'_>) {
     let headers = &mut head.headers;
     // hyper answers `Expect` itself when the body is first read.
     remove(headers, |name| is_proxy_header(name) || name == "expect");
@@ -110,14 +113,14 @@ pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &Hea
             headers.insert(header::COOKIE, joined);
         }
     }
-    remove_session_cookie(headers);
-    let (scheme, default_port) = match client.scheme {
+    remove_cookies(headers, COOKIE_PREFIX);
+    let (scheme, default_port) = match visitor.scheme {
         Scheme::Http => ("http", "80"),
         Scheme::Https => ("https", "443"),
     };
     let port = host.port.and_then(|port| port.try_into().ok());
     headers.insert(header::HOST, authority.clone());
-    headers.insert(FORWARDED_FOR, client.address.clone());
+    headers.insert(FORWARDED_FOR, visitor.text.clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
     headers.insert(FORWARDED_HOST, authority.clone());
     headers.insert(FORWARDED_PORT, port.unwrap_or_else(|| HeaderValue::from_static(default_port)));
@@ -129,39 +132,42 @@ pub(super) fn prepare_request(head: &mut Parts, client: &Client, authority: &Hea
 
 pub(super) fn prepare_response(headers: &mut HeaderMap) {
     remove(headers, |_| false);
-    // An application must not replace a console session with one of its own choice.
-    if headers.get_all(header::SET_COOKIE).iter().any(|it| is_session_cookie(it.as_bytes())) {
+    // An application must not replace a console or staff session with one of its own choice.
+    if headers.get_all(header::SET_COOKIE).iter().any(|it| has_prefix(it.as_bytes(), COOKIE_PREFIX)) {
         let all = headers.get_all(header::SET_COOKIE).into_iter();
-        let others: Vec<HeaderValue> = all.filter(|it| !is_session_cookie(it.as_bytes())).cloned().collect();
+        let others: Vec<HeaderValue> =
+            all.filter(|it| !has_prefix(it.as_bytes(), COOKIE_PREFIX)).cloned().collect();
         headers.remove(header::SET_COOKIE);
         headers.extend(others.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
     }
 }
 
-fn is_session_cookie(cookie: &[u8]) -> bool {
-    cookie
-        .split(|byte| *byte == b'=')
-        .next()
-        .is_some_and(|name| name.trim_ascii() == SESSION_COOKIE.as_bytes())
+fn has_prefix(cookie: &[u8], prefix: &str) -> bool {
+    // Browsers return a cookie without a name as its value alone.
+    let cookie = cookie.trim_ascii();
+    cookie.strip_prefix(b"=").unwrap_or(cookie).trim_ascii().starts_with(prefix.as_bytes())
 }
 
 /// From the one `Cookie` header that is left after joining.
-fn remove_session_cookie(headers: &mut HeaderMap) {
+pub(super) fn remove_cookies(headers: &mut HeaderMap, prefix: &str) {
     let Some(line) = headers.get(header::COOKIE) else { return };
     let cookies = || line.as_bytes().split(|byte| *byte == b';');
-    if !cookies().any(is_session_cookie) {
+    if !cookies().any(|it| has_prefix(it, prefix)) {
         return;
     }
-    let others: Vec<&[u8]> = cookies().filter(|it| !is_session_cookie(it)).collect();
+    let others: Vec<&[u8]> = cookies().filter(|it| !has_prefix(it, prefix)).collect();
     match HeaderValue::from_bytes(others.join(&b';').trim_ascii()).ok().filter(|rest| !rest.is_empty()) {
         Some(rest) => headers.insert(header::COOKIE, rest),
         None => headers.remove(header::COOKIE),
     };
 }
 
-/// The value of a cookie, after [`prepare_request`]. Other cookies may hold any bytes.
+/// The value of a cookie. Other cookies may hold any bytes.
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    let mut cookies = headers.get(header::COOKIE)?.as_bytes().split(|byte| *byte == b';');
+    let mut cookies = headers
+        .get_all(header::COOKIE)
+        .into_iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let value = cookies.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
     str::from_utf8(value).ok()
 }

@@ -1,9 +1,10 @@
 //! HTTP and HTTPS.
 //!
 //! ```text
-//!  connection ─▶ exchange (route, redirect, log) ─▶ forward (choose, retry) ─▶ upstream (connections to a backend)
+//!  connection ─▶ exchange (route, admit, log) ─▶ forward (choose, retry) ─▶ upstream (connections to a backend)
 //! ```
 
+mod buffer;
 mod connection;
 mod exchange;
 mod forward;
@@ -12,7 +13,9 @@ mod pages;
 mod private;
 pub(super) mod recent;
 mod response;
+pub(super) mod staff;
 pub(super) mod upstream;
+mod visitor;
 
 use std::{
     net::IpAddr,
@@ -47,7 +50,8 @@ pub(super) struct Origin {
 struct Client {
     server: Arc<Server>,
     scheme: Scheme,
-    /// The IP address, as text.
+    ip: IpAddr,
+    /// The same as text.
     address: HeaderValue,
     /// As in [`Origin`].
     app: Option<ResourceId>,
@@ -92,13 +96,15 @@ impl Drop for Busy {
 
 /// Serves a client's connection, or closes it if there are too many.
 pub(super) fn spawn(server: &Arc<Server>, stream: Box<dyn Stream>, scheme: Scheme, origin: Origin) {
-    let Origin { address, app } = origin;
-    let (Some(permit), Ok(address)) = (server.clients.admit(address), address.to_string().try_into()) else {
+    let Origin { address: ip, app } = origin;
+    let permit = server.clients.admit(ip, &server.table().trusted_proxies);
+    let (Some(permit), Ok(address)) = (permit, ip.to_string().try_into()) else {
         return;
     };
     let client = Client {
         server: server.clone(),
         scheme,
+        ip,
         address,
         app,
         recent: OnceLock::new(),

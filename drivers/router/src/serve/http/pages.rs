@@ -21,6 +21,13 @@ pub(super) enum Failure {
     Unreachable,
     BadResponse,
     Timeout,
+    UnknownScheme,
+    ForeignNetwork,
+    LoginRequired,
+    LoginUnavailable,
+    NoDirectory,
+    NoDestination,
+    CrossOrigin,
 }
 
 pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
@@ -45,6 +52,29 @@ pub(super) fn error(failure: Failure, host: &str) -> Response<Content> {
         }
         Failure::BadResponse => (StatusCode::BAD_GATEWAY, format!("{host} sent no valid response.")),
         Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, format!("{host} did not respond in time.")),
+        Failure::UnknownScheme => (
+            StatusCode::BAD_GATEWAY,
+            format!("{host} needs HTTPS, and the proxy in front of it sends no X-Forwarded-Proto header."),
+        ),
+        Failure::ForeignNetwork => {
+            (StatusCode::FORBIDDEN, "This application is not available from your network.".to_owned())
+        }
+        Failure::LoginRequired => {
+            (StatusCode::UNAUTHORIZED, format!("{host} is for staff only. Open it again to log in."))
+        }
+        Failure::LoginUnavailable => {
+            (StatusCode::SERVICE_UNAVAILABLE, "Logins cannot be checked. Please try again later.".to_owned())
+        }
+        Failure::NoDirectory => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "Nobody can log in until an administrator has connected a directory.".to_owned(),
+        ),
+        Failure::NoDestination => {
+            (StatusCode::BAD_REQUEST, "To log in, open the application that you want to use.".to_owned())
+        }
+        Failure::CrossOrigin => {
+            (StatusCode::FORBIDDEN, format!("{host} does not accept this request from another site."))
+        }
     };
     let page = format!(
         "<!doctype html>\n<html lang=\"en\"><title>{status}</title>\n<h1>{status}</h1>\n<p>{text}</p></html>\n"
@@ -70,7 +100,14 @@ pub(super) fn redirect(head: &Parts, host: &str, https_port: Option<u16>) -> Res
     response
 }
 
-fn respond(status: StatusCode, content_type: &'static str, text: String) -> Response<Content> {
+pub(super) fn see_other(url: String) -> Response<Content> {
+    let Ok(location) = HeaderValue::try_from(url) else { return error(Failure::NoDestination, "") };
+    let mut response = respond(StatusCode::SEE_OTHER, "text/plain", String::new());
+    response.headers_mut().insert(header::LOCATION, location);
+    response
+}
+
+pub(super) fn respond(status: StatusCode, content_type: &'static str, text: String) -> Response<Content> {
     let mut response = Response::new(Content::Own(Bytes::from(text).into()));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -78,7 +115,7 @@ fn respond(status: StatusCode, content_type: &'static str, text: String) -> Resp
     response
 }
 
-fn escape(text: &str) -> String {
+pub(super) fn escape(text: &str) -> String {
     let escape = |letter: char| match letter {
         '<' | '>' | '&' | '"' | '\'' => format!("&#{};", u32::from(letter)),
         _ => letter.to_string(),

@@ -2,6 +2,7 @@
 
 use std::{
     fmt::Write,
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -13,10 +14,12 @@ use http_body_util::Full;
 use hyper::{
     Method, StatusCode, Uri,
     body::{Body, Frame, Incoming, SizeHint},
+    header::HeaderValue,
+    http::request::Parts,
 };
 use tokio::time::Instant;
 
-use super::{Busy, Client, upstream::Connection};
+use super::{Busy, Client, buffer::ReadAhead, upstream::Connection};
 use crate::serve::{
     backend::{Backend, Lease},
     clients::Permit,
@@ -26,10 +29,14 @@ use crate::serve::{
 /// As nginx logs a request that its client abandoned.
 const ABANDONED: u16 = 499;
 const LOGGED_PATH_CHARS_MAX: usize = 1024;
+/// A shorter response fits the buffers of the sockets, and is spared the task that reads ahead.
+const UNBUFFERED_BYTES_MAX: usize = 32 << 10;
 
 pub(super) struct Record {
     client: Arc<Client>,
-    route: Arc<Route>,
+    /// The visitor's.
+    address: HeaderValue,
+    pub route: Arc<Route>,
     method: Method,
     uri: Uri,
     started: Instant,
@@ -38,11 +45,26 @@ pub(super) struct Record {
     bytes: usize,
     /// The last one that was tried.
     pub backend: Option<Arc<Backend>>,
+    pub user: Option<String>,
+    /// Completes when a staff-only site no longer admits the request.
+    pub revoked: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl Record {
-    pub fn new(client: Arc<Client>, route: Arc<Route>, method: Method, uri: Uri) -> Self {
-        Self { client, route, method, uri, started: Instant::now(), status: None, bytes: 0, backend: None }
+    pub fn new(client: Arc<Client>, address: HeaderValue, route: Arc<Route>, head: &Parts) -> Self {
+        Self {
+            client,
+            address,
+            route,
+            method: head.method.clone(),
+            uri: head.uri.clone(),
+            started: Instant::now(),
+            status: None,
+            bytes: 0,
+            backend: None,
+            user: None,
+            revoked: None,
+        }
     }
 
     pub fn set_status(&mut self, status: StatusCode) {
@@ -60,11 +82,14 @@ impl Drop for Record {
         let path = self.uri.path();
         let path = path.char_indices().nth(LOGGED_PATH_CHARS_MAX).map_or(path, |(end, _)| &path[..end]);
         let backend = self.backend.as_ref().map_or("-", |backend| &backend.id);
-        let client = self.client.address.to_str().unwrap_or("-");
+        let client = self.address.to_str().unwrap_or("-");
         let mut text = String::with_capacity(160 + path.len());
         text.extend([self.method.as_str(), " ", &self.route.host, " ", path]);
         let _ = write!(text, " {status} bytes={} duration={}ms", self.bytes, duration.as_millis());
         text.extend([" backend=", backend, " client=", client]);
+        if let Some(user) = &self.user {
+            text.extend([" user=", user.as_str()]);
+        }
         self.client.server.log.add(self.route.owner, text);
     }
 }
@@ -72,6 +97,18 @@ impl Drop for Record {
 pub(super) enum Content {
     Own(Full<Bytes>),
     Relayed(Relayed),
+    ReadAhead(ReadAhead),
+}
+
+impl Content {
+    fn start_reading_ahead(&mut self) {
+        *self = match std::mem::replace(self, Self::Own(Full::default())) {
+            Self::Relayed(relayed) if !relayed.body.is_end_stream() => {
+                Self::ReadAhead(ReadAhead::start(relayed))
+            }
+            other => other,
+        };
+    }
 }
 
 pub(super) struct Relayed {
@@ -110,23 +147,29 @@ pub(super) struct ResponseBody {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if let Some(record) = &mut self.record
+            && record.revoked.take_if(|it| it.as_mut().poll(cx).is_ready()).is_some()
+        {
+            return Poll::Ready(Some(Err(io::ErrorKind::PermissionDenied.into())));
+        }
         let frame = match &mut self.content {
             Content::Own(body) => ready!(Pin::new(body).poll_frame(cx)).and_then(Result::ok).map(Ok),
             Content::Relayed(relayed) => {
                 let frame = ready!(Pin::new(&mut relayed.body).poll_frame(cx));
                 relayed.has_ended = frame.is_none();
-                frame
+                frame.map(|it| it.map_err(io::Error::other))
             }
+            Content::ReadAhead(rest) => ready!(rest.poll_frame(cx)),
         };
         self.busy.note_progress();
         if let (Some(record), Some(Ok(frame))) = (&mut self.record, &frame) {
             record.bytes += frame.data_ref().map_or(0, Bytes::len);
+            if record.bytes > UNBUFFERED_BYTES_MAX {
+                self.content.start_reading_ahead();
+            }
         }
         Poll::Ready(frame)
     }
@@ -135,6 +178,7 @@ impl Body for ResponseBody {
         match &self.content {
             Content::Own(body) => body.is_end_stream(),
             Content::Relayed(relayed) => relayed.body.is_end_stream(),
+            Content::ReadAhead(_) => false,
         }
     }
 
@@ -142,6 +186,7 @@ impl Body for ResponseBody {
         match &self.content {
             Content::Own(body) => body.size_hint(),
             Content::Relayed(relayed) => relayed.body.size_hint(),
+            Content::ReadAhead(_) => SizeHint::default(),
         }
     }
 }

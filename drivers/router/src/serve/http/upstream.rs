@@ -1,14 +1,17 @@
 //! HTTP/1.1 connections to backends, and the bodies that are sent through them.
 
 use std::{
+    collections::VecDeque,
     io,
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll},
+    thread::{self, ThreadId},
     time::Duration,
 };
 
 use bytes::Bytes;
+use http_body_util::BodyExt;
 use hyper::{
     body::{Body, Frame, Incoming, SizeHint},
     client::conn::http1::{self, SendRequest},
@@ -20,9 +23,15 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Busy, Client, connection::BUFFER_BYTES_MAX};
+use super::{
+    Busy, Client,
+    buffer::{BODY_BYTES_MAX, Piece, Usage},
+    connection::BUFFER_BYTES_MAX,
+    pages::Failure,
+};
 use crate::serve::{Server, backend::Backend};
 
+/// For each backend and thread.
 const IDLE_MAX: usize = 128;
 /// Short: an idle connection may hold one of the backend's few processes.
 const IDLE_TIME: Duration = Duration::from_secs(4);
@@ -36,29 +45,36 @@ pub(in crate::serve) struct Connection {
     pub has_tls: bool,
 }
 
-/// The most recently used is last.
+/// The most recently used is last. Each is reused only on the thread that drives it.
 #[derive(Default)]
-pub(in crate::serve) struct IdleConnections(Mutex<Vec<(Instant, Connection)>>);
+pub(in crate::serve) struct IdleConnections(Mutex<Vec<(Instant, ThreadId, Connection)>>);
 
 impl IdleConnections {
     pub fn put(&self, connection: Connection) {
-        let mut idle = lock(&self.0);
-        if idle.len() < IDLE_MAX && !connection.sender.is_closed() {
-            idle.push((Instant::now(), connection));
+        let (here, mut idle) = (thread::current().id(), lock(&self.0));
+        let has_space = idle.len() < IDLE_MAX || idle.iter().filter(|it| it.1 == here).count() < IDLE_MAX;
+        if has_space && !connection.sender.is_closed() {
+            idle.push((Instant::now(), here, connection));
         }
     }
 
     pub async fn take(&self, has_tls: bool) -> Option<Connection> {
         loop {
-            let (_, mut connection) = lock(&self.0).pop()?;
+            let mut connection = self.pop()?;
             if connection.has_tls == has_tls && connection.sender.ready().await.is_ok() {
                 return Some(connection);
             }
         }
     }
 
+    fn pop(&self) -> Option<Connection> {
+        let (here, mut idle) = (thread::current().id(), lock(&self.0));
+        let at = idle.iter().rposition(|it| it.1 == here)?;
+        Some(idle.remove(at).2)
+    }
+
     pub fn expire(&self, now: Instant) {
-        lock(&self.0).retain(|(since, _)| now - *since < IDLE_TIME);
+        lock(&self.0).retain(|(since, ..)| now - *since < IDLE_TIME);
     }
 
     pub fn clear(&self) {
@@ -120,9 +136,11 @@ impl Upload {
 
 /// The default is empty.
 #[derive(Default)]
-pub(in crate::serve) struct RequestBody(Option<Streamed>);
+pub(in crate::serve) struct RequestBody(Option<Box<Streamed>>);
 
 struct Streamed {
+    /// Precedes the rest of `body`.
+    buffered: VecDeque<Piece>,
     body: Incoming,
     upload: Arc<Upload>,
     busy: Busy,
@@ -132,8 +150,25 @@ impl RequestBody {
     pub(super) fn new(body: Incoming, client: &Arc<Client>) -> Self {
         Self((!body.is_end_stream()).then(|| {
             let state = UploadState { is_in_progress: true, ..UploadState::default() };
-            Streamed { body, upload: Arc::new(Upload(Mutex::new(state))), busy: Busy::new(client) }
+            let upload = Arc::new(Upload(Mutex::new(state)));
+            Box::new(Streamed { buffered: VecDeque::new(), body, upload, busy: Busy::new(client) })
         }))
+    }
+
+    /// Receives the body before a backend is occupied. A body of unknown length may be a dialogue with the backend, and the backend
+    /// may want to refuse a large one, so those are streamed.
+    pub(super) async fn buffer(&mut self, idle_time: Duration) -> Result<(), Failure> {
+        let Some(Streamed { buffered, body, busy, .. }) = self.0.as_deref_mut() else { return Ok(()) };
+        let mut missing = body.size_hint().exact().filter(|it| *it <= BODY_BYTES_MAX as u64).unwrap_or(0);
+        let usage = Arc::<Usage>::default();
+        while missing > 0 && usage.has_space() {
+            let frame = timeout(idle_time, body.frame()).await.map_err(|_| Failure::SlowBody)?;
+            let frame = frame.and_then(Result::ok).ok_or(Failure::BadBody)?;
+            missing = missing.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+            buffered.push_back(usage.store(frame));
+            busy.note_progress();
+        }
+        Ok(())
     }
 
     pub(super) fn upload(&self) -> Option<Arc<Upload>> {
@@ -156,8 +191,13 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let Some(Streamed { body, upload, busy }) = &mut self.0 else { return Poll::Ready(None) };
-        let polled = Pin::new(body).poll_frame(cx);
+        let Some(Streamed { buffered, body, upload, busy }) = self.0.as_deref_mut() else {
+            return Poll::Ready(None);
+        };
+        let polled = match buffered.pop_front() {
+            Some(piece) => Poll::Ready(Some(Ok(piece.frame))),
+            None => Pin::new(body).poll_frame(cx),
+        };
         let mut state = lock(&upload.0);
         state.awaits_client = polled.is_pending();
         if let Poll::Ready(frame) = &polled {
@@ -169,10 +209,14 @@ impl Body for RequestBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|streamed| streamed.body.is_end_stream())
+        self.0.as_ref().is_none_or(|it| it.buffered.is_empty() && it.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or_else(|| SizeHint::with_exact(0), |streamed| streamed.body.size_hint())
+        let Some(streamed) = &self.0 else { return SizeHint::with_exact(0) };
+        let buffered: usize =
+            streamed.buffered.iter().filter_map(|it| it.frame.data_ref()).map(Bytes::len).sum();
+        let rest = streamed.body.size_hint().exact();
+        rest.map(|rest| SizeHint::with_exact(rest + buffered as u64)).unwrap_or_default()
     }
 }

@@ -92,6 +92,15 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     }
     settings.http_port = body.http_port.unwrap_or(settings.http_port);
     settings.https_port = body.https_port.unwrap_or(settings.https_port);
+    if let Some(proxies) = &body.trusted_proxies {
+        settings.trusted_proxies = super::ranges("trusted_proxies", proxies, &mut invalid);
+        let is_limited = settings.trusted_proxies.iter().all(|it| it.prefix() > 0);
+        invalid.check(
+            is_limited,
+            "trusted_proxies",
+            "would let every client choose its address: name only the proxies",
+        );
+    }
     if let Some(text) = &body.address {
         invalid.take("address", set_address(&call.state, &mut settings, text));
     }

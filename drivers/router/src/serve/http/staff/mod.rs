@@ -1,0 +1,275 @@
+//! Staff-only sites: admits a request by its source network and its session, or sends the browser to the login host.
+//!
+//! ```text
+//!  site ── state ──▶ login host (password, OpenID Connect, or its own cookie) ── ticket ──▶ site/.scp/login ── session cookie
+//! ```
+//! Each pass is signed for one audience. A ticket is valid for one site and for the browser that has the state's cookie, and a
+//! session for one site. The pass that gives single sign-on never leaves the login host, and neither does the password.
+
+mod form;
+pub(super) mod login;
+pub(in crate::serve) mod sessions;
+
+use std::{net::IpAddr, sync::Arc};
+
+use data_encoding::BASE64URL_NOPAD;
+use hyper::{
+    HeaderMap, Method, Response,
+    header::{self, HeaderValue},
+    http::request::Parts,
+};
+use scp_model::{
+    ResourceId,
+    routing::USER_HEADERS,
+    staff::{Access, Login, Person, Refusal, Request},
+};
+use sha2::{Digest, Sha256};
+use tokio::time::sleep;
+
+use self::sessions::Pass;
+use super::{
+    Client, Scheme,
+    headers::{self, Host},
+    pages::{self, Failure},
+    response::Content,
+    visitor::Visitor,
+};
+use crate::serve::table::Route;
+
+/// Below a route's path.
+const LOGIN_PATH: &str = "/.scp/login";
+const LOGOUT_PATH: &str = "/.scp/logout";
+const STATE_COOKIE: &str = "__Host-scp-state";
+/// Browsers drop a cookie of more than 4 KiB.
+const COOKIE_BYTES_MAX: usize = 4_000;
+
+impl From<Refusal> for Failure {
+    fn from(_: Refusal) -> Self {
+        Self::LoginUnavailable
+    }
+}
+
+/// A request to a site or to the login host.
+#[derive(Clone, Copy)]
+pub(super) struct Visit<'a> {
+    pub client: &'a Arc<Client>,
+    pub visitor: &'a Visitor,
+    pub host: &'a Host<'a>,
+    pub head: &'a Parts,
+}
+
+pub(super) enum Verdict {
+    /// With the person, if the site requires a login.
+    Forward(Option<Person>),
+    Respond(Response<Content>),
+}
+
+/// What a request has presented to a site. It is checked again while a WebSocket or a response lasts.
+pub(super) struct Credentials {
+    client: Arc<Client>,
+    site: ResourceId,
+    address: Option<IpAddr>,
+    pass: Option<Pass>,
+}
+
+impl Credentials {
+    async fn check(&self, access: &Access) -> Result<Option<Person>, Failure> {
+        // Such as WordPress's cron.
+        if self.client.app == Some(self.site) {
+            return Ok(None);
+        }
+        if !access.admits_address(self.address) {
+            return Err(Failure::ForeignNetwork);
+        }
+        if access.groups.is_empty() {
+            return Ok(None);
+        }
+        let pass = self.pass.as_ref().ok_or(Failure::LoginRequired)?;
+        let login = match self.client.server.sessions.check(pass).await {
+            Err(Refusal::Denied) => return Err(Failure::LoginRequired),
+            checked => checked?,
+        };
+        Ok(Some(for_site(&login, access).ok_or(Failure::LoginRequired)?.person))
+    }
+
+    /// Returns when the site no longer admits the request.
+    pub async fn until_revoked(self) {
+        loop {
+            sleep(self.client.server.settings.limits.recheck_interval).await;
+            let access = self.client.server.table().restricted.get(&self.site).cloned();
+            if let Some(access) = access
+                && self.check(&access).await.is_err()
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// The login with only the groups that the site names. None: the person has none of them.
+fn for_site(login: &Login, access: &Access) -> Option<Login> {
+    let mut login = login.clone();
+    login.person.groups.retain(|group| access.groups.contains(group));
+    (!login.person.groups.is_empty()).then_some(login)
+}
+
+/// Several sites can share a host name.
+fn session_cookie(route: &Route) -> String {
+    format!("__Host-scp-staff-{}", route.owner.0.simple())
+}
+
+fn session_audience(route: &Route) -> String {
+    format!("session {} {}", route.host, route.owner)
+}
+
+fn ticket_audience(route: &Route, state: &str) -> String {
+    format!("ticket {} {} {state}", route.host, route.owner)
+}
+
+/// URLs appear in logs, so they contain only the digest of the state's cookie.
+fn state_of(cookie: &str) -> String {
+    BASE64URL_NOPAD.encode(&Sha256::digest(cookie.as_bytes()))
+}
+
+fn random_text() -> Result<String, Failure> {
+    let mut bytes = [0; 24];
+    let random = rustls::crypto::ring::default_provider().secure_random;
+    random.fill(&mut bytes).map_err(|_| Failure::LoginUnavailable)?;
+    Ok(BASE64URL_NOPAD.encode(&bytes))
+}
+
+/// A field of a query or a form; empty if it is missing.
+fn field(encoded: &str, name: &str) -> String {
+    let found = form_urlencoded::parse(encoded.as_bytes()).find(|(key, _)| key == name);
+    found.map(|(_, value)| value.into_owned()).unwrap_or_default()
+}
+
+fn encode(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish()
+}
+
+/// An empty value ends the session that the cookie had.
+fn with_cookie(mut response: Response<Content>, name: &str, value: &str) -> Response<Content> {
+    headers::set_cookie(response.headers_mut(), name, value, Scheme::Https);
+    response
+}
+
+impl Visit<'_> {
+    pub fn credentials(&self, route: &Route) -> Credentials {
+        let text = self.cookie(&session_cookie(route));
+        let pass = text.map(|text| Pass { text, audience: session_audience(route) });
+        Credentials { client: self.client.clone(), site: route.owner, address: self.visitor.address, pass }
+    }
+
+    pub async fn admit(&self, route: &Route, access: &Access) -> Result<Verdict, Failure> {
+        if !access.groups.is_empty() && access.admits_address(self.visitor.address) {
+            match self.head.uri.path().strip_prefix(route.path.as_str()) {
+                Some(LOGIN_PATH) => return self.redeem_ticket(route, access).await.map(Verdict::Respond),
+                Some(LOGOUT_PATH) => {
+                    let response = pages::see_other(self.login_url(login::LOGOUT_PATH)?);
+                    return Ok(Verdict::Respond(with_cookie(response, &session_cookie(route), "")));
+                }
+                _ => {}
+            }
+        }
+        let is_read =
+            matches!(self.head.method, Method::GET | Method::HEAD) && !headers::wants_websocket(self.head);
+        let is_page = is_read && self.header("sec-fetch-mode").is_none_or(|mode| mode == "navigate");
+        match self.credentials(route).check(access).await {
+            // `SameSite` does not separate the applications below one domain.
+            Ok(Some(_)) if !is_read && self.is_cross_origin() => Err(Failure::CrossOrigin),
+            Err(Failure::LoginRequired) if is_page => self.start_login().map(Verdict::Respond),
+            checked => checked.map(Verdict::Forward),
+        }
+    }
+
+    fn start_login(&self) -> Result<Response<Content>, Failure> {
+        // Other tabs may be waiting for a ticket with the present cookie.
+        let cookie = self.cookie(STATE_COOKIE).map_or_else(random_text, Ok)?;
+        let target = self.head.uri.path_and_query().map_or("/", |it| it.as_str());
+        let query =
+            encode(&[("host", &*self.host.name), ("to", target), ("state", state_of(&cookie).as_str())]);
+        Ok(with_cookie(pages::see_other(self.login_url(&format!("/?{query}"))?), STATE_COOKIE, &cookie))
+    }
+
+    async fn redeem_ticket(&self, route: &Route, access: &Access) -> Result<Response<Content>, Failure> {
+        let sessions = &self.client.server.sessions;
+        let target = Some(field(self.query(), "to")).filter(|it| it.starts_with('/'));
+        let response = pages::see_other(self.url(&route.host, target.as_deref().unwrap_or("/")));
+        // Without a session the target starts another login, which a bookmark of the login page needs.
+        let Some(cookie) = self.cookie(STATE_COOKIE) else { return Ok(response) };
+        let (pass, audience) = (field(self.query(), "ticket"), ticket_audience(route, &state_of(&cookie)));
+        let login = match sessions.log_in(Request::Verify { pass, audience }).await {
+            Err(Refusal::Denied) => None,
+            verified => for_site(&verified?, access),
+        };
+        let Some(login) = login else { return Ok(response) };
+        let pass = sessions.sign(&login, session_audience(route), None).await?;
+        if pass.text.len() > COOKIE_BYTES_MAX {
+            tracing::warn!(
+                host = route.host,
+                "a staff session does not fit a cookie; use shorter names of groups"
+            );
+            return Err(Failure::LoginUnavailable);
+        }
+        let response = with_cookie(response, &session_cookie(route), &pass.text);
+        sessions.remember(pass, Arc::new(login));
+        Ok(response)
+    }
+
+    /// With the port at which the browser has reached the router or its proxy.
+    fn url(&self, host: &str, target: &str) -> String {
+        let port = self.host.port.filter(|port| *port != "443").map(|port| format!(":{port}"));
+        format!("https://{host}{}{target}", port.unwrap_or_default())
+    }
+
+    fn login_url(&self, target: &str) -> Result<String, Failure> {
+        let table = self.client.server.table();
+        Ok(self.url(table.login_host.as_deref().ok_or(Failure::LoginUnavailable)?, target))
+    }
+
+    /// Browsers send at least one of these headers with a request that changes something.
+    fn is_cross_origin(&self) -> bool {
+        match self.header("sec-fetch-site") {
+            Some(site) => !matches!(site, "same-origin" | "none"),
+            None => self.header("origin").is_some_and(|origin| origin != self.url(&self.host.name, "")),
+        }
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.head.headers.get(name).map(|value| value.to_str().unwrap_or_default())
+    }
+
+    fn cookie(&self, name: &str) -> Option<String> {
+        headers::cookie(&self.head.headers, name).filter(|it| !it.is_empty()).map(str::to_owned)
+    }
+
+    fn query(&self) -> &str {
+        self.head.uri.query().unwrap_or_default()
+    }
+}
+
+/// Names the person to the backend, in UTF-8. The client's own `X-Forwarded-*` headers are already removed.
+pub(super) fn identify(headers: &mut HeaderMap, person: &Person) -> Result<(), Failure> {
+    // Applications fall back to `HTTP_REMOTE_USER` and `HTTP_X_REMOTE_USER`.
+    headers::remove(headers, |name| name.contains("remote") && name.ends_with("user"));
+    let groups = person.groups.iter().map(String::as_str).collect::<Vec<_>>().join("|");
+    let full_name = person.full_name.replace(char::is_control, " ");
+    for (name, text) in USER_HEADERS.into_iter().zip([&person.user, &full_name, &person.email, &groups]) {
+        let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::LoginUnavailable)?;
+        headers.insert(name, value);
+    }
+    Ok(())
+}
+
+/// A caching proxy in front must not serve a restricted page to others.
+pub(super) fn forbid_shared_caching(headers: &mut HeaderMap) {
+    let is_replaced = |directive: &str| {
+        let directive = directive.to_ascii_lowercase();
+        matches!(directive.as_str(), "public" | "private") || directive.starts_with("s-maxage")
+    };
+    let mut directives = vec!["private"];
+    directives.extend(headers::tokens(headers, &header::CACHE_CONTROL).filter(|it| !is_replaced(it)));
+    let value = HeaderValue::try_from(directives.join(", ")).expect("it consists of parts of header values");
+    headers.insert(header::CACHE_CONTROL, value);
+}

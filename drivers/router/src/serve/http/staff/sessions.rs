@@ -1,0 +1,127 @@
+//! Requests to `scpd`, and the cache of verified sessions, which spares most HTTP requests the wait for it.
+
+use std::{
+    collections::HashMap,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use scp_host::lock;
+use scp_model::staff::{Login, Refusal, Reply, Request};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
+
+use crate::staff;
+
+/// A session that has not been verified for so long is not used. It keeps a leaver's access below five minutes.
+const VERIFIED_FOR: Duration = Duration::from_secs(200);
+const CACHED_MAX: usize = 10_000;
+/// Concurrent requests to `scpd`, of each of the two kinds.
+const REQUESTS_MAX: usize = 64;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Pass {
+    pub text: String,
+    pub audience: String,
+}
+
+pub(in crate::serve) struct Sessions {
+    run: PathBuf,
+    recheck_interval: Duration,
+    cache: Mutex<HashMap<Pass, Cached>>,
+    /// Separate, so that a flood of guessed passwords does not delay existing sessions.
+    login_turns: Semaphore,
+    pass_turns: Semaphore,
+}
+
+struct Cached {
+    login: Arc<Login>,
+    verified_at: Instant,
+    attempted_at: Instant,
+}
+
+impl Cached {
+    fn is_valid(&self) -> bool {
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        self.verified_at.elapsed() < VERIFIED_FOR && now_ms < u128::from(self.login.expires_at.0)
+    }
+}
+
+impl Sessions {
+    pub fn new(run: PathBuf, recheck_interval: Duration) -> Arc<Self> {
+        let (login_turns, pass_turns) = (Semaphore::new(REQUESTS_MAX), Semaphore::new(REQUESTS_MAX));
+        Arc::new(Self { run, recheck_interval, cache: Mutex::default(), login_turns, pass_turns })
+    }
+
+    pub(super) async fn request(&self, request: Request) -> Result<Reply, Refusal> {
+        let is_about_pass = matches!(request, Request::Sign { .. } | Request::Verify { .. });
+        let turns = if is_about_pass { &self.pass_turns } else { &self.login_turns };
+        let exchange = async {
+            let _turn = turns.acquire().await;
+            staff::request(&self.run, &request).await
+        };
+        match timeout(staff::REPLY_TIMEOUT, exchange).await {
+            Ok(Ok(Reply::Refused(refusal))) => Err(refusal),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(_)) | Err(_) => Err(Refusal::Unavailable),
+        }
+    }
+
+    pub(super) async fn log_in(&self, request: Request) -> Result<Login, Refusal> {
+        let Reply::Login(login) = self.request(request).await? else { return Err(Refusal::Unavailable) };
+        Ok(login)
+    }
+
+    pub(super) async fn sign(
+        &self,
+        login: &Login,
+        audience: String,
+        lifetime_s: Option<u32>,
+    ) -> Result<Pass, Refusal> {
+        let request = Request::Sign { login: login.clone(), audience: audience.clone(), lifetime_s };
+        let Reply::Pass(text) = self.request(request).await? else { return Err(Refusal::Unavailable) };
+        Ok(Pass { text, audience })
+    }
+
+    /// The login of a session's pass. A cached one is rechecked in the background.
+    pub(super) async fn check(self: &Arc<Self>, pass: &Pass) -> Result<Arc<Login>, Refusal> {
+        match self.cached(pass) {
+            Some(login) => Ok(login),
+            None => self.clone().refresh(pass.clone()).await,
+        }
+    }
+
+    fn cached(self: &Arc<Self>, pass: &Pass) -> Option<Arc<Login>> {
+        let mut cache = lock(&self.cache);
+        let cached = cache.get_mut(pass).filter(|it| it.is_valid())?;
+        if cached.attempted_at.elapsed() >= self.recheck_interval {
+            cached.attempted_at = Instant::now();
+            tokio::spawn(self.clone().refresh(pass.clone()));
+        }
+        Some(cached.login.clone())
+    }
+
+    async fn refresh(self: Arc<Self>, pass: Pass) -> Result<Arc<Login>, Refusal> {
+        let request = Request::Verify { pass: pass.text.clone(), audience: pass.audience.clone() };
+        let verified = self.log_in(request).await.map(Arc::new);
+        match &verified {
+            Ok(login) => self.remember(pass, login.clone()),
+            Err(Refusal::Denied) => drop(lock(&self.cache).remove(&pass)),
+            Err(Refusal::Throttled | Refusal::Unavailable) => {}
+        }
+        verified
+    }
+
+    pub(super) fn remember(&self, pass: Pass, login: Arc<Login>) {
+        let (mut cache, now) = (lock(&self.cache), Instant::now());
+        if cache.len() >= cache.capacity().min(CACHED_MAX) {
+            cache.retain(|_, it| it.is_valid());
+        }
+        if cache.len() < CACHED_MAX || cache.contains_key(&pass) {
+            cache.insert(pass, Cached { login, verified_at: now, attempted_at: now });
+        }
+    }
+}

@@ -50,4 +50,4 @@ pub use workloads::{
 
 use identity::{erase, succession};
 use listeners::cluster_errors;
-use workloads::{database_certificates, disks, firmware, jobs, leftovers, volumes};
+use workloads::{database_certificates, disks, firmware, jobs, leftovers, snapshots, volumes};

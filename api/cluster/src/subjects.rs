@@ -16,6 +16,7 @@ use scp_model::{
     explain::{CopiesExplanation, Explanation, Staying},
     image::{Firmware, Image, ImageContent},
     keys::KeyName,
+    volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
 use scp_state::State;
 use tokio::sync::watch;
@@ -144,6 +145,16 @@ pub trait Storage: Send + Sync + 'static {
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
     /// Volumes of a VM as they are at one instant. Its guest keeps running.
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
+    /// Takes a snapshot in the replicas of these volumes, at one instant, and freezes the VM's guest for it. None: the volumes
+    /// cannot have one, and must be copied.
+    async fn take_snapshot(
+        &self,
+        _vm: Option<VmId>,
+        _volumes: &[ResourceId],
+        _owner: SnapshotOwner,
+    ) -> Result<Option<TakenSnapshot>, ClusterError> {
+        Ok(None)
+    }
     /// Sees to it that a folder on some server takes backups.
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// The backups in the folder of a schedule, those of other schedules and projects among them.

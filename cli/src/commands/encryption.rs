@@ -268,7 +268,7 @@ fn show(it: &v1::Encryption) -> String {
         ("databases", counts(it.databases, "scpctl db encrypt NAME")),
         (
             "never encrypted",
-            "images, snapshots, ephemeral disks, packages, logs of applications, the audit log".into(),
+            "images, copied snapshots, ephemeral disks, packages, logs of applications, the audit log".into(),
         ),
     ];
     if it.volumes_on_private_images > 0 {

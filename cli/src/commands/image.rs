@@ -151,7 +151,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Add { file, from_volume: Some(volume), name, public, firmware, .. } => {
             let name = name.as_deref().or_else(|| file.as_deref()?.to_str()).unwrap_or(volume);
-            let image = copies::snapshot_as(app, volume, about(app, name.into(), *public, *firmware)).await?;
+            let about = v1::ImageUpload { standalone: true, ..about(app, name.into(), *public, *firmware) };
+            let image = copies::snapshot_as(app, volume, about).await?;
             app.out.data(&image, show)
         }
         Command::Pull { from, name, public } => pull(app, from, name.as_deref(), *public).await,
@@ -179,6 +180,7 @@ fn about(app: &App, name: String, public: bool, firmware: Option<Firmware>) -> v
         project: app.project(),
         visibility: if public { v1::Visibility::Public } else { v1::Visibility::Private },
         volume: None,
+        standalone: false,
         from: None,
         backup: None,
         checksum: None,
@@ -310,6 +312,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
         project: app.project(),
         visibility: if public { v1::Visibility::Public } else { v1::Visibility::Private },
         volume: None,
+        standalone: false,
         from: Some(from.into()),
         backup: None,
         checksum: None,
@@ -390,8 +393,13 @@ fn state(image: &v1::Image) -> String {
     image.pending.clone().unwrap_or_else(|| phase.into())
 }
 
+fn size(image: &v1::Image) -> String {
+    if image.in_replicas { "-".into() } else { bytes(image.size_bytes) }
+}
+
 fn format(image: &v1::Image) -> &'static str {
     match image.format {
+        v1::ImageFormat::Raw if image.in_replicas => "snapshot",
         v1::ImageFormat::Raw if image.is_iso => "iso",
         v1::ImageFormat::Raw => "raw",
         v1::ImageFormat::Qcow2 => "qcow2",
@@ -425,7 +433,7 @@ fn rows(images: &[v1::Image]) -> String {
                 it.name.clone(),
                 state(it),
                 format(it).into(),
-                bytes(it.size_bytes),
+                size(it),
                 bytes(it.virtual_size_bytes),
                 visibility(it.visibility).into(),
                 format!("{}/{}", it.replicas_held, it.replicas_wanted),
@@ -448,11 +456,11 @@ pub(super) fn show(it: &v1::Image) -> String {
         ("project", it.project.name.clone()),
         ("phase", state(it)),
         ("format", format(it).into()),
-        ("size", bytes(it.size_bytes)),
+        ("size", size(it)),
         ("disk", bytes(it.virtual_size_bytes)),
         ("starts", format!("by {firmware}")),
         ("visible", visibility(it.visibility).into()),
-        ("digest", format!("sha256:{}", it.digest)),
+        ("digest", if it.in_replicas { "-".into() } else { format!("sha256:{}", it.digest) }),
         ("replicas", it.replicas.iter().map(replica).collect::<Vec<_>>().join("\n")),
         ("created", it.created_at.to_string()),
     ];

@@ -2,7 +2,7 @@
 
 use scp_client::v1;
 
-use crate::{app::App, error::Result, output::bytes, quantity};
+use crate::{app::App, error::Result, output::bytes, quantity, wait};
 
 #[derive(Debug, clap::Args)]
 pub struct Set {
@@ -30,6 +30,9 @@ pub struct Set {
     /// End that; the project's VMs and volumes are not affected
     #[arg(long, value_name = "PROJECT")]
     unshare_with: Vec<String>,
+    /// Copy a snapshot out of its volume's replicas; the copy is not encrypted at rest
+    #[arg(long)]
+    standalone: bool,
 }
 
 pub async fn apply(set: &Set, app: &App) -> Result<v1::Image> {
@@ -43,8 +46,17 @@ pub async fn apply(set: &Set, app: &App) -> Result<v1::Image> {
         min_memory_mib: set.min_memory,
         share_with: set.share_with.clone(),
         unshare_with: set.unshare_with.clone(),
+        standalone: set.standalone,
     };
-    Ok(client.change_image(&image.id, &change).await?)
+    let changed = client.change_image(&image.id, &change).await?;
+    if !(app.global.wait && changed.in_replicas && (set.standalone || set.public == Some(true))) {
+        return Ok(changed);
+    }
+    wait::until(app, "the image", "scpctl status", async || {
+        let found = client.get_image(&image.id, None).await?;
+        Ok(if found.in_replicas { Err("it is being copied".into()) } else { Ok(found) })
+    })
+    .await
 }
 
 /// The settings that differ from the default.

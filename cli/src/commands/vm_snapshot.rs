@@ -1,11 +1,11 @@
 //! `scpctl vm snapshot`, `vm snapshots` and `vm revert`: all disks of a VM at one instant.
 
-use scp_client::v1::{SnapshotConsistency, VmSnapshot, VmSnapshotCreate};
+use scp_client::v1::{Resource, SnapshotConsistency, VmSnapshot, VmSnapshotCreate, Volume};
 
 use crate::{
     app::App,
     commands::operation::follow,
-    error::Result,
+    error::{Exit, Result},
     output::{fields, table},
     terminal, wait,
 };
@@ -52,7 +52,6 @@ fn show(snapshot: &VmSnapshot) -> String {
 }
 
 pub async fn take(Snapshot { vm, name }: &Snapshot, app: &App) -> Result<()> {
-    app.out.talk(format!("Copying the disks of VM {vm}."));
     create(vm, &VmSnapshotCreate { name: name.clone(), backup: None }, app).await
 }
 
@@ -70,7 +69,11 @@ pub async fn create(vm: &str, create: &VmSnapshotCreate, app: &App) -> Result<()
              For that, install qemu-guest-agent in the guest.",
         );
     }
-    app.out.talk("The images of a snapshot are not encrypted at rest, even if the disks are.");
+    if let Some(disk) = made.disks.first()
+        && !client.get_image(&disk.image.id, None).await.is_ok_and(|it| it.in_replicas)
+    {
+        app.out.talk("The images of a snapshot are not encrypted at rest, even if the disks are.");
+    }
     let (vm, name) = (&made.vm.name, &made.name);
     app.out.talk(format!("To go back to it: scpctl vm stop {vm} --wait && scpctl vm revert {vm} {name}"));
     app.out.data(&made, show)
@@ -98,6 +101,24 @@ pub async fn revert(revert: &Revert, app: &App) -> Result<()> {
         )?;
     }
     let snapshot = app.client().await?.revert_vm(vm, app.within(vm).as_deref(), name).await?;
+    for disk in &snapshot.disks {
+        // A volume that replaces a deleted one is not reverted in place.
+        if let Err(error) = reverted(&disk.volume.id, app).await
+            && error.exit != Exit::NotFound
+        {
+            return Err(error);
+        }
+    }
     app.out.talk(format!("VM {vm} is reverted to {name}. Start it: scpctl vm start {vm}"));
     app.out.data(&snapshot, show)
+}
+
+/// Waits until a volume's revert is complete.
+pub async fn reverted(id: &str, app: &App) -> Result<Resource<Volume>> {
+    let client = app.client().await?;
+    wait::until(app, "the volume", &format!("scpctl volume show {id}"), async || {
+        let found = client.get_resource::<Volume>(id, None).await?;
+        Ok(if found.spec.restoring { Err("it is being reverted".into()) } else { Ok(found) })
+    })
+    .await
 }

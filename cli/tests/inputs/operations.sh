@@ -30,7 +30,7 @@ cut_upload() {
 
 # abandon_snapshot NAME: starts a snapshot of the volume data on this server, and kills its client during the copy.
 abandon_snapshot() {
-    scpctl volume snapshot data "$1" >/dev/null 2>&1 &
+    scpctl image create "$1" --from-volume data >/dev/null 2>&1 &
     eventually shows 'running: [1-9]' operation show "$1" && kill -9 $!
 }
 

@@ -2,7 +2,10 @@
 
 field() { grep -m1 "\"$1\"" | cut -d'"' -f4; }
 volume_id() { scpctl volume show "$1" --output json | field id; }
-image_file() { ls "$1.raw" 2>/dev/null || find /var/lib/scp -name "$(scpctl image show "$1" --output json | field digest).img" | head -n 1; }
+stored_file() { find /var/lib/scp -name "$(scpctl image show "$1" --output json | field digest).img" 2>/dev/null | grep -m1 .; }
+# Publishing gives a snapshot a file, and leaves it in the replicas.
+give_file() { scpctl image set "$1" --public --wait && scpctl image set "$1" --public=false && eventually stored_file "$1"; }
+image_file() { ls "$1.raw" 2>/dev/null || stored_file "$1" || { give_file "$1" >/dev/null && stored_file "$1"; }; }
 sector() { dd if="$(image_file "$1")" bs=512 skip="$2" count=1 status=none | tr -d '\0'; }
 counters() { echo "$(sector "$1-web" 140000) $(sector "$1-data" 20000)"; }
 
@@ -30,18 +33,18 @@ crash_and_damage() {
 in_sync_since() { scpctl volume show web --output json | grep '"since"'; }
 # Whether a replica has been stale since web.since was written, and is in sync again. Just after a crash both still count as in sync.
 was_resynced() { local now && now=$(in_sync_since) && [ "$now" != "$(cat web.since)" ] && shows '2 of 2' volume show web; }
-# is_undamaged SNAPSHOT: takes one from this server's replica.
-is_undamaged() { scpctl volume snapshot web "$1" && [ -z "$(sector "$1" 140008)$(sector "$1" 140016)" ] && scpctl image delete "$1"; }
+# is_undamaged IMAGE: copies this server's replica.
+is_undamaged() { scpctl image create "$1" --from-volume web && [ -z "$(sector "$1" 140008)$(sector "$1" 140016)" ] && scpctl image delete "$1"; }
 
 # slow_replica SECONDS: the replica of data cannot be frozen meanwhile.
 slow_replica() { flock "/run/scp/volumes/$(volume_id data)/lock" sleep "$1" >/dev/null 2>&1 & }
 
 # halfway SNAPSHOT: begins one, and returns while the guest is frozen and the heads hold its writes.
 halfway() {
-    local boot && boot=/var/lib/scp/volumes/$(volume_id web) && eventually eval "! compgen -G '$boot/*/saved.raw'"
+    eventually eval "! compgen -G '/run/scp/console/*.frozen'"
     slow_replica 5
     scpctl vm snapshot web "$1" --timeout 1 >"$1.out" 2>&1 &
-    eventually compgen -G "$boot/*/saved.raw" && compgen -G '/run/scp/console/*.frozen' >/dev/null
+    eventually compgen -G '/run/scp/console/*.frozen' && sleep 1.5 && compgen -G '/run/scp/console/*.frozen' >/dev/null
 }
 freezer() { pgrep --ns $$ --nslist net -f '^scpd guest-freeze'; }
 

@@ -383,7 +383,7 @@ impl ReportKey {
             Report::VolumeSync { volume, .. } | Report::HeadLost { volume, .. } => Self::Volume(*volume),
             Report::VolumeProof { volume, .. } => Self::Proof(*volume),
             Report::ReplicaChecked { volume, .. } => Self::Replica(*volume),
-            Report::ReplicaStorage { volume, .. } => Self::Storage(*volume),
+            Report::ReplicaStorage { volume, .. } | Report::Snapshot { volume, .. } => Self::Storage(*volume),
             Report::HeadClosed { volume, epoch } => Self::Closed(*volume, *epoch),
             Report::Member(fact) => Self::Member(fact.database),
             Report::Instance(fact) => Self::Instance(fact.key.epoch),

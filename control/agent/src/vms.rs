@@ -202,6 +202,9 @@ impl<'a> Round<'a> {
         let Some(image) = state.compute.images.get(&id) else {
             return Err(format!("its image {id} does not exist"));
         };
+        if image.is_in_replicas() {
+            return Err(format!("waits for a copy of snapshot {}", image.name));
+        }
         if !self.world.images.contains(&id) {
             self.images_needed.insert(id);
             if image.holders().next().is_none() {

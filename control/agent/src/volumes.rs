@@ -37,7 +37,7 @@ impl Round<'_> {
     fn replica(&mut self, id: ResourceId, epoch: Epoch, volume: &Volume) {
         let serves = self.state.served(id);
         let fact = self.world.replicas.get(&(id, epoch));
-        let is_dormant = serves.is_none() && self.state.is_trashed(Unit::Replica(id).subject());
+        let is_dormant = serves.is_none() && self.state.is_dormant_volume(id);
         let is_as_wanted = fact.is_some_and(|fact| {
             let is_same = fact.serves == serves.map(|head| head.epoch) && fact.size_mib == volume.size_mib;
             if is_dormant { !fact.is_running } else { is_same && fact.is_running }
@@ -69,7 +69,8 @@ impl Round<'_> {
         let base = match self.state.base_image_of(id) {
             None => None,
             Some(image) => {
-                let Some(known) = self.state.compute.images.get(&image) else { return };
+                let known = self.state.compute.images.get(&image);
+                let Some(known) = known.filter(|it| it.pending.is_none()) else { return };
                 // A copy that is there keeps what it stands on.
                 if fact.is_none_or(|fact| fact.defect.is_some()) && !self.world.images.contains(&image) {
                     self.images_needed.insert(image);
@@ -156,7 +157,11 @@ impl Round<'_> {
         let (required, opened_as) = (status.mark, status.opened_as);
         let damaged = status.with_damaged_blocks().collect();
         // The limits are meant for the guest, and would slow a restore.
-        let limits = if status.fill.is_some() { Default::default() } else { spec.limits };
+        let limits = if status.fill.is_some() || status.reverting.is_some() {
+            Default::default()
+        } else {
+            spec.limits
+        };
         let order =
             EnsureHead { volume, epoch, revision, size_mib, replicas, required, opened_as, damaged, limits };
         self.ask(Op::EnsureHead(Box::new(order)));
@@ -164,6 +169,9 @@ impl Round<'_> {
 
     /// What a VM has to wait for before it can use its volumes.
     pub(crate) fn unready_volume(&self, vm: VmId) -> Option<String> {
+        if let Some((volume, _)) = self.state.volumes_of(vm).find(|(it, _)| self.state.is_reverting(it.id)) {
+            return Some(format!("waits for volume {}, which is being reverted", volume.name));
+        }
         let is_ready = |id: ResourceId, size_mib: u64| {
             let epoch = self.state.grant(Unit::Head(id), self.me);
             let head = epoch.and_then(|epoch| self.world.heads.get(&(id, epoch)));

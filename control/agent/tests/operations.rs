@@ -20,6 +20,7 @@ fn town() -> Town {
     let mut town = Town::of(&["n1", "n2", "n3"], 4);
     town.image("cirros", "n1");
     let work = Work::CopyImage(CopyImage {
+        is_standalone: false,
         image: COPY,
         project: town.state.compute.images[&town.image_id("cirros")].project,
         name: town::name("copy"),

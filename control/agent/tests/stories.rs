@@ -339,6 +339,7 @@ impl Story {
             | Report::Instance(_)
             | Report::Built { .. }
             | Report::Root { .. }
+            | Report::Snapshot { .. }
             | Report::AppSupport(_) => format!("{report:?}"),
             Report::Vm { vm, observed_generation, phase, message, failures, .. } => {
                 let name = self.town.vm_name(*vm);

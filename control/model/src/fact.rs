@@ -365,6 +365,11 @@ pub enum Report {
         root: crate::root::RootSpec,
         outcome: crate::root::RootOutcome,
     },
+    Snapshot {
+        volume: crate::ResourceId,
+        id: crate::ImageId,
+        report: crate::volume_snapshot::SnapshotReport,
+    },
 }
 
 /// The most reports in one command: a batch stays well under a mesh frame.

@@ -142,6 +142,8 @@ pub enum Pending {
     Saving { node: NodeId, since: Timestamp },
     /// The copy of a disk has failed.
     Failed { why: String },
+    /// The data is a [snapshot](crate::volume_snapshot) in the replicas of its source. It is copied into the image on demand.
+    InReplicas,
 }
 
 /// The volume that an image is a copy of.
@@ -184,6 +186,10 @@ pub enum Membership {
 }
 
 impl Image {
+    pub fn is_in_replicas(&self) -> bool {
+        self.pending == Some(Pending::InReplicas)
+    }
+
     /// Whether it is a [root](crate::root) that the city has built.
     pub fn is_built_root(&self) -> bool {
         self.is_archive && self.project == crate::root::OWNER

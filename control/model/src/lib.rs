@@ -76,6 +76,7 @@ pub mod vm;
 pub mod vm_control;
 pub mod vm_snapshot;
 pub mod volume;
+pub mod volume_snapshot;
 
 pub use command::{Actor, Command, Proposal};
 pub use event::{Event, EventKind, Subject};

@@ -128,6 +128,8 @@ pub struct CopyImage {
     /// None: detected from the data.
     pub firmware: Option<Firmware>,
     pub source: CopySource,
+    /// A volume is copied even if its replicas could keep a snapshot.
+    pub is_standalone: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -305,6 +307,8 @@ pub enum OperationUpdate {
     },
     /// A lost volume or database had never been written, and starts as a new one does.
     RestartEmpty(ResourceKey),
+    /// This application's files are those of its next release, so the live release must not start on them.
+    FilesReverted(ResourceId),
 }
 
 impl Operation {

@@ -30,6 +30,9 @@ pub struct Trashed {
     pub expires_at: Timestamp,
     /// The VM that booted from this volume.
     pub vm: Option<DeletedVm>,
+    /// The volume has left the trash. Its replicas stay until its last snapshot is deleted.
+    #[serde(default, with = "crate::Since::<4>")]
+    pub is_purged: bool,
 }
 
 /// What a restore needs to recreate a VM around its root volume.
@@ -88,6 +91,10 @@ impl Kind {
 impl Resource {
     pub fn is_trashed(&self) -> bool {
         self.trashed.is_some()
+    }
+
+    pub fn is_purged(&self) -> bool {
+        self.trashed.as_ref().is_some_and(|it| it.is_purged)
     }
 
     pub fn deleted_vm(&self) -> Option<&DeletedVm> {

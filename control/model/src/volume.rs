@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, fill::Fill, sandbox::Placement,
+    volume_snapshot::VolumeSnapshot,
 };
 
 /// The most replicas: a fourth would cost every write more than it could ever save.
@@ -140,6 +141,12 @@ pub struct VolumeStatus {
     /// The contents come from a backup with this much data. The replicas then do not use the volume's image.
     #[serde(default, with = "Since::<4>")]
     pub restored_mib: Option<u64>,
+    /// The oldest first.
+    #[serde(default, with = "Since::<4>")]
+    pub snapshots: Vec<VolumeSnapshot>,
+    /// The [snapshot](VolumeSnapshot::id) that the volume is being reverted to. Nothing else uses the volume meanwhile.
+    #[serde(default, with = "Since::<4>")]
+    pub reverting: Option<ImageId>,
 }
 
 impl Default for VolumeStatus {
@@ -157,11 +164,23 @@ impl Default for VolumeStatus {
             server: None,
             fill: None,
             restored_mib: None,
+            snapshots: Vec::new(),
+            reverting: None,
         }
     }
 }
 
 impl VolumeStatus {
+    /// Finds a snapshot by its own id, or by that of its image.
+    pub fn snapshot(&self, id: ImageId) -> Option<&VolumeSnapshot> {
+        self.snapshots.iter().find(|it| it.id == id || it.image() == Some(id))
+    }
+
+    /// Whether the node's replica has a user's snapshot that no other replica has.
+    pub fn has_only_snapshot(&self, node: NodeId) -> bool {
+        self.snapshots.iter().any(|it| it.image().is_some() && it.holders.iter().eq([&node]))
+    }
+
     /// It was written to, and no server has a copy.
     pub fn is_lost(&self) -> bool {
         self.replicas.is_empty() && self.contents != Contents::Untouched

@@ -62,10 +62,11 @@ fn next_step<'a>(
         let is_beside_head = status.head.is_some_and(|head| head.node == node);
         Replica {
             node,
-            has_everything: status.is_current(node),
+            has_everything: status.is_current(node) && state.has_all_snapshots(status, node),
             is_unwanted: leaving_disk(node).is_some(),
-            // It may have the only intact copy of a block.
-            is_removable: !status.is_current(node) || status.with_damaged_blocks().all(|it| it == node),
+            // It may have the only intact copy of a block, or of a snapshot.
+            is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
+                && !status.has_only_snapshot(node),
             usefulness: 2 * u8::from(is_reachable) + u8::from(is_beside_head),
         }
     });

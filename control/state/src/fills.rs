@@ -36,6 +36,9 @@ impl State {
     }
 
     pub(crate) fn is_not_filling(&self, volume: ResourceId) -> Result<(), Rejection> {
+        if self.is_reverting(volume) {
+            return Err(message::volume_is_reverting(volume).invalid("volume"));
+        }
         self.fill_of(volume)
             .map_or(Ok(()), |it| Err(message::volume_is_restoring(it.operation).invalid("volume")))
     }

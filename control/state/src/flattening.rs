@@ -36,6 +36,7 @@ impl State {
         };
         volume.flattening == Flattening::InProgress
             && status.fill.is_none()
+            && status.reverting.is_none()
             && !status.replicas.is_empty()
             && status.replicas.values().all(|replica| replica.storage.is_standalone)
     }

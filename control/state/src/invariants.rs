@@ -156,7 +156,8 @@ fn references_lead_somewhere(state: &State) -> Verdict {
     for image in state.compute.images.values() {
         let known = image.replicas.keys().all(|node| state.nodes.contains_key(node));
         ensure(known, || format!("image {} has a replica on a node that is not there", image.id))?;
-        let is_unused = || image.replicas.is_empty() && !state.is_image_used(image.id);
+        let is_unused =
+            || image.replicas.is_empty() && (image.is_in_replicas() || !state.is_image_used(image.id));
         ensure(image.pending.is_none() || is_unused(), || {
             format!("image {} is used without data", image.id)
         })?;
@@ -267,6 +268,8 @@ fn volumes_are_sound(state: &State) -> Verdict {
         ensure(holds, || {
             format!("volume {id} is {contents:?}, with {stale} stale copies of {}", replicas.len())
         })?;
+        let mut holders = status.snapshots.iter().flat_map(|it| &it.holders);
+        ensure(holders.all(|it| replicas.contains_key(it)), || format!("volume {id} has a stray snapshot"))?;
         if let Some(fill) = status.fill {
             let vm = state.spec_of::<Volume>(*id).and_then(|it| state.compute.vms.get(&it.vm?)?.node());
             let is_exclusive =

@@ -72,6 +72,7 @@ pub mod units;
 pub mod vaults;
 mod vm_snapshots;
 mod vms;
+mod volume_snapshots;
 pub mod volumes;
 
 use std::sync::Arc;

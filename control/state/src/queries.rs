@@ -262,7 +262,9 @@ impl State {
 
     /// Whether the project may create VMs and volumes from the image. [`State::usable_image`] gives the reason if not.
     pub fn image_is_visible(&self, image: &Image, project: ProjectId) -> bool {
-        image.is_open_to(project) && image.pending.is_none() && !image.settings.is_deactivated
+        image.is_open_to(project)
+            && (image.pending.is_none() || image.is_in_replicas())
+            && !image.settings.is_deactivated
     }
 
     /// The volumes that need an image, also those in the trash.

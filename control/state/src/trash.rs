@@ -32,7 +32,15 @@ impl State {
             _ => return None,
         };
         let entry = self.resources.get(&key).map(|entry| &**entry);
-        entry.filter(|entry| entry.is_trashed() && entry.trash_subject() == subject)
+        entry.filter(|entry| entry.is_trashed() && !entry.is_purged() && entry.trash_subject() == subject)
+    }
+
+    /// Whether a deleted object still has its id: it is in the trash, or its snapshots keep its volume.
+    pub(crate) fn is_id_kept(&self, subject: Subject) -> bool {
+        let volume =
+            if let Subject::Vm(vm) = subject { Unit::Replica(root_volume_id(vm)).subject() } else { subject };
+        self.trashed(subject).is_some()
+            || matches!(volume, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_purged()))
     }
 
     /// The spec of a VM that exists or is in the trash.
@@ -72,8 +80,17 @@ impl State {
         own.filter_map(|(.., key)| self.resources.get(key).map(|it| &**it))
     }
 
-    /// What the trash has on a node.
+    pub(crate) fn is_needed_by_snapshot(&self, key: ResourceKey) -> bool {
+        key.kind == Kind::Volume && self.dependent_image(key.id).is_some()
+    }
+
+    /// What purging the trash would remove from a node.
     pub fn trash_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
+        self.deleted_on(node).filter(move |it| !self.is_needed_by_snapshot(it.entry.key()))
+    }
+
+    /// The same with the replicas that snapshots need.
+    pub(crate) fn deleted_on(&self, node: NodeId) -> impl Iterator<Item = TrashedCopy<'_>> {
         self.units_on(node).filter_map(move |unit| {
             let Subject::Resource(key) = unit.subject() else { return None };
             let entry = self.resources.get(&key).filter(|it| it.is_trashed())?;

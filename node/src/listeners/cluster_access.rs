@@ -31,6 +31,7 @@ use scp_model::{
     explain::{CopiesExplanation, Explanation, Staying},
     image::{CHUNK_BYTES, Firmware, Image, ImageContent},
     keys::KeyName,
+    volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
 use scp_raft::OldCopy;
 use scp_state::State;
@@ -373,6 +374,15 @@ impl Storage for ClusterAccess {
 
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError> {
         volume_capture::read(&self.proposer, &self.engines, volume).await
+    }
+
+    async fn take_snapshot(
+        &self,
+        vm: Option<VmId>,
+        volumes: &[ResourceId],
+        owner: SnapshotOwner,
+    ) -> Result<Option<TakenSnapshot>, ClusterError> {
+        crate::snapshots::Snapshots::new(&self.proposer, &self.engines).take(vm, volumes, owner).await
     }
 
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError> {

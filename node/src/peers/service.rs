@@ -35,6 +35,7 @@ use crate::{
     reboot,
     second_server::{Listens, SecondServers},
     server_checks::ServerChecks,
+    snapshots,
     vault::Vaults,
     vm_capture,
     volume_backups::folders,
@@ -286,6 +287,7 @@ impl Parts {
             PeerRequest::SyncShare(it) => {
                 it.reply(&volume_capture::sync_here(&self.engines, it.volume).await)
             }
+            PeerRequest::TakeSnapshot(it) => it.reply(&snapshots::answer(proposer, &self.engines, &it).await),
             PeerRequest::GetShutdownStage(it) => it.reply(&self.power.stage().borrow()),
             PeerRequest::GetClock(it) => it.reply(&proposer.clock.own()),
             PeerRequest::GetWhereabouts(it) => it.reply(&(self.whereabouts)()),

@@ -12,7 +12,10 @@ use scp_codec::{CodecError, decode, encode};
 use scp_mesh::{
     HttpsPapers, JoinRefusal, JoinReply, JoinRequest, Lane, MeshError, Refusal, RefusalKind, Transport,
 };
-use scp_model::{Digest, NodeId, PublicKey, ResourceId, Timestamp, VmId};
+use scp_model::{
+    Digest, NodeId, PublicKey, ResourceId, Timestamp, VmId,
+    volume_snapshot::{SnapshotOwner, TakenSnapshot},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::audit::missed::{Gap, Page};
@@ -59,6 +62,9 @@ scp_cluster::requests! {
         [33] CertifyRouter { name: String, public_half: Bytes } -> HttpsPapers;
         /// Writes what the node has cached of a share's file system to the volume.
         [63] SyncShare { volume: ResourceId } -> Result<(), String>;
+        /// Takes a snapshot of volumes whose heads are on the node.
+        [237] TakeSnapshot { vm: Option<VmId>, volumes: Vec<ResourceId>, owner: SnapshotOwner }
+            -> Result<Option<TakenSnapshot>, String>;
         /// How far the node is with its shutdown.
         [82] GetShutdownStage {} -> crate::shutdown::Stage;
         /// Stores a share of a secret that is about to become the city's.

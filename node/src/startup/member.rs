@@ -51,6 +51,7 @@ use crate::{
     server_checks,
     server_health::ServerMonitor,
     service::NodeService,
+    snapshots::SnapshotUpkeep,
     vault::{VaultExpiry, Vaults, runs::Runner},
     volume_backups::VolumeBackups,
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
@@ -380,6 +381,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     }
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));
+        core.start_service(SnapshotUpkeep::new(&core.proposer, &server.engines, fresh.clone()));
         let (published, fresh) = (published.clone(), fresh.clone());
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
     }

@@ -15,6 +15,7 @@ pub mod probes;
 pub mod reboot;
 pub mod scrub;
 pub mod shutdown;
+pub(crate) mod snapshots;
 pub mod vm_capture;
 pub mod volume_backups;
 pub mod volume_capture;

@@ -41,10 +41,10 @@ const MESSAGE_BYTES_MAX: u16 = 8192;
 
 /// A volume whose head holds writes.
 #[derive(Debug, Serialize, Deserialize)]
-struct HeldVolume {
-    head: Epoch,
+pub(crate) struct HeldVolume {
+    pub(crate) head: Epoch,
     /// These replicas have every acknowledged write.
-    sources: Vec<NodeId>,
+    pub(crate) sources: Vec<NodeId>,
 }
 
 /// [`freeze`] with a byte stream for each volume.
@@ -155,6 +155,9 @@ async fn hold_for_reader(
     if let Some(gone) = volumes.iter().find(|id| state.volumes_of(vm).all(|(volume, _)| volume.id != **id)) {
         return Err(about(&state, *gone, "it is no longer attached"));
     }
+    if let Some(id) = volumes.iter().find(|id| state.is_reverting(**id)) {
+        return Err(about(&state, *id, "it is being reverted"));
+    }
     // First: the guest writes while it freezes.
     let frozen = engines.hypervisor.freeze(vm).await;
     let holds = volumes.iter().map(async |volume| {
@@ -184,22 +187,26 @@ async fn hold_for_reader(
 }
 
 /// None: the state knows less than the head, or names another one.
-fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
-    let status = state.storage.volumes.get(&volume).filter(|status| status.revision >= hold.revision)?;
+pub(crate) fn held_volume(state: &State, me: NodeId, volume: ResourceId, hold: &Held) -> Option<HeldVolume> {
+    let status = state
+        .storage
+        .volumes
+        .get(&volume)
+        .filter(|status| status.revision >= hold.revision && status.reverting.is_none())?;
     let head = status.head.filter(|head| (head.node, head.epoch) == (me, hold.epoch))?.epoch;
     let sources = state.openable(status).filter(|node| status.is_current(*node) && !hold.lost.contains(node));
     Some(HeldVolume { head, sources: sources.collect() })
 }
 
-fn driver(engines: &Engines) -> io::Result<&Arc<Volumes>> {
+pub(crate) fn driver(engines: &Engines) -> io::Result<&Arc<Volumes>> {
     engines.volumes.as_ref().ok_or_else(|| failed("this server has no volumes"))
 }
 
-fn failed(why: impl ToString) -> io::Error {
+pub(crate) fn failed(why: impl ToString) -> io::Error {
     io::Error::other(why.to_string())
 }
 
-fn about(state: &State, id: ResourceId, why: impl std::fmt::Display) -> io::Error {
+pub(crate) fn about(state: &State, id: ResourceId, why: impl std::fmt::Display) -> io::Error {
     let volume = state.resources.get(&scp_model::ResourceKey { kind: scp_model::Kind::Volume, id });
     failed(format!("volume {}: {why}", volume.map_or_else(|| id.to_string(), |it| it.name.to_string())))
 }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A share's server may have cached gigabytes.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// One or several frozen volumes.
 pub struct Captured<T> {
@@ -51,10 +51,13 @@ pub async fn freeze(
     }
     let (node, frozen) = freeze_idle_replica(engines, lineage(&state, volume), nodes).await?;
     proposer.raft.linearizable().await.map_err(no_quorum)?;
-    // A revert replaces the replica, so this also confirms the lineage.
+    // A revert to an image replaces the replica, so this also confirms the lineage.
     let standing = |state: &State| {
         let status = state.storage.volumes.get(&volume).filter(|status| status.is_current(node.id))?;
-        status.replicas.get(&node.id).map(|replica| (replica.epoch, replica.since, status.server))
+        status
+            .replicas
+            .get(&node.id)
+            .map(|replica| (replica.epoch, replica.since, status.server, status.reverting))
     };
     if standing(&proposer.published.state()) != standing(&state) {
         let why = format!(
@@ -103,6 +106,9 @@ fn sources(state: &State, me: NodeId, volume: ResourceId) -> Result<Vec<&Node>, 
     if let Some(fill) = status.fill {
         return Err(ClusterError::refused(message::volume_is_restoring(fill.operation).english()));
     }
+    if status.reverting.is_some() {
+        return Err(ClusterError::refused(message::volume_is_reverting(volume).english()));
+    }
     if status.is_lost() {
         return Err(not_found(
             "the volume was lost with its servers; for its backups, see: scpctl backup list",
@@ -149,12 +155,12 @@ async fn freeze_replica(
     })
 }
 
-fn share_server(state: &State, volume: ResourceId) -> Option<NodeId> {
+pub(crate) fn share_server(state: &State, volume: ResourceId) -> Option<NodeId> {
     let server = state.server_of(volume).filter(|_| state.is_share_in_use(volume));
     server.filter(|node| state.nodes.get(node).is_some_and(Node::is_up))
 }
 
-async fn sync(
+pub(crate) async fn sync(
     proposer: &Proposer,
     engines: &Engines,
     server: NodeId,

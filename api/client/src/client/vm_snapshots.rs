@@ -54,6 +54,10 @@ impl Client {
             .await
     }
 
+    pub async fn revert_app(&self, app: &str, revert: &v1::AppRevert) -> Result<v1::Operation> {
+        self.json(Call::new(Method::POST, &["v1", "apps", app, "revert"]).body(revert)).await
+    }
+
     pub async fn accept_replica(
         &self,
         volume: &str,

@@ -113,6 +113,10 @@ pub struct Image {
     /// Why it has no data: `queued`, `saving`, or `failed: ` and a reason. Its phase is `unavailable` then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<String>,
+    /// It is a snapshot whose data is only in its volume's replicas. It has no file, digest or pieces until it is used, published or
+    /// made standalone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_replicas: bool,
     /// It cannot be deleted.
     #[serde(default)]
     pub protected: bool,
@@ -149,6 +153,9 @@ pub struct ImageChange {
     /// Ids of projects, or names of projects that the caller sees.
     pub share_with: Vec<String>,
     pub unshare_with: Vec<String>,
+    /// Starts to copy a snapshot out of its volume's replicas. The copy is not encrypted at rest.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standalone: bool,
 }
 
 /// What goes with the bytes of `PUT /v1/images/{id}`, in the query.
@@ -167,6 +174,9 @@ pub struct ImageUpload {
     /// Id or name of a volume: the image is what is in it now, and there is no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
+    /// With `volume`: a complete copy, instead of a snapshot in the volume's replicas.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standalone: bool,
     /// `CITY:IMAGE`: a copy of another city's public image, and there is no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,

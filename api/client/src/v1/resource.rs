@@ -358,7 +358,7 @@ pub struct Volume {
     /// It has copied the data of its image, and no longer needs the image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub flattened: bool,
-    /// It is being restored from a backup, and cannot be used yet.
+    /// It is being restored from a backup or a snapshot, and cannot be used yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
 }

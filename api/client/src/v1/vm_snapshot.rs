@@ -65,3 +65,11 @@ pub struct ZeroedBlocks {
     /// In bytes from the start of the volume.
     pub offsets: Vec<u64>,
 }
+
+/// Returns a persistent application to a release, with its files and databases as they were when a push replaced that release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppRevert {
+    /// When absent: the release from before the last change of the package.
+    pub release: Option<u64>,
+}

@@ -16,6 +16,7 @@ use scp_model::{
     command::{Access, ImageChange},
     image::{Image, ImageFormat, Pending},
     volume::Volume,
+    volume_snapshot::SnapshotOwner,
 };
 use scp_server::{Action, Scope, operations::Run, routes::image::volume_may_be_here, upload::upload_place};
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,24 @@ impl VolumeCopy {
         Steps::Images(vec![self]).start(os, subject, &name).await.map(ImageId)
     }
 
+    /// Takes a snapshot in the volume's replicas. If they cannot have one, it starts the copy.
+    pub(crate) async fn snapshot(mut self, os: &mut Os) -> Result<ImageId> {
+        let (volume, id) = (self.volume, self.image.id);
+        os.may(Action::ResourceManage, Scope::Project(self.image.project))?;
+        os.may(Action::ImageManage, Scope::Project(self.image.project))?;
+        os.may_read(Access::Content, volume::subject(volume)).await?;
+        let taken = os
+            .cluster()
+            .take_snapshot(None, &[volume], SnapshotOwner::Unclaimed)
+            .await
+            .map_err(Problem::from)?;
+        let Some(taken) = taken else { return self.start(os).await };
+        os.catch_up(0).await?;
+        os.look(Access::Content, volume::subject(volume)).await?;
+        self.image.changes.push(ImageChange::Snapshot { volume, id: taken.id });
+        register(os, self.image, Pending::InReplicas).await.map(|()| id)
+    }
+
     fn is_resumed(&self, run: &Run) -> bool {
         created_before(run).contains(&Subject::Image(self.image.id))
     }
@@ -97,7 +116,11 @@ impl VolumeCopy {
         os.look(Access::Content, Subject::Resource(resource.key())).await?;
         let base = volume.image.and_then(|id| os.state.compute.images.get(&id));
         let (bytes, format): (ByteStream, _) = match base {
-            Some(image) if is_untouched(os, self.volume) && self.layout == Layout::Compact => {
+            Some(image)
+                if image.pending.is_none()
+                    && is_untouched(os, self.volume)
+                    && self.layout == Layout::Compact =>
+            {
                 (read_image(os, image).await?, image.content.format)
             }
             None if is_untouched(os, self.volume) => {

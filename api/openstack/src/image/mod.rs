@@ -92,6 +92,11 @@ pub(super) fn status(os: &Os, image: &Image) -> &'static str {
     match &image.pending {
         None if image.settings.is_deactivated => "deactivated",
         None => "active",
+        Some(Pending::InReplicas) if os.state.snapshot_of(image).is_none_or(|it| it.holders.is_empty()) => {
+            "killed"
+        }
+        Some(Pending::InReplicas) if is_of_cinder(image) => "active",
+        Some(Pending::InReplicas) => "saving",
         Some(Pending::Queued) => "queued",
         Some(Pending::Saving { node, since }) if !data::is_abandoned(os, image.id, *node, *since) => "saving",
         Some(Pending::Saving { .. } | Pending::Failed { .. }) => "killed",

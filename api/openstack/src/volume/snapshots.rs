@@ -76,7 +76,7 @@ pub(crate) fn view(os: &Os, image: &Image, source: ImageSource) -> Value {
         "created_at": time::micros(image.created_at),
         "updated_at": time::micros(os.updated_at(subject, image.created_at)),
         "os-extended-snapshot-attributes:project_id": hex(image.project.0),
-        "os-extended-snapshot-attributes:progress": if image.pending.is_none() { "100%" } else { "0%" },
+        "os-extended-snapshot-attributes:progress": if image.pending.is_none() || image.is_in_replicas() { "100%" } else { "0%" },
     })
 }
 
@@ -133,7 +133,7 @@ pub(crate) async fn take_requested(os: &mut Os, body: Envelope) -> Result<ImageI
         if force == Some(true) { &["available", "in-use"] } else { &["available"] },
     )?;
     let annotations = Update { name: Some(name), description: Some(description), metadata }.change()?;
-    plan(os, resource.id, annotations)?.start(os).await
+    plan(os, resource.id, annotations)?.snapshot(os).await
 }
 
 async fn create(mut os: Os, body: Envelope) -> Reply {

@@ -6,6 +6,7 @@ use scp_model::{
     image::{ImageSource, Visibility},
     operation::{CopyImage, CopySource},
     volume::Volume,
+    volume_snapshot::SnapshotOwner,
 };
 
 use super::Run;
@@ -23,6 +24,13 @@ use crate::{
 pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Problem> {
     run.call.may(action_for(work.visibility), Scope::Project(work.project))?;
     if run.record().is_none_or(|it| it.created.is_empty()) {
+        if let CopySource::Volume(volume) = work.source {
+            readable_volume(&run.call, &volume.to_string(), None)?;
+            run.call.look(Access::Content, subject(volume)).await?;
+        }
+        if let Some(claim) = snapshot(&run.call, work).await? {
+            return run.finish(claim).await;
+        }
         let create = Command::CreateImage(Box::new(copy(run, work).await?));
         if source_changes(&run.call, work).is_empty() {
             return run.finish(create).await;
@@ -31,6 +39,20 @@ pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
     }
     let changes = source_changes(&run.call, work);
     run.finish(Command::ChangeImage(ChangeImage { id: work.image, changes })).await
+}
+
+/// Takes a snapshot in the volume's replicas, and returns the command that creates its image. None: the data must be copied.
+async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Problem> {
+    let CopyImage { image: id, project, visibility, source: CopySource::Volume(volume), .. } = *work else {
+        return Ok(None);
+    };
+    if work.is_standalone || work.firmware.is_some() || source_changes(call, work).is_empty() {
+        return Ok(None);
+    }
+    let about = About { id, project, name: work.name.clone(), visibility };
+    worth_sending(call, &about, 1)?;
+    let taken = call.cluster().take_snapshot(None, &[volume], SnapshotOwner::Unclaimed).await?;
+    Ok(taken.map(|it| about.claim(volume, it.id)))
 }
 
 /// Stores the data on this node.
@@ -51,11 +73,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
     };
     let mut origin = None;
     let content = match &work.source {
-        CopySource::Volume(volume) => {
-            readable_volume(call, &volume.to_string(), None)?;
-            call.look(Access::Content, subject(*volume)).await?;
-            take(call.cluster().read_volume(*volume).await?).await?
-        }
+        CopySource::Volume(volume) => take(call.cluster().read_volume(*volume).await?).await?,
         CopySource::Backup(reference) => {
             let found = backup::find(call, *reference).await?;
             take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?

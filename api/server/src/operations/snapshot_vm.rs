@@ -1,4 +1,4 @@
-//! The steps of a VM's snapshot. Each disk becomes an image as soon as it is copied; the last command groups the images.
+//! The steps of a VM's snapshot. Each disk becomes an image, in its replicas or as a copy; the last command groups the images.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,7 @@ use scp_model::{
     image::Visibility,
     operation::{BackupReference, SnapshotVm},
     vm_snapshot::{SnapshotConsistency, SourceVolume},
+    volume_snapshot::{SnapshotOwner, TakenSnapshot},
 };
 
 use super::Run;
@@ -41,7 +42,16 @@ pub(super) async fn execute(run: &mut Run, work: &SnapshotVm) -> Result<(), Prob
     may_snapshot(&run.call, work.project)?;
     let Taken { at: taken_at, consistency, disks } = match work.backup {
         Some(backup) => restore(run, work, backup).await?,
-        None => capture(run, work).await?,
+        None => {
+            let (sources, images) = admit(run, work).await?;
+            let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
+            let taken =
+                run.call.cluster().take_snapshot(Some(work.vm), &ids, SnapshotOwner::Unclaimed).await?;
+            if let Some(taken) = taken {
+                return claim(run, work, taken, sources.into_iter().zip(images).collect()).await;
+            }
+            capture(run, work, sources, images).await?
+        }
     };
     run.expect_bytes(disks.iter().map(|disk| disk.size_bytes).sum());
     let (cluster, mut images) = (run.call.server.shared.cluster.clone(), BTreeMap::new());
@@ -75,7 +85,24 @@ fn images(run: &Run, work: &SnapshotVm, sources: &[SourceVolume]) -> Result<Vec<
     sources.iter().map(image).collect()
 }
 
-async fn capture(run: &Run, work: &SnapshotVm) -> Result<Taken, Problem> {
+async fn claim(
+    run: &mut Run,
+    work: &SnapshotVm,
+    taken: TakenSnapshot,
+    disks: Vec<(SourceVolume, About)>,
+) -> Result<(), Problem> {
+    let (TakenSnapshot { id, at: taken_at, consistency }, mut images) = (taken, BTreeMap::new());
+    for (source, image) in disks {
+        let volume = source.id;
+        images.insert(image.id, source);
+        run.commit(image.claim(volume, id)).await?;
+    }
+    let record = RecordVmSnapshot { vm: work.vm, name: work.name.clone(), taken_at, consistency, images };
+    run.finish(Command::RecordVmSnapshot(Box::new(record))).await
+}
+
+/// Checks and audits the access to the VM's disks.
+async fn admit(run: &Run, work: &SnapshotVm) -> Result<(Vec<SourceVolume>, Vec<About>), Problem> {
     let call = &run.call;
     if !call.state.compute.vms.contains_key(&work.vm) {
         return Err(Rejection::NotFound { subject: Subject::Vm(work.vm) }.into());
@@ -91,8 +118,17 @@ async fn capture(run: &Run, work: &SnapshotVm) -> Result<Taken, Problem> {
         .collect();
     let images = images(run, work, &sources)?;
     call.look(Access::Content, Subject::Vm(work.vm)).await?;
+    Ok((sources, images))
+}
+
+async fn capture(
+    run: &Run,
+    work: &SnapshotVm,
+    sources: Vec<SourceVolume>,
+    images: Vec<About>,
+) -> Result<Taken, Problem> {
     let ids: Vec<ResourceId> = sources.iter().map(|source| source.id).collect();
-    let capture = call.cluster().capture_vm(work.vm, &ids).await?;
+    let capture = run.call.cluster().capture_vm(work.vm, &ids).await?;
     let disks = sources.into_iter().zip(images).zip(capture.disks).map(|((source, image), disk)| Disk {
         source,
         image,

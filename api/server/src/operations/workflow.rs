@@ -21,7 +21,7 @@ use crate::{
     call::Call,
     errors::internal,
     routers,
-    routes::vm_import,
+    routes::{resource::app::revert, vm_import},
     v1::{OperationReport, Problem},
 };
 
@@ -111,6 +111,9 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     }
     if work.kind == scp_model::backup_target::RECOVERY_KIND {
         return Box::pin(super::restore::city::steps(run, work)).await;
+    }
+    if work.kind == revert::KIND {
+        return revert::steps(run, work).boxed().await;
     }
     if work.kind == "db_upgrade" {
         return super::upgrade::steps(run, work).await;

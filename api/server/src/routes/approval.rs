@@ -26,7 +26,7 @@ impl Call {
     }
 
     /// Checks the two-person rule for a read that the log does not record.
-    pub(crate) async fn may_read(&self, access: Access, subject: Subject) -> Result<(), Problem> {
+    pub async fn may_read(&self, access: Access, subject: Subject) -> Result<(), Problem> {
         let read = Command::RecordAccess(Box::new(RecordAccess { access, subject, abroad: None }));
         match self.state.approvals_of(self.actor(), &read, self.time()) {
             Ok(_) => Ok(()),

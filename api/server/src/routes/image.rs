@@ -13,10 +13,10 @@ use axum::extract::{Path, Request};
 use futures::StreamExt;
 use scp_model::{
     Command, ImageId, Kind, Level, OperationId, ProjectId, ResourceId, Subject,
-    command::{ChangeImage, CreateImage, DeleteImage, ImageChange},
+    command::{ChangeImage, CreateImage, DeleteImage, ImageChange, RegisterImage},
     explain::Obstacle,
     holding::Holding,
-    image::{Firmware, Image, ImageContent, Membership, Visibility},
+    image::{Firmware, Image, ImageContent, Membership, Pending, Visibility},
     node::Node,
     operation::{CopyImage, CopySource, Work},
     resource::Resource,
@@ -104,7 +104,7 @@ pub(crate) async fn upload(
     let is_copying = call.state.operations.running.contains_key(&operation);
     if let Some(there) = call.state.compute.images.get(&id).filter(|_| !is_copying) {
         let same = !there.is_deleted
-            && there.pending.is_none()
+            && (there.pending.is_none() || there.is_in_replicas())
             && (&there.name, there.project, there.visibility) == (&command.name, project, command.visibility);
         return if same { call.ok(&stored(&call, id, &about).await?) } else { Err(id_taken()) };
     }
@@ -113,7 +113,15 @@ pub(crate) async fn upload(
     }
     if let Some(source) = source(&call, &about)? {
         let About { name, visibility, .. } = command;
-        let work = CopyImage { image: id, project, name, visibility, firmware: asked, source };
+        let work = CopyImage {
+            image: id,
+            project,
+            name,
+            visibility,
+            firmware: asked,
+            source,
+            is_standalone: about.standalone,
+        };
         if let Some(accepted) =
             operations::perform(&mut call, operation, Work::CopyImage(work), prefer).await?
         {
@@ -250,6 +258,7 @@ pub(crate) async fn change_image(
         body.deactivated.map(ImageChange::Deactivated),
         body.min_disk_mib.map(ImageChange::MinDiskMib),
         body.min_memory_mib.map(ImageChange::MinMemoryMib),
+        body.standalone.then_some(ImageChange::Standalone),
     ];
     let (id, mut changes): (_, Vec<_>) = (image.id, settings.into_iter().flatten().collect());
     let project = |text: &str| text.parse::<ProjectId>().or_else(|_| call.find_project(text).map(|it| it.id));
@@ -305,6 +314,13 @@ pub struct About {
 }
 
 impl About {
+    /// Creates the image of a snapshot in a volume's replicas.
+    pub fn claim(self, volume: ResourceId, snapshot: ImageId) -> Command {
+        let Self { id, project, name, visibility } = self;
+        let (pending, changes) = (Pending::InReplicas, vec![ImageChange::Snapshot { volume, id: snapshot }]);
+        Command::RegisterImage(Box::new(RegisterImage { id, project, name, visibility, pending, changes }))
+    }
+
     pub fn create(self, content: ImageContent, held_by: scp_model::NodeId) -> CreateImage {
         let Self { id, project, name, visibility } = self;
         CreateImage {

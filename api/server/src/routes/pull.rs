@@ -57,6 +57,9 @@ pub(crate) async fn piece(
     }
     call.may_copy(image.id)?;
     call.may_pass_here(Subject::Image(image.id))?;
+    if image.is_in_replicas() {
+        return Err(scp_model::message::snapshot_in_replicas(&image.name).invalid("image").into());
+    }
     let not_of_it = || Problem::not_found("piece", &digest);
     let wanted: Digest = digest.parse().map_err(|_| not_of_it())?;
     let list = call.cluster().image_piece(image, image.content.manifest).await?;

@@ -63,7 +63,7 @@ pub(crate) async fn list_vm_snapshots(
     call.ok(&v1::List { items, next_page_token: None })
 }
 
-/// Take all disks of a VM at one instant, or from a set of backups. It is answered when they are copied; the guest goes on.
+/// Take all disks of a VM at one instant, or from a set of backups. The guest keeps running.
 #[utoipa::path(post, path = "/v1/vms/{vm}/snapshots", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     request_body = v1::VmSnapshotCreate,
     responses(

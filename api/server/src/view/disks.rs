@@ -60,6 +60,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     let mut needed = BTreeSet::new();
     data_loss(state, seen, out);
     restoring(state, seen, out);
+    snapshots(state, seen, out);
     damaged_blocks(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
@@ -132,6 +133,39 @@ fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
     if !names.is_empty() {
         let remedy = "Wait. See the progress: scpctl operation list";
         out.add_coded("volume_restoring", &message::volumes_restoring(named(&names)), remedy);
+    }
+}
+
+fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
+    let (mut lost, mut alone) = (Vec::new(), Vec::new());
+    for image in state.compute.images.values().filter(|it| it.is_in_replicas() && !it.is_deleted) {
+        let status = image.source.and_then(|it| state.storage.volumes.get(&it.volume));
+        match state.snapshot_of(image).map_or(0, |it| it.holders.len()) {
+            0 => lost.push(seen.names.of(&image.name, image.id)),
+            1 if status.is_some_and(|it| it.replicas.len() > 1) => {
+                alone.push(seen.names.of(&image.name, image.id))
+            }
+            _ => {}
+        }
+    }
+    if !lost.is_empty() {
+        let remedy = "Check the free space, take new snapshots, and delete these: scpctl image list";
+        out.add_coded("snapshot_lost", &message::snapshots_lost(named(&lost)), remedy);
+    }
+    if !alone.is_empty() {
+        let remedy = "Wait: they are being copied. If it stays, check the free space: scpctl storage list";
+        out.add_coded("snapshot_under_replicated", &message::snapshots_on_one_server(named(&alone)), remedy);
+    }
+    let blocked = state.resources_of(Kind::Volume).filter_map(|volume| {
+        let status = state.storage.volumes.get(&volume.id)?;
+        let sources = state.snapshot_sources(status, status.snapshot(status.reverting?)?);
+        sources.is_empty().then(|| seen.names.of(&volume.name, volume.id))
+    });
+    let blocked: Vec<String> = blocked.collect();
+    if !blocked.is_empty() {
+        let remedy =
+            "Bring back their servers, revert to another snapshot, or restore a backup: scpctl backup list";
+        out.add_coded("revert_blocked", &message::reverts_blocked(named(&blocked)), remedy).critical();
     }
 }
 

@@ -50,7 +50,10 @@ pub(crate) fn drain_preview(
 pub(super) fn only_copies(state: &State, node: NodeId, names: Names) -> Vec<String> {
     let volumes =
         state.resources_and_trash_of(Kind::Volume).filter(|volume| state.is_only_copy(volume.id, node));
-    let is_alone_here = |image: &&Image| image.holders().eq([node]);
+    let is_alone_here = |image: &&Image| match state.snapshot_of(image).filter(|_| image.is_in_replicas()) {
+        Some(snapshot) => snapshot.holders.iter().eq([&node]),
+        None => image.holders().eq([node]),
+    };
     let images =
         state.compute.images.values().filter(is_alone_here).map(|image| format!("image {}", image.name));
     let databases = state.resources_and_trash_of(Kind::Database).filter(|database| {

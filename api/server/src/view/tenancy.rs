@@ -154,16 +154,35 @@ fn permitted_nodes<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item
 
 /// On how many nodes an image should be: three, or all that may have it.
 fn replicas_wanted(state: &State, image: &Image) -> u64 {
+    if let Some(status) = holding_volume(state, image) {
+        return status.replicas.len().max(1) as u64;
+    }
     permitted_nodes(state, image).take(IMAGE_REPLICAS).count().max(1) as u64
 }
 
 fn replicas_possible(state: &State, image: &Image) -> u64 {
+    if let Some(status) = holding_volume(state, image) {
+        return state.openable(status).count().max(1) as u64;
+    }
     let usable = permitted_nodes(state, image).filter(|node| node.is_up() && !node.draining);
     usable.take(IMAGE_REPLICAS).count().max(1) as u64
 }
 
+/// The volume in whose replicas the image's data is.
+fn holding_volume<'a>(state: &'a State, image: &Image) -> Option<&'a scp_model::volume::VolumeStatus> {
+    state.storage.volumes.get(&image.source?.volume).filter(|_| image.is_in_replicas())
+}
+
+fn snapshot_holders<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item = &'a scp_model::NodeId> {
+    state.snapshot_of(image).filter(|_| image.is_in_replicas()).into_iter().flat_map(|it| &it.holders)
+}
+
+fn replicas_held(state: &State, image: &Image) -> u64 {
+    (image.holders().count() + snapshot_holders(state, image).count()) as u64
+}
+
 pub(crate) fn image_phase(state: &State, image: &Image) -> v1::ImagePhase {
-    match image.holders().count() as u64 {
+    match replicas_held(state, image) {
         0 => v1::ImagePhase::Unavailable,
         held if held < replicas_wanted(state, image) => v1::ImagePhase::Replicating,
         _ => v1::ImagePhase::Ready,
@@ -181,6 +200,8 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         };
         v1::Replica { node: node_reference(state, *node), state: state_of, message, at }
     };
+    let held = ReplicaStatus::Held;
+    let in_replicas = snapshot_holders(state, image).map(|node| (node, &held));
     v1::Image {
         id: image.id.to_string(),
         labels: labels_of(state, Subject::Image(image.id)),
@@ -201,10 +222,11 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         digest: image.content.digest.to_string(),
         manifest: image.content.manifest.to_string(),
         phase: image_phase(state, image),
-        replicas_held: image.holders().count() as u64,
+        replicas_held: replicas_held(state, image),
         replicas_wanted: replicas_wanted(state, image),
         replicas_possible: Some(replicas_possible(state, image)),
-        replicas: image.replicas.iter().map(replica).collect(),
+        replicas: image.replicas.iter().chain(in_replicas).map(replica).collect(),
+        in_replicas: image.is_in_replicas(),
         created_at: image.created_at.into(),
         firmware: match state.compute.uefi_images.contains(&image.id) {
             true => v1::Firmware::Uefi,
@@ -212,10 +234,11 @@ pub fn image(state: &State, image: &Image) -> v1::Image {
         },
         boot_obstacle: None,
         data_class: Some(state.class_of_image(image.id).to_string()),
-        pending: image.pending.as_ref().map(|pending| match pending {
-            scp_model::image::Pending::Queued => "queued".into(),
-            scp_model::image::Pending::Saving { .. } => "saving".into(),
-            scp_model::image::Pending::Failed { why } => format!("failed: {why}"),
+        pending: image.pending.as_ref().and_then(|pending| match pending {
+            scp_model::image::Pending::Queued => Some("queued".into()),
+            scp_model::image::Pending::Saving { .. } => Some("saving".into()),
+            scp_model::image::Pending::Failed { why } => Some(format!("failed: {why}")),
+            scp_model::image::Pending::InReplicas => None,
         }),
         protected: image.settings.is_protected,
         deactivated: image.settings.is_deactivated,

@@ -139,7 +139,7 @@ fn data(state: &State, city: &City) -> Vec<v1::ExposureStep> {
     );
     steps.push(step(
         "files",
-        "images, snapshots, ephemeral disks, packages, commands, logs of applications and consoles, and the audit log",
+        "images, copied snapshots, ephemeral disks, packages, commands, logs of applications and consoles, and the audit log",
         report,
     ));
     if state.keys.dealing.as_ref().is_some_and(|dealing| dealing.threshold == 1) {

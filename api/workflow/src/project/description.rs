@@ -268,6 +268,10 @@ impl Description {
         for it in self.images.extract_if(.., |it| it.pending.is_some()) {
             notes.push(format!("image {}: it has no data", it.name));
         }
+        for v1::Image { name, .. } in self.images.extract_if(.., |it| it.in_replicas) {
+            notes
+                .push(format!("snapshot {name}; to include it: scpctl image set {name} --standalone --wait"));
+        }
         let is_unreleased = |it: &v1::App| it.release.is_none() && it.next_release.is_none();
         for it in self.apps.extract_if(.., |it| is_unreleased(&it.spec)) {
             notes.push(format!("app {}: it has no live release", it.name));

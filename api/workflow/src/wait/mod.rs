@@ -25,6 +25,9 @@ pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Re
     let volume = until(host, "the volume", &format!("scpctl volume explain {id}"), || async {
         let verdicts = client.explain_copies::<v1::Volume>(id, None).await?.nodes;
         let volume = client.get_resource::<v1::Volume>(id, None).await?;
+        if volume.spec.restoring {
+            return Ok(Err("its data is being restored".into()));
+        }
         let current = volume.spec.replicas.iter().filter(|replica| replica.in_sync && replica.up).count();
         let wanted = usize::from(volume.spec.wanted_replicas);
         let possible = verdicts.iter().filter(|verdict| verdict.feasible).count().clamp(1, wanted);

@@ -36,15 +36,38 @@ pub(super) async fn snapshot(app: &App, volume: &str, name: &str) -> Result<v1::
     snapshot_as(app, volume, about).await
 }
 
+/// A complete copy, for a new volume to start from.
+pub(super) async fn copy(app: &App, volume: &str, name: &str) -> Result<v1::Image> {
+    let about =
+        v1::ImageUpload { name: name.into(), project: app.project(), standalone: true, ..Default::default() };
+    snapshot_as(app, volume, about).await
+}
+
 /// The same with all that can be said of an image.
 pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload) -> Result<v1::Image> {
     let client = app.client().await?;
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
-    app.out.talk(format!("Copying volume {volume}. It stays in use."));
-    let image =
-        follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await?;
+    if about.standalone {
+        app.out.talk(format!("Copying volume {volume}. It stays in use."));
+    }
+    let taken =
+        follow(app, async |client| client.snapshot_volume(Client::new_image_id(), &about).await).await;
+    let image = match taken {
+        // Release 0.3 refuses the parameter, and always copies.
+        Err(error)
+            if error.exit == Exit::Usage
+                && error.why.iter().chain([&error.what]).any(|it| it.contains("standalone")) =>
+        {
+            client
+                .snapshot_volume(Client::new_image_id(), &v1::ImageUpload { standalone: false, ..about })
+                .await?
+        }
+        taken => taken?,
+    };
     let source = client.get_resource::<v1::Volume>(volume, app.within(volume).as_deref()).await;
-    if source.is_ok_and(|source| source.spec.encryption != v1::EncryptionState::Unencrypted) {
+    if !image.in_replicas
+        && source.is_ok_and(|source| source.spec.encryption != v1::EncryptionState::Unencrypted)
+    {
         app.out.talk(format!("Volume {volume} is encrypted at rest, but image {} is not.", image.name));
     }
     match app.global.wait {

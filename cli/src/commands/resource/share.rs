@@ -197,7 +197,7 @@ async fn create(args: &Create, app: &App) -> Result<()> {
         client.change_resource(name, app.within(name).as_deref(), &change).await?
     } else {
         let image = match &args.from_volume {
-            Some(volume) => Some(copies::snapshot(app, volume, name).await?.id),
+            Some(volume) => Some(copies::copy(app, volume, name).await?.id),
             None => args.from_image.clone(),
         };
         let order = VolumeCreate {

@@ -77,11 +77,11 @@ pub enum Command {
         /// Name of the image
         name: String,
     },
-    /// Make a new volume with the same contents, by way of a snapshot of that name
+    /// Make a new volume with the same contents, by way of an image of that name
     Clone {
         /// Name or id of the volume
         volume: String,
-        /// Name of the new volume, and of the snapshot
+        /// Name of the new volume, and of the image
         name: String,
         /// VM that gets it
         #[arg(long)]
@@ -230,6 +230,11 @@ pub(super) async fn wait_until_served(app: &App, volume: &str) -> Result<()> {
 async fn change_replicas(app: &App, volume: &str, change: VolumeChange) -> Result<()> {
     let client = app.client().await?;
     let changed = client.change_resource::<Volume>(volume, app.within(volume).as_deref(), &change).await?;
+    let changed = if change.image.is_some() && changed.spec.restoring {
+        crate::commands::vm_snapshot::reverted(&changed.id, app).await?
+    } else {
+        changed
+    };
     let changed = if app.global.wait { wait::volume(app, client, &changed.id).await? } else { changed };
     app.out.data(&changed, super::show)
 }
@@ -300,7 +305,7 @@ pub async fn create_and_flatten(app: &App, order: &VolumeCreate, image: &str) ->
 }
 
 async fn clone(app: &App, volume: &str, name: &str, vm: Option<String>) -> Result<()> {
-    let image = Some(copies::snapshot(app, volume, name).await?.id);
+    let image = Some(copies::copy(app, volume, name).await?.id);
     create(app, &VolumeCreate { name: name.into(), project: app.project(), image, vm, ..Default::default() })
         .await
 }

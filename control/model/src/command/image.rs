@@ -85,6 +85,13 @@ pub enum ImageChange {
     },
     /// The image is a copy of this volume, and gets the data class that the volume has declared.
     ClassOf(ResourceId),
+    /// The new image claims this [snapshot](crate::volume_snapshot), and gets its volume's class and firmware.
+    Snapshot {
+        volume: ResourceId,
+        id: ImageId,
+    },
+    /// The image gets a copy of its snapshot's data, and the replicas then remove the snapshot.
+    Standalone,
 }
 
 /// Deletes an image that may be in use. Its data stays until the last VM or volume that reads from it is gone.

@@ -155,6 +155,22 @@ catalogue! {
     login_host_taken(label) =
         "the login page needs the host name of the application or load balancer {label}: delete that, and create it again";
 
+    // Snapshots in the replicas of volumes.
+    snapshot_not_taken() = "the volume changed while its snapshot was taken";
+    snapshot_unreachable(volume) = "no server that is up has this snapshot: scpctl volume show {volume}";
+    snapshot_lost(image) = "no replica has snapshot {image} any more: scpctl image show {image}";
+    snapshot_too_large(image) = "snapshot {image} is larger than 1 TiB, so only its own volume can be reverted to it";
+    snapshot_in_replicas(image) =
+        "{image} is a snapshot in a volume's replicas; copy it first: scpctl image set {image} --standalone --wait";
+    snapshot_would_be_lost(volume, image) =
+        "this replaces the replicas of volume {volume}, which hold snapshot {image}; delete the snapshot, or copy it first: scpctl image set {image} --standalone --wait";
+    snapshot_not_copied() = "no other replica has one of its snapshots";
+    volume_is_reverting(volume) = "the volume is being reverted to a snapshot: scpctl volume show {volume}";
+    revert_needs_stop(vm) = "vm {vm} is about to start: scpctl vm stop {vm} --wait";
+    snapshots_lost(images) = "no replica has these snapshots any more, after a full disk, damage or the loss of a server: {images}";
+    snapshots_on_one_server(images) = "these snapshots are on one server only: {images}";
+    reverts_blocked(volumes) = "these volumes are partly reverted, and no server that is up has their snapshots: {volumes}";
+
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";

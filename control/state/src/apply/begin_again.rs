@@ -99,6 +99,7 @@ impl State {
         deleted.into_iter().for_each(|vm| change.settle_deletion(vm));
         let trash: Vec<ResourceKey> = change.state.trash().map(Resource::key).collect();
         trash.into_iter().for_each(|key| change.purge(key, PurgeReason::StorageRemoved));
+        change.lose_snapshots();
         change.advance_erasures();
         change.event(Subject::City, None, EventKind::CityBegunAgain { backup_of: self.time });
         let events = change.events;

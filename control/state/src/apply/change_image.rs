@@ -35,7 +35,9 @@ impl Effect for RegisterImage {
 
 impl Effect for FillImage {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
-        let image = change.state.known_image(self.id)?;
+        // A new volume may still wait for the data of a deleted snapshot.
+        let snapshot = change.state.compute.images.get(&self.id).filter(|it| it.is_in_replicas());
+        let image = snapshot.map_or_else(|| change.state.known_image(self.id), Ok)?;
         is_still(image, &self.basis)?;
         sizes_are_possible(&self.content)?;
         let mut checksums = self.checksums.iter().flat_map(|it| [&it.md5, &it.sha512]);
@@ -44,7 +46,7 @@ impl Effect for FillImage {
         if let Some(obstacle) = feasibility::ban(change.state, Holding::Image(self.id), node) {
             return Err(unfit(format!("image {}", image.name), node, obstacle));
         }
-        let project = image.project;
+        let (project, source) = (image.project, image.source);
         change.store_image(self.id, &self.content, self.held_by);
         image_mut(change.state, self.id).checksums.clone_from(&self.checksums);
         if self.firmware == Firmware::Uefi {
@@ -55,6 +57,7 @@ impl Effect for FillImage {
             Some(project),
             EventKind::ImageReplicated { node: self.held_by },
         );
+        change.settle_source(source);
         Ok(())
     }
 }
@@ -66,6 +69,7 @@ impl Effect for ChangeImage {
         if change.state.compute.images.get(&self.id) != Some(&before) {
             change.event(Subject::Image(self.id), Some(before.project), EventKind::ImageChanged);
         }
+        change.settle_source(before.source);
         Ok(())
     }
 }
@@ -96,6 +100,7 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
         ImageChange::Visibility(visibility) if *visibility == image.visibility => {}
         ImageChange::Visibility(visibility) => {
             image.visibility = *visibility;
+            state.can_copy_snapshot(state.known_image(id)?)?;
             return replicas_may_stay(state, id);
         }
         ImageChange::Protected(is_protected) => settings.is_protected = *is_protected,
@@ -112,6 +117,10 @@ fn apply(state: &mut State, id: ImageId, change: &ImageChange) -> Verdict {
             at_most("projects that share one image", settings.members.len(), MEMBERS_MAX)?;
         }
         ImageChange::Source(source) => image.source = Some(*source),
+        ImageChange::Snapshot { volume, id: snapshot } => {
+            return state.claim_snapshot(id, *volume, *snapshot);
+        }
+        ImageChange::Standalone => return state.make_standalone(id),
         ImageChange::ClassOf(volume) => {
             state.inherit_class(id, *volume);
             return replicas_may_stay(state, id);

@@ -297,7 +297,7 @@ impl Change<'_> {
         }
         for key in made {
             self.release(key);
-            self.drop_resource(key);
+            self.delete_for_good(key);
         }
         let left: Vec<ResourceKey> = self.state.ports_of(vm).map(|(port, _)| port.key()).collect();
         for key in left {

@@ -186,6 +186,9 @@ impl Change<'_> {
         image_fits(state, &VmSpec { image, ..(*vm.spec).clone() })?;
         let known = state.compute.images.get(&image).expect("the image was checked above");
         let name = known.name.clone();
+        if known.is_in_replicas() {
+            return Err(scp_model::message::snapshot_in_replicas(&name).invalid("image"));
+        }
         if !known.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
             let why = format!("no server that is up has image {name}; see: scpctl image show {name}");
             return Err(invalid("image", why));

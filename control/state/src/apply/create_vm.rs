@@ -60,7 +60,7 @@ impl Create for CreateVm {
             // A node that is down still holds one of this id.
             return Err(Rejection::IdTaken { subject });
         }
-        if change.state.trashed(subject).is_some() {
+        if change.state.is_id_kept(subject) {
             return Err(Rejection::IdTaken { subject });
         }
         spec_is_acceptable(change.state.level, spec)?;

@@ -61,7 +61,9 @@ impl Effect for RemoveDisk {
         };
         let name = disk.seen.name.clone();
         let lost = lost_with(change.state, self.node, self.disk);
-        if let Some(volume) = lost.iter().find(|volume| !volume.is_trashed()) {
+        if let Some(volume) =
+            lost.iter().find(|it| !it.is_trashed() || change.state.is_needed_by_snapshot(it.key()))
+        {
             let is_faulty = disk.faulty_since.is_some();
             return Err(Rejection::DiskNeeded { disk: name, volume: volume.name.clone(), is_faulty });
         }

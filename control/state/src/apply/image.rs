@@ -148,13 +148,14 @@ impl Effect for RetireImage {
         if image.settings.is_protected {
             return Err(Rejection::Protected { subject });
         }
-        let (project, name) = (image.project, image.name.clone());
+        let (project, name, source) = (image.project, image.name.clone(), image.source);
         change.state.derived.names.remove(&(NameScope::Images(project), name));
         change.state.derived.usage.get_mut(&project).expect("a project has its usage").images -= 1;
         change.state.compute.images.get_mut(&self.id).expect("the image was found above").is_deleted = true;
         change.state.tenancy.labels.remove(&subject);
         change.state.tenancy.annotations.remove(&subject);
         change.release_image(self.id);
+        change.settle_source(source);
         change.event(subject, Some(project), EventKind::ImageDeleted);
         Ok(())
     }
@@ -171,7 +172,8 @@ impl State {
         let image = self.compute.images.get(&id).filter(|image| image.is_open_to(project));
         let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
         let name = &image.name;
-        if image.pending.is_some() {
+        self.can_copy_snapshot(image)?;
+        if image.pending.is_some() && !image.is_in_replicas() {
             return Err(invalid("image", format!("{name} has no data; see: scpctl image show {id}")));
         }
         if image.settings.is_deactivated {
@@ -198,5 +200,6 @@ impl Change<'_> {
         self.state.compute.origins.remove(&id);
         self.state.compute.uefi_images.remove(&id);
         copies.into_iter().for_each(|node| derived::settle_copy(self.state, id, node));
+        self.settle_source(image.source);
     }
 }

@@ -106,6 +106,7 @@ mod vm;
 mod vm_devices;
 mod vm_snapshot;
 mod volume;
+mod volume_snapshot;
 
 use scp_model::{
     Actor, Answer, Command, Event, EventKind, Level, ProjectId, Proposal, Rejection, Subject, Timestamp,

@@ -105,6 +105,12 @@ fn updated(
             }
         }
         OperationUpdate::RestartEmpty(key) => change.restart_empty(key)?,
+        OperationUpdate::FilesReverted(app) => {
+            let status = change.state.apps.statuses.contains_key(&app).then(|| change.app_status(app));
+            if let Some(release) = status.and_then(|it| it.releases.get_mut(&it.next?)) {
+                release.is_staged = true;
+            }
+        }
         OperationUpdate::Publish => {
             change.release_held(&operation);
             operation.is_published = true;

@@ -103,6 +103,7 @@ fn take(change: &mut Change<'_>, node: NodeId, report: &Report) {
             support.suite = support.suite.map(|suite| clipped(&suite, SOFTWARE_BYTES_MAX));
             change.state.nodes.get_mut(&node).expect("the batch's node is known").app_support = support;
         }
+        Report::Snapshot { volume, id, report } => change.snapshot_seen(node, *volume, *id, report),
         Report::Root { root, outcome } => change.root_seen(node, root, outcome),
         Report::Tunnels(seen) => change.tunnels_seen(node, seen),
         Report::Uplinks(found) => change.state.record_uplinks(node, found),

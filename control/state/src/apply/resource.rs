@@ -81,6 +81,15 @@ impl Effect for ChangeResource {
             }
             Ok(())
         };
+        if let Some((asked, old)) = volumes.filter(|(asked, old)| asked.is_reverted_from(old))
+            && let Some(snapshot) = asked.image.filter(|id| change.state.has_snapshot(self.id, *id))
+        {
+            // The replicas stay, and so does the image under them.
+            return change.whole(|change| {
+                apply(change, Spec::Volume(Volume { image: old.image, reverts: old.reverts, ..*asked }))?;
+                change.begin_revert(&before, snapshot)
+            });
+        }
         let is_share = |spec: &Spec| Volume::of(spec).is_some_and(|volume| volume.share.is_some());
         match before.project.filter(|_| is_share(&self.spec) && !is_share(&before.spec)) {
             None => apply(change, self.spec.clone()),
@@ -96,7 +105,7 @@ impl Effect for ChangeResource {
 impl Effect for DeleteResource {
     fn apply(&self, change: &mut Change<'_>) -> Verdict {
         change.state.may_delete(self.key)?;
-        change.drop_resource(self.key);
+        change.delete_for_good(self.key);
         Ok(())
     }
 }

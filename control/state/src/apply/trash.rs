@@ -48,7 +48,7 @@ impl Effect for MoveToTrash {
             }
             Subject::Resource(key) if key.kind.has_trash() => {
                 state.may_delete(key)?;
-                if has_trash { change.trash_resource(key, None) } else { change.drop_resource(key) }
+                if has_trash { change.trash_resource(key, None) } else { change.delete_for_good(key) }
             }
             _ => return Err(holds_no_data()),
         }
@@ -221,7 +221,7 @@ impl Change<'_> {
         if let Spec::Volume(volume) = &mut entry.spec {
             (volume.vm, volume.is_root) = (None, vm.is_some());
         }
-        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm }));
+        entry.trashed = Some(Box::new(Trashed { deleted_at, expires_at, vm, is_purged: false }));
         let subject = entry.trash_subject();
         self.replace_resource(entry);
         self.settle_processes(key);
@@ -262,13 +262,48 @@ impl Change<'_> {
         }
     }
 
+    /// Deletes a resource that is not in the trash.
+    pub(super) fn delete_for_good(&mut self, key: ResourceKey) {
+        if !self.state.is_needed_by_snapshot(key) {
+            return self.drop_resource(key);
+        }
+        self.keep_class(key);
+        self.trash_resource(key, None);
+        self.purge(key, PurgeReason::Requested);
+    }
+
+    /// A volume that outlives its VM keeps the VM's data class.
+    fn keep_class(&mut self, key: ResourceKey) {
+        if let Some(class) = self.state.class_of_copy(key.id) {
+            self.state.residency.data_classes.insert(Subject::Resource(key), class);
+        }
+    }
+
+    /// Takes a volume out of the trash, and leaves its replicas to its snapshots.
+    fn keep_for_snapshots(&mut self, before: &Resource) {
+        self.keep_class(before.key());
+        let mut entry = before.clone();
+        if let (Some(trashed), Spec::Volume(volume)) = (&mut entry.trashed, &mut entry.spec) {
+            (trashed.vm, trashed.is_purged, volume.is_root) = (None, true, false);
+        }
+        self.replace_resource(entry);
+        before.images().for_each(|image| self.release_image(image));
+    }
+
     /// Deletes an entry for good.
     pub(super) fn purge(&mut self, key: ResourceKey, reason: PurgeReason) {
-        let entry = self.state.resources.get(&key).expect("an entry that is purged is known");
+        // A purged volume may have gone with the last user of its snapshot.
+        let Some(entry) = self.state.resources.get(&key).cloned() else { return };
         let (subject, name) = (entry.trash_subject(), entry.trash_name().clone());
         self.trash_event(subject, TrashEvent::Purged { name, reason });
-        self.drop_resource(key);
-        self.state.residency.data_classes.remove(&subject);
+        let is_forced = matches!(reason, PurgeReason::ProjectDeleted | PurgeReason::StorageRemoved);
+        match !is_forced && self.state.is_needed_by_snapshot(key) {
+            true => self.keep_for_snapshots(&entry),
+            false => self.drop_resource(key),
+        }
+        if subject != Subject::Resource(key) {
+            self.state.residency.data_classes.remove(&subject);
+        }
         for subject in [subject, Subject::Resource(key)] {
             self.state.tenancy.forget(subject);
         }
@@ -276,7 +311,11 @@ impl Change<'_> {
 
     /// No entry outlives its project: nobody could be asked about it, and no policy would apply to it.
     pub(super) fn purge_trash_of(&mut self, project: ProjectId) {
-        let keys: Vec<ResourceKey> = self.state.trash_of(project).map(Resource::key).collect();
+        let purged = self
+            .state
+            .resources_and_trash_of(Kind::Volume)
+            .filter(|it| it.is_purged() && it.project == Some(project));
+        let keys: Vec<ResourceKey> = self.state.trash_of(project).chain(purged).map(Resource::key).collect();
         keys.into_iter().for_each(|key| self.purge(key, PurgeReason::ProjectDeleted));
     }
 
@@ -287,7 +326,7 @@ impl Change<'_> {
             _ => self.state.is_only_copy(key.id, node),
         };
         let lost: Vec<ResourceKey> =
-            self.state.trash_on(node).map(|it| it.entry.key()).filter(is_lost).collect();
+            self.state.deleted_on(node).map(|it| it.entry.key()).filter(is_lost).collect();
         lost.into_iter().for_each(|key| self.purge(key, PurgeReason::StorageRemoved));
     }
 }

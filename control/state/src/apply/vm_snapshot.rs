@@ -6,6 +6,7 @@ use scp_model::{
     EventKind, ImageId, Name, ProjectId, Rejection, ResourceId, Subject, VmId,
     command::{RecordVmSnapshot, RevertVm},
     image::Image,
+    message,
     resource::Spec,
     vm_snapshot::SnapshotPart,
     volume::Volume,
@@ -53,8 +54,11 @@ impl Effect for RecordVmSnapshot {
 
 fn is_free_image(state: &State, project: ProjectId, id: ImageId) -> Verdict {
     let subject = Subject::Image(id);
-    let image =
-        state.compute.images.get(&id).filter(|image| image.project == project && image.pending.is_none());
+    let image = state
+        .compute
+        .images
+        .get(&id)
+        .filter(|image| image.project == project && (image.pending.is_none() || image.is_in_replicas()));
     match &image.ok_or(Rejection::NotFound { subject })?.snapshot {
         Some(part) => Err(Rejection::InUse { subject, by: format!("snapshot {}", part.name) }),
         None => Ok(()),
@@ -79,6 +83,10 @@ impl Effect for RevertVm {
                 let (resource, volume) = target
                     .filter(|(resource, _)| reverted.insert(resource.id))
                     .ok_or_else(|| missing_volume(vm, image, part))?;
+                if state.has_snapshot(resource.id, image.id) {
+                    change.begin_revert(resource, image.id)?;
+                    continue;
+                }
                 is_reachable(&state, image)?;
                 let reverts = volume.reverts + u64::from(volume.image == Some(image.id));
                 let spec = Spec::Volume(Volume { image: Some(image.id), reverts, ..*volume });
@@ -108,6 +116,9 @@ fn missing_volume(vm: &Name, image: &Image, part: &SnapshotPart) -> Rejection {
 
 /// A revert discards the replicas first, so the image must be readable.
 fn is_reachable(state: &State, image: &Image) -> Verdict {
+    if image.is_in_replicas() {
+        return Err(message::snapshot_in_replicas(&image.name).invalid("snapshot"));
+    }
     if image.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
         return Ok(());
     }

@@ -71,6 +71,10 @@ impl Effect for AssignReplica {
             if state.is_only_copy(self.volume, self.node) {
                 return Err(stale(format!("node {name} has the only current copy")));
             }
+            if status.has_only_snapshot(self.node) && state.is_there(self.node, &status.replicas[&self.node])
+            {
+                return Err(message::snapshot_not_copied().stale());
+            }
             change.drop_replica(self.volume, self.node);
             return Ok(());
         }
@@ -150,6 +154,9 @@ impl Change<'_> {
         let takes = derived::takes_of_replica(volume);
         let Some(replica) = self.status(id, |status| status.replicas.remove(&node)) else { return };
         self.status(id, |status| status.refused.remove(&node));
+        self.status(id, |status| {
+            status.snapshots.iter_mut().for_each(|it| it.holders.retain(|it| *it != node))
+        });
         self.evict(Unit::Replica(id), node, replica.epoch, takes);
         if let Some(eviction) = self.state.evictions.get_mut(&(node, Unit::Replica(id))) {
             eviction.disk = replica.disk;
@@ -170,6 +177,7 @@ impl Change<'_> {
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Untouched, None));
         self.status(id, |status| (status.mark, status.opened_as) = (Mark::EMPTY, None));
         self.status(id, |status| (status.fill, status.restored_mib) = (None, None));
+        self.status(id, |status| (status.snapshots, status.reverting) = (Vec::new(), None));
     }
 
     fn drop_contents(&mut self, id: ResourceId) {
@@ -444,7 +452,7 @@ fn note_closed(status: &mut VolumeStatus) {
 }
 
 /// Beside the runner of a fill, the VM, or the server of the share or the export. Otherwise there is a head only while a replica
-/// is to be resynced or repaired, or a flattened volume is to be marked.
+/// is to be resynced or repaired, a flattened volume is to be marked, or a revert is in progress.
 fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option<NodeId> {
     let is_up = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.is_up());
     let is_there = |(node, replica): (&NodeId, &Replica)| state.is_there(*node, replica);
@@ -456,7 +464,10 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
         return fill.node.filter(|node| is_up(node) && may_be_on(node));
     }
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
-        return state.compute.vms.get(&vm)?.node();
+        let node = state.compute.vms.get(&vm)?.node();
+        if node.is_some() || status.reverting.is_none() {
+            return node;
+        }
     }
     if status.server.is_some() && state.needs_server(id) {
         return status.server;
@@ -467,6 +478,7 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     let is_damaged = |node: NodeId| status.replicas[&node].storage.damaged_blocks > 0;
     let can_repair = state.openable(status).count() > 1 && state.openable(status).any(is_damaged);
     let has_work = can_repair
+        || status.reverting.is_some()
         || state.has_copied_image(id)
         || replicas.any(|(node, replica)| needs_resync(replica) && is_there((node, replica)));
     // If a policy forbids every node with a current replica, the head reads from there and runs beside a new one.

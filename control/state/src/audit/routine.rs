@@ -42,6 +42,7 @@ fn is_progress(report: &Report) -> bool {
         report,
         Report::VolumeProof { .. }
             | Report::ReplicaStorage { .. }
+            | Report::Snapshot { .. }
             | Report::Member(_)
             | Report::Disks(_)
             | Report::Instance(_)

@@ -60,6 +60,9 @@ impl ResourceIndex {
     pub fn add(&mut self, resource: &Resource) -> Result<(), String> {
         let key = resource.key();
         self.volumes_from.extend(resource.images().map(|image| (image, key.id)));
+        if resource.is_purged() {
+            return Ok(());
+        }
         if let Some((trashed, project)) = resource.trashed.as_ref().zip(resource.project) {
             self.trash.insert((trashed.expires_at, key));
             self.trash_of.insert((project, trashed.deleted_at, key));

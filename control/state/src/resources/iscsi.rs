@@ -78,6 +78,7 @@ impl State {
     /// Whether a volume is incomplete, or the failure of its restore would still delete it with its clients' writes.
     pub fn is_closed_by_restore(&self, id: ResourceId) -> bool {
         self.fill_of(id).is_some()
+            || self.is_reverting(id)
             || self.is_held_by_restore(Subject::Resource(ResourceKey { kind: Kind::Volume, id }))
     }
 

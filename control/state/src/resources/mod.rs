@@ -26,7 +26,7 @@ mod uplinks;
 mod volume;
 
 pub(crate) use app::template_fits;
-pub(crate) use volume::is_stopped;
+pub(crate) use volume::{is_idle, is_stopped};
 
 pub(crate) use self::{external::external_with_room, port::PORTS_OF_VM_MAX};
 

@@ -6,6 +6,7 @@ use scp_model::{
     Kind, ProjectId, Rejection, ResourceId, ResourceKey, Resources, Subject, Unit, VmId,
     hardware::DiskBus,
     holding::Holding,
+    message,
     node::Node,
     resource::Resource,
     vm::VmPhase,
@@ -40,6 +41,7 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
         if asked.is_reverted_from(before) {
             image_fits(state, draft.project, &asked)?;
             before.vm.into_iter().try_for_each(|vm| is_stopped(state, draft.id, vm))?;
+            loses_no_snapshot(state, draft, &asked)?;
         }
         if asked.size_mib < before.size_mib {
             return Err(invalid(
@@ -80,10 +82,45 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     has_room_to_grow(state, draft.id, disk_mib)?;
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
     let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
-    if before.is_some_and(|it| *it != Volume { replicas: it.replicas, limits: it.limits, ..volume }) {
-        state.is_not_filling(draft.id)?;
-    }
+    before.map_or(Ok(()), |before| may_change_now(state, draft.id, before, volume))?;
     Ok(volume)
+}
+
+/// Only replicas and limits change during a fill or a revert. A revert whose snapshot is lost can be replaced by another.
+fn may_change_now(state: &State, id: ResourceId, before: &Volume, after: Volume) -> Result<(), Rejection> {
+    let is_harmless = *before == Volume { replicas: before.replicas, limits: before.limits, ..after };
+    if is_harmless || state.is_reverting(id) && after.is_reverted_from(before) {
+        Ok(())
+    } else {
+        state.is_not_filling(id)
+    }
+}
+
+/// A revert to an image discards the replicas first.
+fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
+    if let Some(image) =
+        asked.image.and_then(|id| state.compute.images.get(&id)).filter(|it| it.is_in_replicas())
+    {
+        return Err(message::snapshot_in_replicas(&image.name).invalid("image"));
+    }
+    let lost = state.dependent_image(draft.id);
+    lost.map_or(Ok(()), |it| Err(message::snapshot_would_be_lost(draft.name, &it.name).invalid("image")))
+}
+
+/// Checks that no export, guest or application uses a volume.
+pub(crate) fn is_idle(state: &State, id: ResourceId, volume: &Volume) -> Result<(), Rejection> {
+    super::iscsi::is_not_exported(state, id)?;
+    volume.vm.into_iter().try_for_each(|vm| is_stopped(state, id, vm))?;
+    has_no_running_app(state, id)
+}
+
+fn has_no_running_app(state: &State, id: ResourceId) -> Result<(), Rejection> {
+    let key = ResourceKey { kind: Kind::Volume, id };
+    let is_running =
+        |user: &&Resource| state.apps.statuses.get(&user.id).is_some_and(|it| !it.instances.is_empty());
+    let Some(Resource { name, .. }) = state.users_of(key).find(is_running) else { return Ok(()) };
+    let by = format!("app {name}, which runs: scpctl app stop {name} --wait");
+    Err(Rejection::InUse { subject: Subject::Resource(key), by })
 }
 
 /// ext4 needs room for its journal.
@@ -101,16 +138,10 @@ fn share(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<Option<Shar
     if asked.size_mib < SHARE_MIB_MIN {
         return Err(invalid("size_mib", format!("a share has at least {SHARE_MIB_MIN} MiB")));
     }
-    let key = ResourceKey { kind: Kind::Volume, id: draft.id };
-    let is_running =
-        |user: &&Resource| state.apps.statuses.get(&user.id).is_some_and(|it| !it.instances.is_empty());
     // No instance can have mounted a share that is lost.
     let is_lost = state.storage.volumes.get(&draft.id).is_some_and(|status| status.is_lost());
-    if before.is_some_and(|before| asked.is_reverted_from(before) && !is_lost)
-        && let Some(Resource { name, .. }) = state.users_of(key).find(is_running)
-    {
-        let by = format!("app {name}, which runs: scpctl app stop {name} --wait");
-        return Err(Rejection::InUse { subject: Subject::Resource(key), by });
+    if before.is_some_and(|before| asked.is_reverted_from(before) && !is_lost) {
+        has_no_running_app(state, draft.id)?;
     }
     match before.is_some_and(|before| before.share.is_some()) {
         true => Ok(Some(share)),

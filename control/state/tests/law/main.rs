@@ -16,3 +16,4 @@ mod retired_ids;
 mod roots;
 mod support;
 mod trash;
+mod volume_snapshots;

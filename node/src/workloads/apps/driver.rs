@@ -60,6 +60,10 @@ impl Applications {
         if let Some(port) = port {
             self.networks_with(port).await?;
         }
+        let snapshots = scp_host::lock(&self.snapshots).upgrade();
+        if let Some(snapshots) = snapshots {
+            Box::pin(snapshots.before_merge(order.key)).await?;
+        }
         let fact = self.instances.ensure(order, &inputs).await?;
         if let Some(port) = port.filter(|_| fact.run == InstanceRun::Starting)
             && let Err(error) = self.networks_with(port).await?.plug(port).await

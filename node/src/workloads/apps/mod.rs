@@ -72,6 +72,8 @@ pub struct Applications {
     databases: scp_database::Paths,
     /// As it was last found.
     support: Mutex<AppSupport>,
+    /// Set while this node is a member of a city.
+    pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
 }
 
 impl Applications {
@@ -107,6 +109,7 @@ impl Applications {
             instances,
             shares,
             share_leases: Mutex::default(),
+            snapshots: Mutex::default(),
             iscsi,
             router,
             images,

@@ -5,6 +5,7 @@ pub(super) mod capacity;
 pub(super) mod catalog;
 pub(super) mod deploy;
 pub(super) mod package;
+pub(crate) mod revert;
 mod rollback;
 pub(super) mod settings;
 pub(super) mod stage;

@@ -2,7 +2,7 @@
 //! which defines how the kind is shown and how a request is converted.
 
 mod alert;
-mod app;
+pub(crate) mod app;
 pub(crate) mod backup;
 mod certificate;
 mod console_certificate;
@@ -225,6 +225,7 @@ fn applications() -> OpenApiRouter<Server> {
         .merge(router.into())
         .routes(routes!(explain::explain_app))
         .routes(routes!(app::access::app_env))
+        .routes(routes!(app::revert::revert_app))
         .routes(routes!(app::access::app_log))
         .routes(routes!(app::access::run_task))
         .routes(routes!(app::access::cancel_task))

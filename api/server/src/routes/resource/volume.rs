@@ -48,6 +48,7 @@ impl Served for Volume {
                 checked: replica.storage.checked,
             }
         });
+        let base = state.base_image_of(resource.id).and_then(|id| state.compute.images.get(&id));
         // A flattened volume outlives its image.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
         let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
@@ -65,7 +66,9 @@ impl Served for Volume {
             share: self.share.map(|share| share_view(state, resource, share)),
             encryption: encryption::of_volume(state, resource.id, self),
             flattened: self.flattening == Flattening::Done,
-            restoring: state.fill_of(resource.id).is_some(),
+            restoring: state.fill_of(resource.id).is_some()
+                || state.is_reverting(resource.id)
+                || base.is_some_and(|it| it.is_in_replicas()),
         }
     }
 
@@ -106,6 +109,9 @@ impl Served for Volume {
     fn is_safe_change(&self, state: &State, resource: &Resource, after: &Self) -> Result<(), Problem> {
         let image = after.image.filter(|_| after.is_reverted_from(self));
         let Some(image) = image.and_then(|id| state.compute.images.get(&id)) else { return Ok(()) };
+        if state.has_snapshot(resource.id, image.id) {
+            return Ok(());
+        }
         let (name, volume) = (&image.name, &resource.name);
         let is_own = |part: &SnapshotPart| {
             let replacement = state.volume_to_revert(part.vm, &part.source);
@@ -113,7 +119,8 @@ impl Served for Volume {
                 || self.image == after.image
                 || replacement.is_some_and(|(it, _)| it.id == resource.id)
         };
-        if image.snapshot.as_ref().is_some_and(|part| !is_own(part)) {
+        let is_foreign = state.snapshot_of(image).is_some() && self.image != after.image;
+        if image.snapshot.as_ref().map_or(is_foreign, |part| !is_own(part)) {
             let why = format!("{name} is a snapshot of another volume than {volume}");
             let remedy = format!("For a new volume from it: scpctl volume create {name} --from-image {name}");
             return Err(Problem::invalid_field("image", why).remedy(remedy));

@@ -18,8 +18,9 @@ use super::{
 };
 use crate::{
     app::App,
+    commands::operation,
     error::{CliError, Result},
-    quantity,
+    quantity, terminal,
 };
 
 #[derive(Debug, clap::Args)]
@@ -45,7 +46,7 @@ pub enum Command {
         #[arg(long, value_name = "COUNT", group = "size")]
         vcpus: Option<u64>,
     },
-    /// Return to the package, settings and variables of an earlier release; data stays as it is
+    /// Return to the package, settings and variables of an earlier release; data stays as it is, except with --with-data
     Rollback {
         /// Name or id of the application
         name: String,
@@ -54,6 +55,12 @@ pub enum Command {
         release: Option<u64>,
         #[command(flatten)]
         merge: push::MergeOptions,
+        /// Also return its files and databases to the moment when a push replaced that release
+        #[arg(long, conflicts_with = "conflicts")]
+        with_data: bool,
+        /// Do not ask before data is reverted
+        #[arg(long, short, requires = "with_data")]
+        yes: bool,
         /// Do not wait until it serves
         #[arg(long)]
         no_wait: bool,
@@ -131,7 +138,17 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let (min_instances, max_instances) = bounds(*instances);
             (name, AppChange { min_instances, max_instances, memory_mib: *memory, vcpus: *vcpus, ..none })
         }
-        Command::Rollback { name, release, merge, no_wait } => {
+        Command::Rollback { name, release, with_data: true, yes, no_wait, .. } => {
+            terminal::confirm(&format!("Return {name} to its data from before the push?"), *yes)?;
+            let (id, revert) = (find(name, app).await?.id, v1::AppRevert { release: *release });
+            let started = app.client().await?.revert_app(&id, &revert).await?;
+            if *no_wait {
+                return app.out.data(&started, operation::show);
+            }
+            operation::follow_through_outages(started, app).await?;
+            return app.out.data(&rollout::follow(find(name, app).await?, app).await?, show);
+        }
+        Command::Rollback { name, release, merge, no_wait, .. } => {
             let change = AppChange {
                 rollback: Some(release.unwrap_or(0)),
                 conflicts: merge.conflicts.clone(),

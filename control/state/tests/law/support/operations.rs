@@ -46,7 +46,15 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
     let (id, epoch) = (line.verb == "operation").then(|| id_and_epoch(world, line, line.subject(0)))?;
     let CreateImage { id: image, project, name, visibility, .. } = words::create_image(world, line);
     let source = CopySource::Volume(Default::default());
-    let work = Work::CopyImage(CopyImage { image, project, name, visibility, firmware: None, source });
+    let work = Work::CopyImage(CopyImage {
+        image,
+        project,
+        name,
+        visibility,
+        firmware: None,
+        source,
+        is_standalone: false,
+    });
     let (subject, runner) = (work.subject(), world.node(line.setting("runner").unwrap_or("a")));
     let (change, actor) = match line.subject(1) {
         "start" => (OperationChange::Start { work, runner }, root),

@@ -72,6 +72,7 @@ measure_city() {
     timed restore_s scpctl restore volume data --as restored
     note peak_kib "$(of_scpd status VmHWM)"
     [ "$(in_volume compare restored "$MIB")" = true ]
+    timed snapshot_s scpctl volume snapshot data instant
 }
 
 # The daily check and the weekly prune follow the first run, and are not measured.
@@ -94,6 +95,7 @@ report() {
           (measure("changed_backup"; .changed_s_restic / .changed_s; "times restic") | at_least(10)),
           (measure("restore"; .restore_s_restic / .restore_s; "times restic") | at_least(0.8)),
           (measure("changed_read"; .changed_read / $mib / 1048576 * 100; "%") | at_most(3)),
+          (measure("snapshot"; .snapshot_s; "s") | at_most(1)),
           (measure("scpd_growth"; (.peak_kib - .rss_kib) / 1024; "MiB") | at_most(64)),
           (to_entries[] | select(.key | test("_s(_restic)?$")) | measure(.key; .value; "s"))' raw
 }

@@ -109,7 +109,10 @@ fn work_under_load(demo: &mut Hardship, target: &str) -> Result<()> {
     std::thread::scope(|scope| {
         let snapshot = scope.spawn(|| {
             let timeout = (duration + FINISH_TIMEOUT).as_secs().to_string();
-            city.scpctl("n1", &["volume", "snapshot", VOLUME, SNAPSHOT, "--wait", "--timeout", &timeout])?;
+            city.scpctl(
+                "n1",
+                &["image", "create", SNAPSHOT, "--from-volume", VOLUME, "--wait", "--timeout", &timeout],
+            )?;
             anyhow::Ok(started.elapsed())
         });
         let resync = scope.spawn(|| city.scpctl("n1", &["volume", "replicas", VOLUME, "3"]));

@@ -32,7 +32,7 @@ pub(super) fn template(state: &State, app: &App, number: u64) -> Result<Template
     })
 }
 
-fn restored(state: &State, now: &Template, release: &Release) -> Template {
+pub(super) fn restored(state: &State, now: &Template, release: &Release) -> Template {
     let Template { package, program, env, origin, mounts, databases, .. } = release.template.clone();
     let mut template = Template { package, program, env, origin, ..now.clone() };
     let is_mounted = |path: &str| now.mounts.iter().any(|it| it.path == path);

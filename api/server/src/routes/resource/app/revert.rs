@@ -1,0 +1,289 @@
+//! A rollback with data: a persistent application returns to the snapshot from before a push.
+//!
+//! ```text
+//! restore the databases as new ones ─▶ publish ─▶ stop ─▶ snapshot ─▶ revert the share ─▶ new release ─▶ start
+//! ```
+//! The former databases stay, and the new snapshot has the newer files, so a second rollback undoes the first.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::{extract::Path, http::StatusCode};
+use scp_model::{
+    Command, Digest, ImageId, Kind, Name, ResourceId, Subject, Timestamp, Unit,
+    app::{App, Template},
+    command::{ChangeResource, CreateResource},
+    database::{Database, Encryption, Restore},
+    operation::{OperationUpdate, Workflow},
+    resource::Spec,
+    sandbox::Power,
+    volume::Volume,
+    volume_snapshot::SnapshotOwner,
+};
+use scp_state::{State, apps::AppRecord};
+use scp_workflow::Host;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{super::scope, rollback};
+use crate::{
+    Code,
+    authorize::Action,
+    body::{Body, Params},
+    call::{Answer, Call},
+    operations::{Prefer, Run, Runner, restore::data::renew, workflow},
+    v1::{self, Problem},
+};
+
+pub(crate) const KIND: &str = "app_rollback";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Outlasts the failover of a server. A revert also gets a second for each MiB of the share.
+const WAIT_S: u64 = 600;
+
+#[derive(Serialize, Deserialize)]
+struct Plan {
+    app: ResourceId,
+    share: ResourceId,
+    snapshot: ImageId,
+    at: Timestamp,
+    /// The release to return to.
+    release: u64,
+    live: u64,
+    /// The release that the rollback creates.
+    next: u64,
+    /// The databases of `release`, each with the id of its restored copy.
+    databases: Vec<(ResourceId, ResourceId)>,
+}
+
+/// Roll a persistent application back with its files and databases. The operation ends when the release's rollout starts.
+#[utoipa::path(post, path = "/v1/apps/{name}/revert", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery), request_body = v1::AppRevert,
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn revert_app(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::AppRevert>,
+) -> Answer {
+    let app = call.find_resource(Kind::App, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, scope(app.project))?;
+    let id = workflow::id(&call);
+    if call.state.operations.get(id).is_none() {
+        let plan = Plan::new(&call.state, call.made(call.state.app(app.id))?, body.release)?;
+        let work = workflow::new(&call, KIND, Subject::Resource(app.key()), app.name.clone());
+        let work = Workflow { lock: app.project.map(|it| format!("push {it} {}", app.name)), ..work };
+        workflow::perform(&mut call, work, &plan, Prefer::RespondAsync).await?;
+    }
+    let operation = call.made(call.state.operations.get(id))?;
+    call.answer(StatusCode::ACCEPTED, &crate::view::operation::operation(&call, operation))
+}
+
+fn refused(name: &Name, why: &str) -> Problem {
+    Problem::new(Code::WrongState, format!("app {name} {why}"))
+        .remedy(format!("See its state: scpctl app show {name}"))
+}
+
+fn next_number(app: AppRecord<'_>) -> u64 {
+    app.status.releases.keys().next_back().map_or(1, |last| last + 1)
+}
+
+impl Plan {
+    fn new(state: &State, app: AppRecord<'_>, wanted: Option<u64>) -> Result<Self, Problem> {
+        let (id, name) = (app.resource.id, &app.resource.name);
+        let find = || {
+            let share = app.spec.template.persistence.as_ref()?.share;
+            let status = state.storage.volumes.get(&share)?;
+            let (snapshot, release) = status.snapshots.iter().rev().find_map(|it| {
+                let SnapshotOwner::Release { app, live, .. } = it.owner else { return None };
+                (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live))
+            })?;
+            let bindings = app.status.releases.get(&release)?.template.databases.values();
+            let databases = bindings.map(|it| (it.database, ResourceId(uuid::Uuid::now_v7()))).collect();
+            let (live, next, at) = (app.status.live?, next_number(app), snapshot.at);
+            let plan = Self { app: id, share, snapshot: snapshot.id, at, release, live, next, databases };
+            (!state.snapshot_sources(status, snapshot).is_empty()).then_some(plan)
+        };
+        let plan = find().ok_or_else(|| {
+            refused(name, "has no snapshot of that release on a server that is up")
+                .reason("a persistent application keeps the snapshots from before its last three pushes, for seven days")
+                .remedy("Restore a backup instead: scpctl backup list")
+        })?;
+        if app.status.next.is_some() {
+            return Err(refused(name, "is rolling out a release"));
+        }
+        let shares_data = |it: &Template| {
+            it.shares().any(|share| share == plan.share)
+                || it.databases.values().any(|it| plan.databases.iter().any(|(own, _)| *own == it.database))
+        };
+        if let Some(other) = state.apps().find(|it| it.resource.id != id && shares_data(&it.spec.template)) {
+            return Err(refused(name, &format!("shares its data with app {}", other.resource.name)));
+        }
+        Ok(plan)
+    }
+
+    fn app<'a>(&self, run: &'a Run) -> Result<AppRecord<'a>, Problem> {
+        run.call.state.app(self.app).ok_or_else(|| Problem::not_found("app", &self.app.to_string()))
+    }
+
+    /// The command that restores the database `of` to the snapshot's moment.
+    fn copy_database(&self, run: &Run, of: ResourceId, id: ResourceId) -> Result<Command, Problem> {
+        let resource = run.call.find_resource(Kind::Database, &of.to_string(), None)?;
+        let (source, old) = (run.call.made(run.call.state.spec_of::<Database>(of))?, &resource.name);
+        if !source.period().contains(self.at) {
+            let why = format!("has database {old}, which was upgraded or restored after the snapshot");
+            return Err(refused(&self.app(run)?.resource.name, &why));
+        }
+        let name = Name::new(format!("{old}-r{}", self.next))
+            .map_err(|error| Problem::invalid_field("database", error.to_string()))?;
+        let Database { secret, encryption, .. } = *source;
+        let copy = Database {
+            addresses: Default::default(),
+            restarts: 0,
+            outside: None,
+            secret: Digest(rand::random()),
+            full_after: Timestamp(0),
+            from: Some(Restore {
+                of,
+                secret,
+                to: Some(self.at),
+                aside: None,
+                encryption,
+                period: source.period(),
+            }),
+            former_versions: Vec::new(),
+            restored_at: Timestamp(0),
+            main_schema: None,
+            encryption: if encryption == Encryption::Off { encryption } else { Encryption::FromCreation },
+            ..source.clone()
+        };
+        run.say(format!("Database {old} is restored as {name}. It keeps the newer data until you delete it: scpctl db delete {old}"));
+        Ok(Command::CreateResource(Box::new(CreateResource {
+            id,
+            name,
+            project: resource.project,
+            spec: Spec::Database(copy),
+        })))
+    }
+
+    async fn restore_databases(&self, run: &mut Run, work: &Workflow) -> Result<(), Problem> {
+        for &(of, id) in &self.databases {
+            if run.call.state.spec_of::<Database>(id).is_none() {
+                let create = self.copy_database(run, of, id)?;
+                run.commit(create).await?;
+            }
+            let host = Runner::new(run, work)?;
+            host.extend_wait(
+                WAIT_S + run.call.state.spec_of::<Database>(id).map_or(0, |it| it.resources.disk_mib),
+            );
+            scp_workflow::wait::database(&host, host.client().await?, &id.to_string()).await?;
+        }
+        renew(run).await
+    }
+
+    fn template(&self, run: &Run) -> Result<Template, Problem> {
+        let (state, app) = (&run.call.state, self.app(run)?);
+        let release = app.status.releases.get(&self.release).filter(|_| next_number(app) == self.next);
+        let release =
+            release.ok_or_else(|| refused(&app.resource.name, "has got another release meanwhile"))?;
+        let mut template = rollback::restored(state, &app.spec.template, release);
+        template.restarts += 1;
+        let copies: BTreeMap<ResourceId, ResourceId> = self.databases.iter().copied().collect();
+        for (engine, former) in &release.template.databases {
+            // A copy has the current passwords of its original.
+            let current = template.databases.get(engine).filter(|it| it.database == former.database);
+            let mut binding = current.unwrap_or(former).clone();
+            let original = run.call.find_resource(Kind::Database, &former.database.to_string(), None)?;
+            binding.former_hosts.extend([state.database_name(original), format!("{}.db", original.name)]);
+            // The application must not reach the newer data by an address either.
+            let addresses = &run.call.made(state.spec_of::<Database>(former.database))?.addresses;
+            binding.former_hosts.extend(addresses.iter().map(ToString::to_string));
+            binding.database = *run.call.made(copies.get(&former.database))?;
+            template.databases.insert(*engine, binding);
+        }
+        Ok(template)
+    }
+
+    /// Sets the application's power, and its template if one is given.
+    fn change(&self, run: &Run, power: Power, template: Option<Template>) -> Result<Command, Problem> {
+        let app = self.app(run)?;
+        let template = template.unwrap_or_else(|| app.spec.template.clone());
+        let spec = Spec::App(App { power, template, ..app.spec.clone() });
+        Ok(Command::ChangeResource(Box::new(ChangeResource {
+            id: self.app,
+            basis: app.resource.generation,
+            spec,
+        })))
+    }
+
+    async fn revert_files(&self, run: &mut Run, name: &Name) -> Result<(), Problem> {
+        let Self { app, share, live, next, .. } = *self;
+        let has_stopped = move |state: &State| {
+            state.app(app).is_none_or(|it| it.status.instances.is_empty())
+                && !state
+                    .nodes_up()
+                    .flat_map(|node| state.evictions_on(node.id))
+                    .any(|it| matches!(it.unit, Unit::Instance(key) if key.app == app))
+        };
+        wait(run, WAIT_S, &has_stopped, refused(name, "is stopped, but still has an instance or a task"))
+            .await?;
+        let owner = SnapshotOwner::Release { app, live, next };
+        let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
+        if !status.snapshots.iter().any(|it| it.owner == owner && it.is_taken) {
+            run.call.cluster().take_snapshot(None, &[share], owner).await?;
+        }
+        let basis = run.call.find_resource(Kind::Volume, &share.to_string(), None)?.generation;
+        let volume = *run.call.made(run.call.state.spec_of::<Volume>(share))?;
+        let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
+        run.commit(Command::ChangeResource(Box::new(ChangeResource { id: share, basis, spec }))).await?;
+        let is_reverted = move |state: &State| !state.is_reverting(share);
+        wait(
+            run,
+            WAIT_S + volume.size_mib,
+            &is_reverted,
+            refused(name, "is stopped, and the revert of its share does not end"),
+        )
+        .await
+    }
+}
+
+async fn wait(
+    run: &mut Run,
+    limit_s: u64,
+    is_done: &(dyn Fn(&State) -> bool + Sync),
+    overdue: Problem,
+) -> Result<(), Problem> {
+    let started = Instant::now();
+    while !is_done(&run.call.state) {
+        if started.elapsed().as_secs() > limit_s {
+            return Err(overdue);
+        }
+        sleep(POLL_INTERVAL).await;
+        renew(run).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    run.call.may(Action::ResourceManage, scope(work.project))?;
+    let plan: Plan = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+    let has_release =
+        run.record().is_some_and(|it| it.is_published) && next_number(plan.app(run)?) > plan.next;
+    if !has_release {
+        plan.restore_databases(run, work).await?;
+        // Whatever would be refused later is refused while the application still runs.
+        run.call.step().try_out(plan.change(run, Power::Stopped, Some(plan.template(run)?))?)?;
+        run.update(OperationUpdate::Publish).await?;
+        let stop = plan.change(run, Power::Stopped, None)?;
+        run.commit(stop).await?;
+        plan.revert_files(run, &work.name).await?;
+        let release = plan.change(run, Power::Stopped, Some(plan.template(run)?))?;
+        run.commit(release).await?;
+    }
+    run.update(OperationUpdate::FilesReverted(plan.app)).await?;
+    let start = plan.change(run, Power::Running, None)?;
+    run.commit(start).await?;
+    run.say(format!("The data is as release {} left it at {}.", plan.release, v1::Time(plan.at)));
+    Ok(Value::Null)
+}

@@ -1,0 +1,201 @@
+//! The life cycle of [snapshots in the replicas](scp_model::volume_snapshot), and reverts to them.
+//!
+//! # Guarantees
+//! - A snapshot counts only if its volume had no newer head than the one that held writes.
+//! - A revert starts with a new head, and only the current head's node ends it. Nothing else uses the volume meanwhile.
+//! - A deleted volume keeps its replicas while an image has its data only there.
+
+use std::collections::BTreeSet;
+
+use scp_model::{
+    EventKind, ImageId, Kind, NodeId, ResourceId, ResourceKey, Subject,
+    command::RetireImage,
+    image::{Firmware, Image, ImageSource},
+    message,
+    resource::Resource,
+    sandbox::Power,
+    volume::Volume,
+    volume_snapshot::{RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport, VolumeSnapshot},
+};
+
+use super::{Change, Effect, Verdict};
+use crate::{State, resources};
+
+fn key_of(id: ResourceId) -> ResourceKey {
+    ResourceKey { kind: Kind::Volume, id }
+}
+
+impl State {
+    fn snapshot_mut(&mut self, volume: ResourceId, id: ImageId) -> Option<&mut VolumeSnapshot> {
+        self.storage
+            .volumes
+            .get_mut(&volume)?
+            .snapshots
+            .iter_mut()
+            .find(|it| it.id == id || it.image() == Some(id))
+    }
+
+    pub(super) fn claim_snapshot(&mut self, image: ImageId, volume: ResourceId, id: ImageId) -> Verdict {
+        let is_own = self.known_resource(key_of(volume))?.project == Some(self.known_image(image)?.project);
+        let snapshot = self.snapshot_mut(volume, id);
+        let snapshot =
+            snapshot.filter(|it| is_own && it.owner == SnapshotOwner::Unclaimed && !it.holders.is_empty());
+        snapshot.ok_or_else(|| message::snapshot_not_taken().stale())?.owner = SnapshotOwner::Image(image);
+        let spec = *self.spec_of::<Volume>(volume).expect("the volume was found above");
+        let vm = spec.vm.filter(|_| spec.is_root).and_then(|vm| self.compute.vms.get(&vm));
+        if vm.is_some_and(|vm| self.firmware_of(&vm.spec) == Firmware::Uefi) {
+            self.compute.uefi_images.insert(image);
+        }
+        let record = self.compute.images.get_mut(&image).expect("the image was found above");
+        record.source = Some(ImageSource { volume, size_mib: spec.size_mib, clone: None });
+        record.content.virtual_size_bytes = spec.size_mib << 20;
+        self.inherit_class(image, volume);
+        Ok(())
+    }
+
+    pub(super) fn make_standalone(&mut self, id: ImageId) -> Verdict {
+        let image = self.known_image(id)?;
+        self.can_copy_snapshot(image)?;
+        if let Some(source) = image.source
+            && let Some(snapshot) = self.snapshot_mut(source.volume, id)
+        {
+            snapshot.is_leaving = true;
+        }
+        Ok(())
+    }
+
+    /// The snapshots whose images need them no more, and those of an application's older releases.
+    fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
+        let mut releases = 0;
+        let is_surplus = |it: &&VolumeSnapshot| match it.owner {
+            SnapshotOwner::Unclaimed => false,
+            SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
+                !image.is_in_replicas() && (it.is_leaving || image.is_deleted || it.holders.is_empty())
+            }),
+            SnapshotOwner::Release { app, .. } => {
+                let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
+                releases += usize::from(it.is_taken);
+                // A rollback may be about to use it.
+                let app = Subject::Resource(ResourceKey { kind: Kind::App, id: app });
+                is_old && self.operations.running.values().all(|it| it.work.subject() != app)
+            }
+        };
+        snapshots.iter().rev().filter(is_surplus).map(|it| it.id).collect()
+    }
+}
+
+impl Change<'_> {
+    pub(super) fn snapshot_seen(
+        &mut self,
+        node: NodeId,
+        volume: ResourceId,
+        id: ImageId,
+        report: &SnapshotReport,
+    ) {
+        let at = self.now();
+        let Some(status) = self.state.storage.volumes.get_mut(&volume) else { return };
+        let is_whole = status.fill.is_none() && status.reverting.is_none();
+        match (report, status.snapshots.iter().position(|it| it.id == id)) {
+            (&SnapshotReport::Begin(owner), None) if is_whole && status.snapshots.len() < SNAPSHOTS_MAX => {
+                status
+                    .snapshots
+                    .retain(|it| it.is_taken || it.owner != owner || owner == SnapshotOwner::Unclaimed);
+                let holders = BTreeSet::new();
+                status.snapshots.push(VolumeSnapshot {
+                    id,
+                    owner,
+                    at,
+                    is_taken: false,
+                    holders,
+                    is_leaving: false,
+                });
+            }
+            (SnapshotReport::Taken { head, holders }, Some(index)) if is_whole && status.epoch == *head => {
+                let holders = holders.iter().copied().filter(|it| status.is_current(*it)).collect();
+                let snapshot = &mut status.snapshots[index];
+                (snapshot.holders, snapshot.at) = (holders, at);
+                snapshot.is_taken = !snapshot.holders.is_empty();
+            }
+            (&SnapshotReport::Held { replica, is_held }, Some(index))
+                if status.snapshots[index].is_taken
+                    && status.replicas.get(&node).is_some_and(|it| it.epoch == replica) =>
+            {
+                let holders = &mut status.snapshots[index].holders;
+                holders.remove(&node);
+                holders.extend(is_held.then_some(node));
+            }
+            (SnapshotReport::Discard, Some(_)) if status.reverting != Some(id) => {
+                status.snapshots.retain(|it| it.id != id || it.image().is_some());
+            }
+            (SnapshotReport::Reverted { head }, _)
+                if status.reverting == Some(id)
+                    && status.head.is_some_and(|it| (it.node, it.epoch) == (node, *head)) =>
+            {
+                self.status(volume, |status| status.reverting = None);
+                // The new head fences a repeated attempt.
+                self.end_server(volume);
+                let subject = Subject::Resource(key_of(volume));
+                self.event(subject, self.state.project_of(subject), EventKind::ResourceChanged);
+            }
+            _ => return,
+        }
+        self.settle_snapshots(volume);
+    }
+
+    /// Starts a revert in place. `id` names one of the volume's snapshots, or its image.
+    pub(super) fn begin_revert(&mut self, volume: &Resource, id: ImageId) -> Verdict {
+        let state = &*self.state;
+        let spec = state.spec_of::<Volume>(volume.id).expect("a volume that is reverted is known");
+        resources::is_idle(state, volume.id, spec)?;
+        let vm = spec.vm.and_then(|vm| state.compute.vms.get(&vm));
+        if let Some(vm) = vm.filter(|vm| vm.placement.is_some() && vm.spec.power == Power::Running) {
+            return Err(message::revert_needs_stop(&vm.spec.name).invalid("volume"));
+        }
+        let status = &state.storage.volumes[&volume.id];
+        let snapshot = status.snapshot(id).filter(|it| !state.snapshot_sources(status, it).is_empty());
+        let id = snapshot.ok_or_else(|| message::snapshot_unreachable(&volume.name).invalid("image"))?.id;
+        self.status(volume.id, |status| status.reverting = Some(id));
+        self.end_server(volume.id);
+        self.event(Subject::Resource(volume.key()), volume.project, EventKind::ResourceChanged);
+        Ok(())
+    }
+
+    /// Removes the snapshots that nothing needs, and a purged volume with its last one.
+    fn settle_snapshots(&mut self, volume: ResourceId) {
+        let Some(status) = self.state.storage.volumes.get(&volume) else { return };
+        let (surplus, reverting) = (self.state.surplus_snapshots(&status.snapshots), status.reverting);
+        if !surplus.is_empty() {
+            let status = self.state.storage.volumes.get_mut(&volume).expect("the volume was found above");
+            status.snapshots.retain(|it| !surplus.contains(&it.id) || reverting == Some(it.id));
+        }
+        let is_purged = self.state.resources.get(&key_of(volume)).is_some_and(|it| it.is_purged());
+        if is_purged && self.state.dependent_image(volume).is_none() {
+            self.drop_resource(key_of(volume));
+        }
+    }
+
+    /// To be called after an image has changed or has been removed.
+    pub(super) fn settle_source(&mut self, source: Option<ImageSource>) {
+        if let Some(source) = source {
+            self.settle_snapshots(source.volume);
+        }
+    }
+
+    /// Deletes the snapshots of a rebuilt city. No backup has their data.
+    pub(super) fn lose_snapshots(&mut self) {
+        let is_lost = |it: &&Image| it.is_in_replicas() && !it.is_deleted;
+        for id in self.state.compute.images.values().filter(is_lost).map(|it| it.id).collect::<Vec<_>>() {
+            self.state
+                .compute
+                .images
+                .get_mut(&id)
+                .expect("the image was listed above")
+                .settings
+                .is_protected = false;
+            RetireImage { id }.apply(self).expect("the image is not protected");
+        }
+        for volume in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {
+            self.settle_snapshots(volume);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Snapshots in the replicas of a volume.
+
+use scp_model::{
+    Actor, Command, Epoch, ImageId, Kind, Name, ProjectId, Rejection, Report, ResourceId, ResourceKey,
+    command::{ChangeResource, ImageChange, RegisterImage},
+    fact::ReportBatch,
+    image::{Pending, Visibility},
+    resource::Spec,
+    volume::Volume,
+    volume_snapshot::{SnapshotOwner, SnapshotReport},
+};
+
+use crate::{
+    support::World,
+    trash::{city, ok, refused},
+};
+
+const WEB: &str = "
+    update-node a protocol=4
+    update-node b protocol=4
+    raise-level
+    create-connected web replicas=2
+    bind web a
+    copy web b
+    report a sync web level=b";
+
+fn volume(world: &World) -> ResourceId {
+    *world.state.storage.volumes.keys().next().unwrap()
+}
+
+fn head(world: &World) -> Epoch {
+    world.state.storage.volumes[&volume(world)].epoch
+}
+
+fn report(world: &mut World, report: SnapshotReport) {
+    let reports = vec![Report::Snapshot { volume: volume(world), id: ImageId::from_u128(u128::MAX), report }];
+    let node = world.node("a");
+    world.apply(Command::Report(ReportBatch { node, reports }), Actor::Node(node)).0.unwrap();
+}
+
+/// Takes the snapshot `monday` in the replica on a.
+fn take(world: &mut World, head: Epoch) -> Result<(), Rejection> {
+    let node = world.node("a");
+    report(world, SnapshotReport::Begin(SnapshotOwner::Unclaimed));
+    report(world, SnapshotReport::Taken { head, holders: [node].into() });
+    let register = RegisterImage {
+        id: ImageId::from_u128(world.number("image", "monday")),
+        project: ProjectId::from_u128(world.number("project", "default")),
+        name: Name::new("monday").unwrap(),
+        visibility: Visibility::Private,
+        pending: Pending::InReplicas,
+        changes: vec![ImageChange::Snapshot { volume: volume(world), id: ImageId::from_u128(u128::MAX) }],
+    };
+    world.apply(Command::RegisterImage(Box::new(register)), Actor::Local(node)).0
+}
+
+fn with_snapshot() -> World {
+    let mut world = city(WEB);
+    let head = head(&world);
+    take(&mut world, head).unwrap();
+    world
+}
+
+fn revert(world: &mut World, image: &str) -> Result<(), Rejection> {
+    let (id, node) = (volume(world), world.node("a"));
+    let image = Some(ImageId::from_u128(world.number("image", image)));
+    let spec = Spec::Volume(Volume { image, reverts: 1, ..*world.state.spec_of::<Volume>(id).unwrap() });
+    let basis = world.state.resources[&ResourceKey { kind: Kind::Volume, id }].generation;
+    world.apply(Command::ChangeResource(Box::new(ChangeResource { id, basis, spec })), Actor::Local(node)).0
+}
+
+#[test]
+fn a_snapshot_under_a_replaced_head_does_not_count() {
+    assert!(take(&mut city(WEB), Epoch(1)).is_err());
+}
+
+#[test]
+fn a_revert_keeps_the_replicas_and_only_its_own_head_ends_it() {
+    let mut world = with_snapshot();
+    let (id, old) = (volume(&world), head(&world));
+    assert!(revert(&mut world, "monday").is_err(), "the VM runs");
+    ok(&mut world, "report a running web\n stop web\n report a stopped web");
+    assert!(revert(&mut world, "debian").is_err(), "the snapshot would be lost");
+    revert(&mut world, "monday").unwrap();
+    ok(&mut world, "report a head-gone web");
+    report(&mut world, SnapshotReport::Reverted { head: old });
+    assert!(world.state.is_reverting(id));
+    let head = head(&world);
+    report(&mut world, SnapshotReport::Reverted { head });
+    assert!(!world.state.is_reverting(id) && world.state.dependent_image(id).is_some());
+    assert_eq!(world.state.storage.volumes[&id].replicas.len(), 2);
+}
+
+#[test]
+fn a_deleted_volume_stays_hidden_until_its_last_snapshot_is_deleted() {
+    for deletion in ["trash vm web\n report a gone web\n purge vm web", "delete-vm web\n report a gone web"] {
+        let mut world = with_snapshot();
+        ok(&mut world, deletion);
+        assert_eq!((world.state.trash().count(), world.state.storage.volumes.len()), (0, 1));
+        refused(&mut world, "purge vm web", "");
+        ok(&mut world, "delete-image monday");
+        assert!(world.state.storage.volumes.is_empty());
+    }
+}

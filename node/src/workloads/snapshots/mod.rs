@@ -1,0 +1,256 @@
+//! Takes [snapshots in the replicas](scp_model::volume_snapshot), on the node of the volumes' heads.
+//!
+//! ```text
+//! sync a share ─▶ Begin ─▶ freeze the guest ─▶ hold the heads ─▶ the replicas take it ─▶ release, thaw ─▶ Taken
+//! ```
+
+mod upkeep;
+
+use std::{io, time::Duration};
+
+use futures::future::{BoxFuture, try_join_all};
+use scp_cluster::ClusterError;
+use scp_model::{
+    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Unit, VmId,
+    app::InstanceKey,
+    fact::ReportBatch,
+    vm::VmPhase,
+    vm_snapshot::SnapshotConsistency,
+    volume::Contents,
+    volume_snapshot::{SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport, TakenSnapshot},
+};
+use scp_state::State;
+use scp_volume::{
+    head::orders::Held,
+    snapshots::{Peer, SnapshotTag},
+};
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
+
+pub(crate) use self::upkeep::SnapshotUpkeep;
+use crate::{
+    chunks::Engines,
+    proposer::Proposer,
+    vm_capture::{HeldVolume, about, driver, failed, held_volume},
+    volume_capture::{SYNC_TIMEOUT, share_server, sync},
+    wire::{self, TakeSnapshot},
+};
+
+/// Longer than the timers of the freeze, the holds and two commits together.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
+/// A head that starts, ends or is held for a backup is waited for.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Half of the time for which the router holds an application's requests.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(crate) struct Snapshots {
+    proposer: Proposer,
+    engines: Engines,
+}
+
+/// The side of the heads' node.
+pub(crate) fn answer<'a>(
+    proposer: &Proposer,
+    engines: &Engines,
+    order: &'a TakeSnapshot,
+) -> BoxFuture<'a, Result<Option<TakenSnapshot>, String>> {
+    let snapshots = Snapshots::new(proposer, engines);
+    Box::pin(async move { snapshots.take_here(order).await.map_err(|error| error.to_string()) })
+}
+
+impl Snapshots {
+    pub(crate) fn new(proposer: &Proposer, engines: &Engines) -> Self {
+        Self { proposer: proposer.clone(), engines: engines.clone() }
+    }
+
+    /// None: the volumes cannot have a snapshot. One that was never opened has no data of its own, and may have no replica.
+    pub(crate) async fn take(
+        &self,
+        vm: Option<VmId>,
+        volumes: &[ResourceId],
+        owner: SnapshotOwner,
+    ) -> Result<Option<TakenSnapshot>, ClusterError> {
+        let state = self.proposer.published.state();
+        if state.level < Level::FOURTH || self.engines.volumes.is_none() {
+            return Ok(None);
+        }
+        for &id in volumes {
+            let status = state.storage.volumes.get(&id).filter(|_| state.is_written(id));
+            let Some(status) = status.filter(|it| it.contents != Contents::Untouched) else {
+                return Ok(None);
+            };
+            if status.snapshots.len() >= SNAPSHOTS_MAX {
+                let why = format!("it has {SNAPSHOTS_MAX} snapshots; delete one of them: scpctl image list");
+                return Err(ClusterError::refused(about(&state, id, why).to_string()));
+            }
+            if let Some(server) = share_server(&state, id) {
+                sync(&self.proposer, &self.engines, server, id, SYNC_TIMEOUT).await?;
+            }
+        }
+        let has_guest = vm
+            .and_then(|vm| state.compute.vms.get(&vm))
+            .is_some_and(|vm| vm.status.phase == VmPhase::Running);
+        let started = Instant::now();
+        let why = loop {
+            match self.attempt(TakeSnapshot { vm, volumes: volumes.to_vec(), owner }).await {
+                Ok(taken) => return Ok(taken),
+                // Each attempt would freeze the guest again.
+                Err(why) if has_guest || started.elapsed() >= RETRY_FOR => break why,
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
+        };
+        Err(ClusterError::refused(match vm.and_then(|vm| state.name_of(Subject::Vm(vm))) {
+            Some(name) => {
+                format!("the disks of VM {name} cannot be taken at one instant: {why}; see: scpctl status")
+            }
+            None => format!("the snapshot cannot be taken: {why}; see: scpctl status"),
+        }))
+    }
+
+    async fn attempt(&self, order: TakeSnapshot) -> Result<Option<TakenSnapshot>, String> {
+        let state = self.proposer.published.state();
+        let head = order.volumes.iter().find_map(|id| state.storage.volumes.get(id)?.head);
+        match head.map(|it| it.node).filter(|node| *node != self.proposer.me()) {
+            None => answer(&self.proposer, &self.engines, &order).await,
+            Some(node) => {
+                let reply = wire::call(&*self.proposer.transport, node, order, ANSWER_TIMEOUT).await;
+                reply.map_err(|error| error.to_string())?
+            }
+        }
+    }
+
+    async fn take_here(&self, order: &TakeSnapshot) -> io::Result<Option<TakenSnapshot>> {
+        let id = ImageId(Uuid::new_v4());
+        let index = self.report(for_each(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
+        let outcome = self.take_begun(order, id, index).await;
+        if outcome.is_err() && order.owner == SnapshotOwner::Unclaimed {
+            // Otherwise it expires.
+            let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
+        }
+        match outcome {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
+            outcome => outcome.map(Some),
+        }
+    }
+
+    async fn take_begun(&self, order: &TakeSnapshot, id: ImageId, index: u64) -> io::Result<TakenSnapshot> {
+        let state = self.proposer.published.state();
+        if let Some(volume) = order.volumes.iter().find(|it| !state.has_snapshot(**it, id)) {
+            return Err(about(&state, *volume, "it is being reverted, restored or deleted"));
+        }
+        // First: the guest writes while it freezes.
+        let guest = match order.vm {
+            Some(vm) => self.engines.hypervisor.freeze(vm).await,
+            None => None,
+        };
+        let at = self.proposer.clock.now();
+        let reports = self.take_held(&order.volumes, id, index).await;
+        let was_frozen = match guest {
+            Some(guest) => guest.thaw().await,
+            None => false,
+        };
+        self.report(reports?).await?;
+        let now = self.proposer.published.state();
+        for volume in &order.volumes {
+            if now.storage.volumes.get(volume).and_then(|it| it.snapshot(id)).is_none_or(|it| !it.is_taken) {
+                return Err(about(&now, *volume, "its head was replaced meanwhile"));
+            }
+        }
+        let vm = order.vm.and_then(|vm| state.compute.vms.get(&vm));
+        let consistency = match (was_frozen, vm.is_some_and(|vm| vm.status.phase == VmPhase::Stopped)) {
+            (true, _) => SnapshotConsistency::FileSystem,
+            (false, true) => SnapshotConsistency::Stopped,
+            (false, false) => SnapshotConsistency::Crash,
+        };
+        Ok(TakenSnapshot { id, at, consistency })
+    }
+
+    async fn take_held(&self, volumes: &[ResourceId], id: ImageId, index: u64) -> io::Result<Vec<Report>> {
+        let holds: Vec<_> = volumes.iter().map(|volume| self.hold(*volume)).collect();
+        let holds = try_join_all(holds).await?;
+        let state = self.proposer.published.state();
+        let replicas: Vec<_> =
+            volumes.iter().zip(&holds).map(|(volume, it)| (*volume, peers(&state, &it.0.sources))).collect();
+        let holders = driver(&self.engines)?
+            .take_snapshot(SnapshotTag { id: id.0.as_u128(), index }, &replicas)
+            .await?;
+        let mut reports = Vec::new();
+        for ((&volume, (held, hold)), holders) in volumes.iter().zip(holds).zip(holders) {
+            if let Some(hold) = hold {
+                hold.release().await.map_err(|error| about(&state, volume, error))?;
+            }
+            let report = SnapshotReport::Taken { head: held.head, holders: holders.into_iter().collect() };
+            reports.push(Report::Snapshot { volume, id, report });
+        }
+        Ok(reports)
+    }
+
+    /// A volume without a head needs no hold.
+    async fn hold(&self, volume: ResourceId) -> io::Result<(HeldVolume, Option<Held>)> {
+        let state = self.proposer.published.state();
+        let status = state.storage.volumes.get(&volume).ok_or_else(|| failed("the volume was deleted"))?;
+        if state.openable(status).all(|node| !status.is_current(node)) {
+            return Err(about(&state, volume, "no server with an in-sync replica is up"));
+        }
+        if status.head.is_none() && state.holdout(Unit::Head(volume)).is_none() {
+            // After a lost head the replicas may differ, so the others receive the snapshot from the first.
+            let count = if status.contents == Contents::MayDiffer { 1 } else { usize::MAX };
+            let sources =
+                state.openable(status).filter(|node| status.is_current(*node)).take(count).collect();
+            return Ok((HeldVolume { head: status.epoch, sources }, None));
+        }
+        let socket = driver(&self.engines)?.paths().head_socket(volume);
+        let hold = Held::begin(&socket).await.map_err(|error| about(&state, volume, error))?;
+        let held = held_volume(&self.proposer.published.state(), self.proposer.me(), volume, &hold);
+        Ok((held.ok_or_else(|| about(&state, volume, "its head is being replaced"))?, Some(hold)))
+    }
+
+    /// Returns the index of the commit, once this node has applied it.
+    async fn report(&self, reports: Vec<Report>) -> io::Result<u64> {
+        let node = self.proposer.me();
+        let batch = Command::Report(ReportBatch { node, reports });
+        let answer = self.proposer.command(Actor::Node(node), batch).await.map_err(failed)?;
+        answer.result.map_err(failed)?;
+        self.proposer.raft.linearizable().await.map_err(failed)?;
+        Ok(answer.index)
+    }
+
+    /// Takes a snapshot of a persistent application's files if this instance is the first to merge a new package into them.
+    /// The release continues without one, but only once the failure is recorded: a later attempt would see merged files.
+    pub(crate) async fn before_merge(&self, key: InstanceKey) -> io::Result<()> {
+        let state = self.proposer.published.state();
+        let Some((share, owner)) = due_before_merge(&state, key) else { return Ok(()) };
+        let taken = timeout(RELEASE_TIMEOUT, self.take(None, &[share], owner)).await;
+        if !matches!(taken, Ok(Ok(Some(_)))) {
+            tracing::warn!(app = %key.app, ?taken, "a release continues without a snapshot");
+            self.report(for_each(&[share], ImageId(Uuid::new_v4()), &SnapshotReport::Begin(owner))).await?;
+        } else if state.app(key.app).is_some_and(|it| !it.spec.template.databases.is_empty()) {
+            // MariaDB restores whole seconds, so the new release must not write in the snapshot's second.
+            sleep(Duration::from_millis(1000 - self.proposer.clock.now().0 % 1000)).await;
+        }
+        Ok(())
+    }
+}
+
+fn due_before_merge(state: &State, key: InstanceKey) -> Option<(ResourceId, SnapshotOwner)> {
+    let status = state.app(key.app)?.status;
+    let (live, next, instance) = (status.live?, status.next?, status.instances.get(&key.epoch)?);
+    let (old, new) = (&status.releases.get(&live)?.template, &status.releases.get(&next)?.template);
+    let (share, owner) =
+        (old.persistence.as_ref()?.share, SnapshotOwner::Release { app: key.app, live, next });
+    let is_due = instance.release == next
+        && instance.job.merges()
+        && new.persistence.is_some()
+        && (old.package, &old.program) != (new.package, &new.program)
+        && state.storage.volumes.get(&share)?.snapshots.iter().all(|it| it.owner != owner);
+    is_due.then_some((share, owner))
+}
+
+fn for_each(volumes: &[ResourceId], id: ImageId, report: &SnapshotReport) -> Vec<Report> {
+    volumes.iter().map(|&volume| Report::Snapshot { volume, id, report: report.clone() }).collect()
+}
+
+fn peers(state: &State, nodes: &[NodeId]) -> Vec<Peer> {
+    nodes.iter().filter_map(|node| Some((*node, state.nodes.get(node)?.profile.mesh_address.ip()))).collect()
+}

@@ -1,0 +1,203 @@
+//! Gives this node's replicas the snapshots that the state lists, and reports which they hold. Reverts and copies into images
+//! run as tasks, each of which is repeated until the state no longer calls for it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, anyhow};
+use scp_model::{
+    Actor, Command, Epoch, ImageId, Level, NodeId, Report, ResourceId, Unit, backoff::Backoff,
+    command::FillImage, image::Pending, volume_snapshot::SnapshotReport,
+};
+use scp_state::State;
+use scp_volume::snapshots::{Revert, SnapshotState, WantedSnapshot};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Snapshots, for_each, peers};
+use crate::{
+    chunks::Engines, freshness, proposer::Proposer, services::Service, vm_capture::driver,
+    volume_capture::lineage,
+};
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The replicas are visited in every fourth round.
+const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
+/// A revert first waits for its head.
+const REVERT_RETRY: Backoff = Backoff::from_millis(100, 5_000);
+/// A copy that lacks space writes to the system disk in each attempt.
+const COPY_RETRY: Backoff = Backoff::from_millis(2_000, 3_600_000);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    Revert { volume: ResourceId, id: ImageId, head: Epoch },
+    Copy { volume: ResourceId, id: ImageId, image: ImageId },
+}
+
+struct Running {
+    /// Of the last attempt, until the next one starts.
+    error: watch::Receiver<Option<String>>,
+    _stop: DropGuard,
+}
+
+pub(crate) struct SnapshotUpkeep {
+    snapshots: Arc<Snapshots>,
+    fresh: watch::Receiver<Option<Instant>>,
+    tasks: BTreeMap<Task, Running>,
+    replicas_due: Instant,
+    replicas_error: Option<String>,
+}
+
+impl SnapshotUpkeep {
+    pub(crate) fn new(
+        proposer: &Proposer,
+        engines: &Engines,
+        fresh: watch::Receiver<Option<Instant>>,
+    ) -> Self {
+        let snapshots = Arc::new(Snapshots::new(proposer, engines));
+        if let Some(apps) = &engines.apps {
+            *scp_host::lock(&apps.snapshots) = Arc::downgrade(&snapshots);
+        }
+        Self { snapshots, fresh, tasks: BTreeMap::new(), replicas_due: Instant::now(), replicas_error: None }
+    }
+}
+
+impl Service for SnapshotUpkeep {
+    const NAME: &str = "snapshots";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let (state, me) = (self.snapshots.proposer.published.state(), self.snapshots.proposer.me());
+        if state.level < Level::FOURTH || !freshness::is_caught_up(&self.fresh) {
+            return Ok(());
+        }
+        let due = tasks_due(&state, me);
+        self.tasks.retain(|task, _| due.contains(task));
+        for task in due {
+            self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), task));
+        }
+        if Instant::now() >= self.replicas_due {
+            (self.replicas_due, self.replicas_error) = (Instant::now() + REPLICAS_INTERVAL, None);
+            let units: Vec<Unit> = state.units_on(me).collect();
+            for unit in units {
+                if let Unit::Replica(volume) = unit
+                    && let Err(error) = self.snapshots.reconcile_replica(&state, volume).await
+                {
+                    self.replicas_error = Some(format!("volume {volume}: {error:#}"));
+                }
+            }
+        }
+        let error = self.tasks.values().find_map(|it| it.error.borrow().clone());
+        error.or_else(|| self.replicas_error.clone()).map_or(Ok(()), |error| Err(anyhow!(error)))
+    }
+
+    async fn wait(&mut self) {
+        sleep(ROUND_INTERVAL).await;
+    }
+}
+
+fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
+    let mut due = Vec::new();
+    for unit in state.units_on(me) {
+        let (Unit::Replica(volume) | Unit::Head(volume)) = unit else { continue };
+        let Some(status) = state.storage.volumes.get(&volume) else { continue };
+        if let Some((id, head)) = status.reverting.zip(status.head.filter(|it| it.node == me)) {
+            due.push(Task::Revert { volume, id, head: head.epoch });
+        }
+        let copied = status.snapshots.iter().filter(|it| state.snapshot_copier(status, it) == Some(me));
+        due.extend(copied.filter_map(|it| Some(Task::Copy { volume, id: it.id, image: it.image()? })));
+    }
+    due
+}
+
+fn start(snapshots: Arc<Snapshots>, task: Task) -> Running {
+    let (stop, (errors, error)) = (CancellationToken::new(), watch::channel(None));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        let mut pause = None;
+        loop {
+            let (outcome, retry) = match task {
+                Task::Revert { volume, id, head } => {
+                    let reverted = snapshots.revert(volume, id, head).await;
+                    (reverted.with_context(|| format!("cannot revert volume {volume}")), REVERT_RETRY)
+                }
+                Task::Copy { volume, id, image } => {
+                    let copied = snapshots.copy(volume, id, image).await;
+                    (copied.with_context(|| format!("cannot copy snapshot {image}")), COPY_RETRY)
+                }
+            };
+            let Err(error) = outcome else { return };
+            errors.send_replace(Some(format!("{error:#}")));
+            sleep(*pause.insert(retry.after(pause))).await;
+            errors.send_replace(None);
+        }
+    }));
+    Running { error, _stop: stop.drop_guard() }
+}
+
+impl Snapshots {
+    /// The state must be older than the replica's list, or a new snapshot would be reported as lost.
+    async fn reconcile_replica(&self, state: &State, volume: ResourceId) -> Result<()> {
+        let (driver, me) = (driver(&self.engines)?, self.proposer.me());
+        let Some(status) = state.storage.volumes.get(&volume) else { return Ok(()) };
+        let Some((replica, held)) = status.replicas.get(&me).zip(driver.snapshots(volume)) else {
+            return Ok(());
+        };
+        let (mut wanted, mut reports) = (Vec::new(), Vec::new());
+        for snapshot in &status.snapshots {
+            let (id, mut sources) = (snapshot.id, state.snapshot_sources(status, snapshot));
+            // A replica that is not in sync would store all of the snapshot's data.
+            sources.retain(|node| *node != me && status.is_current(me));
+            wanted.push(WantedSnapshot { id: id.0.as_u128(), sources: peers(state, &sources) });
+            let is_held =
+                held.iter().any(|it| it.id == id.0.as_u128() && it.state == SnapshotState::Complete);
+            if snapshot.has_expired(self.proposer.clock.now()) && status.reverting != Some(id) {
+                reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Discard });
+            } else if snapshot.is_taken && is_held != snapshot.holders.contains(&me) {
+                let report = SnapshotReport::Held { replica: replica.epoch, is_held };
+                reports.push(Report::Snapshot { volume, id, report });
+            }
+        }
+        if !reports.is_empty() {
+            self.report(reports).await?;
+        }
+        if !wanted.is_empty() || !held.is_empty() {
+            driver.keep_snapshots(volume, state.index, &wanted).await?;
+        }
+        Ok(())
+    }
+
+    async fn revert(&self, volume: ResourceId, id: ImageId, head: Epoch) -> Result<()> {
+        let state = self.proposer.published.state();
+        let status =
+            state.storage.volumes.get(&volume).filter(|it| it.reverting == Some(id) && it.epoch == head);
+        let Some(status) = status else { return Ok(()) };
+        let mut sources =
+            status.snapshot(id).map(|it| state.snapshot_sources(status, it)).unwrap_or_default();
+        sources.retain(|node| status.is_current(*node));
+        sources.sort_by_key(|node| *node == self.proposer.me());
+        let from = peers(&state, &sources).pop().context("no replica in sync has the snapshot")?;
+        let revert = Revert { volume, id: id.0.as_u128(), head, revision: status.revision, from };
+        driver(&self.engines)?.revert(revert, &|_| ()).await?;
+        self.report(for_each(&[volume], id, &SnapshotReport::Reverted { head })).await?;
+        Ok(())
+    }
+
+    async fn copy(&self, volume: ResourceId, id: ImageId, image: ImageId) -> Result<()> {
+        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let from = peers(&state, &[me]).pop().context("this server has left the city")?;
+        let frozen =
+            driver(&self.engines)?.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await?;
+        let content = self.engines.images.take_disk(image, frozen.into_contents().1).await?;
+        let firmware = self.engines.images.firmware(image).await.and_then(|it| it.ok()).unwrap_or_default();
+        let fill = FillImage {
+            id: image,
+            basis: Pending::InReplicas,
+            content,
+            held_by: me,
+            firmware,
+            checksums: None,
+        };
+        Ok(self.proposer.command(Actor::Node(me), Command::FillImage(Box::new(fill))).await?.result?)
+    }
+}

@@ -40,6 +40,8 @@ The city:
   restore      Restore applications, VMs, databases and files from a backup target
   encryption   Encryption at rest, and the recovery code
   overcommit   Overcommit ratios for processors, memory and disk
+  proxy        The outbound HTTP proxy
+  mail         The queue of applications' mail
   settings     Delays before failover, the rate of background work, and the shutdown timeout
   maintenance  Suspend VM failover and rebuilds during planned work
   alert        Alerts by mail or webhook
@@ -198,6 +200,10 @@ pub enum Command {
     Settings(crate::commands::settings::Command),
     #[command(subcommand)]
     Maintenance(crate::commands::settings::Maintenance),
+    #[command(subcommand)]
+    Proxy(crate::commands::outbound::Proxy),
+    #[command(subcommand)]
+    Mail(crate::commands::outbound::Mail),
     #[command(subcommand, visible_alias = "alerts")]
     Alert(alert::Command),
     Events(events::Args),

@@ -4,7 +4,8 @@ use std::{io::Write, path::Path, time::Duration};
 
 use data_encoding::HEXLOWER;
 use indicatif::ProgressBar;
-use reqwest::{Client, Response, Url};
+use reqwest::{Certificate, Client, Proxy, Response, Url};
+use scp_model::outbound::OutboundProxy;
 use sha2::{Sha256, Sha512, digest::DynDigest};
 use tempfile::NamedTempFile;
 
@@ -104,12 +105,24 @@ async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App
     digest_in(&text, name).ok_or_else(|| missing(format!("the list has no SHA-256 or SHA-512 of {name}")))
 }
 
-/// Returns the verified file, in the directory for temporary files.
-pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<NamedTempFile> {
+/// Without the city's proxy, the client follows `https_proxy`.
+fn http_client(proxy: Option<OutboundProxy>) -> reqwest::Result<Client> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = Client::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
-    let client = client.user_agent(concat!("scpctl/", env!("CARGO_PKG_VERSION"))).build();
-    let client = client.map_err(|error| failed(url, error))?;
+    let client = client.user_agent(concat!("scpctl/", env!("CARGO_PKG_VERSION")));
+    let Some(proxy) = proxy else { return client.build() };
+    let trusted = Certificate::from_pem_bundle(proxy.authority.as_deref().unwrap_or_default().as_bytes())?;
+    let login = proxy.login.clone().unwrap_or_default();
+    let mut route = Proxy::custom(move |url| proxy.serves(url.host_str()?).then(|| proxy.url.clone()));
+    if let Some((user, password)) = login.split_once(':') {
+        route = route.basic_auth(user, password);
+    }
+    client.proxy(route).tls_certs_merge(trusted).build()
+}
+
+/// Returns the verified file, in the directory for temporary files.
+pub async fn verified(url: &Url, checksum: Option<&str>, app: &App) -> Result<NamedTempFile> {
+    let client = http_client(app.local()?.outbound_proxy().await).map_err(|error| failed(url, error))?;
     let expected = expected(&client, url, checksum, app).await?;
     let mut hash: Box<dyn DynDigest + Send> =
         if expected.len() == 64 { Box::new(Sha256::default()) } else { Box::new(Sha512::default()) };

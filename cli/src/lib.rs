@@ -110,6 +110,8 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Token(command) => token::run(&command, app).await,
         Command::Settings(command) => commands::settings::run(&command, app).await,
         Command::Maintenance(command) => commands::settings::maintenance(&command, app).await,
+        Command::Proxy(command) => commands::outbound::proxy(&command, app).await,
+        Command::Mail(command) => commands::outbound::mail(&command, app).await,
         Command::Overcommit(command) => overcommit::run(&command, app).await,
         Command::Storage(command) => storage::run(&command, app).await,
         Command::Encryption(command) => commands::encryption::run(&command, app).await,

@@ -36,6 +36,12 @@ impl Local {
         self.send(self.http.get("http://localhost/local/status")).await
     }
 
+    /// With its login. None also if this machine is no server, or the user is not its root.
+    pub async fn outbound_proxy(&self) -> Option<scp_model::outbound::OutboundProxy> {
+        let request = self.http.get("http://localhost/local/outbound-proxy").timeout(CONNECT_TIMEOUT);
+        request.send().await.ok()?.json().await.ok()
+    }
+
     pub async fn devices(&self) -> Result<Vec<scp_client::v1::Device>> {
         self.send(self.http.get("http://localhost/local/devices")).await
     }

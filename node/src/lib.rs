@@ -11,6 +11,7 @@
 //! | `federation/` | Treaties and links with other cities, and backups there. |
 //! | `backups/` | Saves the city to its backup targets, maintains them, and reads them for restores. |
 //! | `alerts/` | Sends the warnings of `status` by mail and webhook. |
+//! | `outbound/` | The outbound proxy, and the client of the mail relay. |
 //! | `audit/` | Writes and verifies this node's audit log. |
 //! | `server_health/` | Checks the server's disks and hardware. |
 //! | `history/` | Samples the load of the server and its workloads, and keeps a week of it. |
@@ -26,6 +27,7 @@ mod federation;
 pub mod history;
 mod identity;
 mod listeners;
+mod outbound;
 mod peers;
 mod server_health;
 mod startup;

@@ -189,6 +189,17 @@ pub struct PoolTraffic {
 
 /// The service that fails while its node lacks the city's secret.
 pub const UNLOCK_SERVICE: &str = "unlock";
+/// The service that fails while its node's mail queue is stuck.
+pub const MAIL_SERVICE: &str = "mail";
+
+/// A mail in a node's queue, without its addresses and content.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct QueuedMail {
+    pub app: ResourceId,
+    pub queued_at: Timestamp,
+    pub bytes: u64,
+    pub error: Option<String>,
+}
 
 /// How a service of a node has done since `scpd` started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -179,6 +179,10 @@ requests! {
         [121] GetAuthorityInUse {} -> Option<String>;
         /// A certificate (PEM) of the CA for HTTPS that is valid only for these domains and for the city's servers.
         [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
+        /// The length of the node's mail queue, and its first mails.
+        [176] GetMailQueue {} -> (u64, Vec<crate::QueuedMail>);
+        /// Connects to a destination outside the city. The reply has the proxy that was used, and the outcome.
+        [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), String>);
         /// Executes a request in the vault that the node has for a partner city.
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
         /// Has the node send a request to this city's vault in a partner city.

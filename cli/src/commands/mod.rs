@@ -34,6 +34,7 @@ pub mod manual;
 pub mod node;
 pub mod openstack;
 pub mod operation;
+pub mod outbound;
 pub mod overcommit;
 pub mod processing;
 pub mod project;

@@ -101,6 +101,11 @@ fn clients_of_databases_stay_connected_through_a_drain_and_a_new_password() {
 }
 
 #[test]
+fn connections_use_the_proxy_and_queued_mail_reaches_the_relay() {
+    play(&Options { count: 1, libvirt: true }, &["outbound"]);
+}
+
+#[test]
 fn applications_shares_and_load_balancers_do_what_the_manual_says() {
     play(&Options { count: 3, libvirt: true }, &["apps"]);
 }

@@ -97,3 +97,4 @@ within() {
 . "$HERE/vault.sh"
 . "$HERE/operations.sh"
 . "$HERE/backups.sh"
+. "$HERE/outbound.sh"

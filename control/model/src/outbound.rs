@@ -4,6 +4,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+/// The domains of public package and image registries. No tenant controls the addresses of names below them.
+const REGISTRIES: &str = "pypi.org pythonhosted.org npmjs.org yarnpkg.com nodejs.org packagist.org rubygems.org \
+    github.com githubusercontent.com gitlab.com ghcr.io quay.io docker.io docker.com r2.cloudflarestorage.com";
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboundProxy {
     /// `http://HOST:PORT`, without a login.
@@ -14,9 +18,18 @@ pub struct OutboundProxy {
     pub exceptions: Vec<String>,
     /// PEM of the CAs of a proxy that inspects TLS.
     pub authority: Option<String>,
+    /// Domains, beside those of the public registries, whose names the proxy resolves for builds. `*` stands for all.
+    pub build_domains: Vec<String>,
 }
 
 impl OutboundProxy {
+    /// Whether a build's request may reach the proxy with this name. The owner of any other name could give the proxy
+    /// another address than the one that was checked.
+    pub fn resolves_for_builds(&self, name: &str) -> bool {
+        let mut domains = self.build_domains.iter().map(String::as_str).chain(REGISTRIES.split_whitespace());
+        domains.any(|domain| domain == "*" || covers(domain, name))
+    }
+
     /// Whether connections to a host use the proxy. Those to loopback never do.
     pub fn serves(&self, host: &str) -> bool {
         let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
@@ -26,7 +39,8 @@ impl OutboundProxy {
     }
 }
 
-fn covers(exception: &str, host: &str) -> bool {
+/// Whether a domain, an address or a CIDR block includes a host, which is in lower case.
+pub fn covers(exception: &str, host: &str) -> bool {
     let Ok(address) = host.parse::<IpAddr>() else {
         let domain = exception.trim_start_matches(['*', '.']).to_ascii_lowercase();
         return host.strip_suffix(domain.as_str()).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));

@@ -173,7 +173,13 @@ impl HasSecrets for Spec {
             Self::Certificate(it) => it.issued.iter().map(|issued| issued.key.as_bytes()).collect(),
             Self::AppSettings(it) => {
                 let account = it.acme.iter().flat_map(|acme| acme.keys());
-                it.wildcard.iter().map(|issued| &issued.key).chain(account).map(String::as_bytes).collect()
+                it.wildcard
+                    .iter()
+                    .map(|issued| &issued.key)
+                    .chain(account)
+                    .chain(it.outbound_secrets())
+                    .map(String::as_bytes)
+                    .collect()
             }
             _ => Vec::new(),
         }
@@ -185,6 +191,7 @@ impl HasSecrets for Spec {
             Self::Certificate(it) => it.issued.iter_mut().for_each(|it| it.key.replace_secrets(replace)),
             Self::AppSettings(it) => {
                 it.wildcard.iter_mut().for_each(|issued| issued.key.replace_secrets(replace));
+                it.outbound_secrets_mut().for_each(|secret| secret.replace_secrets(replace));
                 it.acme
                     .iter_mut()
                     .flat_map(|acme| acme.keys_mut())

@@ -1,13 +1,16 @@
-//! The city's settings through which every project's mail passes, or from which its code comes: the relay, mirrors and runtimes.
+//! The city's settings through which every project's mail passes, or from which its code comes: the relay, the outbound proxy,
+//! mirrors and runtimes.
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    Command, Level, Name,
+    Command, Digest, Level, Name,
     app::settings::{AddedRoot, AppSettings, without_login},
     message::{self, Message},
+    outbound::OutboundProxy,
     resource::Spec,
 };
+use sha2::{Digest as _, Sha256};
 
 use crate::{State, limits::MESSAGE_BYTES_MAX};
 
@@ -39,6 +42,15 @@ impl State {
             changes.push(after.mail.as_ref().map_or_else(message::remove_mail_relay, |it| {
                 message::set_mail_relay(without_login(&it.url), &it.sender)
             }));
+            let oauth = after.mail.iter().flat_map(|it| &it.oauth);
+            changes
+                .extend(oauth.map(|it| message::set_mail_oauth(without_login(&it.token_url), &it.client_id)));
+            let authority = after.mail.as_ref().and_then(|it| it.authority.as_deref());
+            changes.extend(authority.map(digest_of).map(message::trust_mail_authority));
+        }
+        if before.outbound_proxy != after.outbound_proxy {
+            let removed = || vec![message::remove_outbound_proxy()];
+            changes.extend(after.outbound_proxy.as_ref().map_or_else(removed, describe_proxy));
         }
         let (old, new) = (&before.registries, &after.registries);
         let mirrors = [
@@ -65,4 +77,17 @@ impl State {
         }
         changes
     }
+}
+
+fn describe_proxy(proxy: &OutboundProxy) -> Vec<Message> {
+    let listed = |names: &[String]| (!names.is_empty()).then(|| names.join(", "));
+    let mut messages = vec![message::set_outbound_proxy(&proxy.url)];
+    messages.extend(proxy.authority.as_deref().map(digest_of).map(message::trust_proxy_authority));
+    messages.extend(listed(&proxy.exceptions).map(message::set_proxy_exceptions));
+    messages.extend(listed(&proxy.build_domains).map(message::set_proxy_build_domains));
+    messages
+}
+
+fn digest_of(pem: &str) -> Digest {
+    Digest(Sha256::digest(pem).into())
 }

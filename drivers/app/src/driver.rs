@@ -181,6 +181,24 @@ impl Instances {
         ignore_missing(fs::remove_dir_all(&trash)).and(abandoned)
     }
 
+    /// Adds a line of the platform to an application's log.
+    pub fn note(&self, app: ResourceId, source: &str, text: &str) {
+        logs::Log::of_node(&self.config.logs.join(app.to_string()), source).note(text);
+    }
+
+    pub fn spool(&self) -> crate::Spool {
+        crate::Spool::new(&self.config)
+    }
+
+    /// A connection starts with the application's id (16 bytes) and the build's epoch (8 bytes), both big-endian.
+    pub fn listen_for_builds(&self) -> io::Result<tokio::net::UnixListener> {
+        let path = self.config.proxy_socket();
+        make_dir(&self.config.run)?;
+        ignore_missing(fs::remove_file(&path))?;
+        let listener = tokio::net::UnixListener::bind(&path)?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).map(|()| listener)
+    }
+
     /// The newest `limit` lines after `since_us`, oldest first.
     pub fn logs(&self, app: ResourceId, since_us: u64, limit: usize) -> Vec<LogLine> {
         logs::read(&self.config.logs.join(app.to_string()), since_us, limit)

@@ -7,6 +7,7 @@
 //!  RUN/unpacked/DIGEST.KIND        the lock for unpacking; not empty: unpacked since the last boot
 //!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock, disk/
 //!  RUN/city.json
+//!  RUN/proxy.sock                  where `scpd` forwards the requests of builds to the outbound proxy
 //! ```
 
 use std::{
@@ -111,6 +112,9 @@ pub struct LocalShare {
 pub struct City {
     pub mail: Option<MailRelay>,
     pub ca_pem: String,
+    /// The hosts that builds reach directly. None: there is no outbound proxy.
+    #[serde(default)]
+    pub proxy_exceptions: Option<Vec<String>>,
 }
 
 /// All that a supervisor is given.
@@ -158,6 +162,10 @@ impl Config {
             sandboxes: Sandboxes { run: self.run.join("sandboxes") },
             sandbox: format!("app-{}-{}", key.app, key.epoch.0),
         }
+    }
+
+    pub(crate) fn proxy_socket(&self) -> PathBuf {
+        self.run.join("proxy.sock")
     }
 
     pub(crate) fn city(&self) -> PathBuf {

@@ -5,7 +5,7 @@
 //!               ──starts───▶ supervisor (`app-instance`), one for each instance ──▶ state file, logs
 //!                              ├─ jobs (`app-job`): unpack, pack, merge, seed and mount a share
 //!                              ├─ sandbox: the runtime's process, on a disk of its own
-//!                              └─ listeners in the sandbox ──▶ database proxy, mail relay, router
+//!                              └─ listeners in the sandbox ──▶ database proxy, mail queue, router, outbound proxy
 //! ```
 //! | module | job |
 //! |---|---|
@@ -18,6 +18,7 @@
 //! | `supervisor` | runs, checks and restarts the process |
 //! | `job` | work on tenants' files, in processes of its own |
 //! | `logs` | writes, masks and merges log lines |
+//! | `spool` | the files of the mail queue |
 //! | `tree` | paths that cannot leave a directory |
 //!
 //! # Guarantees
@@ -48,6 +49,7 @@ mod logs;
 mod network;
 mod roots;
 mod runtime;
+mod spool;
 mod supervisor;
 mod tool;
 mod tree;
@@ -58,6 +60,7 @@ pub use driver::Instances;
 pub use layout::{City, Config, Inputs, Limits, LocalShare};
 pub use roots::{RootBuild, can_build_roots};
 pub use runtime::installed::{packages, runtimes};
+pub use spool::{Mail, MailId, Spool};
 
 /// Runs the program as a supervisor or a job, if its arguments say so. Both names start with `app-`. Call it before any
 /// thread is started.

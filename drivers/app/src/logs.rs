@@ -61,6 +61,13 @@ impl Log {
         }
     }
 
+    /// For lines of `scpd`, which belong to no instance.
+    pub(crate) fn of_node(dir: &Path, source: &str) -> Self {
+        let template =
+            LogLine { time_us: 0, source: source.to_owned(), release: 0, epoch: 0, text: String::new() };
+        Self { file: dir.join(FILE), template, secrets: Vec::new(), rate: Mutex::default() }
+    }
+
     pub(crate) fn mask(&self, text: &str) -> String {
         self.secrets.iter().fold(text.to_owned(), |text, secret| text.replace(secret, MASK))
     }
@@ -173,7 +180,7 @@ impl Log {
     }
 }
 
-fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
 }
 

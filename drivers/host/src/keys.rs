@@ -132,6 +132,11 @@ impl Keyring {
         Ok(Digest(*self.derive(name, "vault", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
     }
 
+    /// The key of an application's queued mail.
+    pub fn mail_key(&self, name: KeyName) -> Result<Digest, Locked> {
+        Ok(Digest(*self.derive(name, "mail", &[])?.first_chunk().expect("SHA-512 has 64 bytes")))
+    }
+
     /// The password of a project's restic repository on every backup target; without a project, of the city's. It has 64 hex digits.
     pub fn repository_password(&self, project: Option<ProjectId>) -> Result<String, Locked> {
         let key = self.derive(scp_model::secret::key_of(project), "backup repository", &[])?;

@@ -174,7 +174,7 @@ impl Alerts {
             }
             memory.busy.insert(id);
             tries.spawn(send_all(
-                self.post.within(&self.proposer.published.state()),
+                self.post.unsealed(&self.proposer.published.state(), &self.proposer.keyring()),
                 id,
                 Alert::clone(alert),
                 notices,

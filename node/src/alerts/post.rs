@@ -3,12 +3,16 @@
 use std::{path::PathBuf, process::Stdio, time::Duration};
 
 use lettre::{
-    AsyncSmtpTransport, AsyncTransport, Message, Tokio1Executor,
+    Message,
     message::header::{ContentType, HeaderName, HeaderValue},
 };
 use scp_client::{
     input::alert::{self, Destination},
     v1::{Notice, NoticeEvent, Severity},
+};
+use scp_host::{
+    keys::Keyring,
+    outbound::{http_client, with_causes},
 };
 use scp_model::{Timestamp, alert::Alert, app::settings::MailRelay};
 use scp_state::State;
@@ -18,6 +22,8 @@ use tokio::{
     process::Command,
     time::timeout,
 };
+
+use crate::outbound::smtp::{Session, city_relay};
 
 /// Mail servers that check for junk let one wait for some seconds.
 /// Shorter than the API gives a request, so that `scpctl alert test` can tell of it.
@@ -46,15 +52,22 @@ impl Post {
         Self { city: state.app_settings().mail.clone(), ..self.clone() }
     }
 
+    /// As [`Self::within`], with the relay's secret unsealed.
+    pub fn unsealed(&self, state: &State, keyring: &Keyring) -> Self {
+        Self { city: city_relay(state, keyring), ..self.clone() }
+    }
+
     /// Until it is taken; or why it was not.
     pub async fn send(&self, to: &Alert, notice: &Notice) -> Result<(), String> {
         let sent = async {
             let mail =
                 |to: &str, notice| mail(self.city.as_ref().map(|city| city.sender.as_str()), to, notice);
-            match (alert::read(&to.address)?, to.relay.as_ref().or(self.city.as_ref().map(|city| &city.url)))
-            {
+            let own = to.relay.clone().map(|url| MailRelay::new(url, String::new()));
+            match (alert::read(&to.address)?, own.or_else(|| self.city.clone())) {
                 (Destination::Hook(url), _) => hook(url.as_str(), notice).await,
-                (Destination::Mail(address), Some(relay)) => by_relay(relay, mail(&address, notice)?).await,
+                (Destination::Mail(address), Some(relay)) => {
+                    by_relay(relay, &address, mail(&address, notice)?).await
+                }
                 (Destination::Mail(address), None) => {
                     self.by_sendmail(&address, mail(&address, notice)?).await
                 }
@@ -112,14 +125,8 @@ pub fn on_trial(city: String, sent_by: String, now: Timestamp) -> Notice {
 }
 
 async fn hook(url: &str, notice: &Notice) -> Result<(), String> {
-    // A client of its own each time: authorities that the administrator adds to the server's count at once. Without any
-    // there is none for https.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder()
-        .timeout(HOOK_TIMEOUT)
-        .redirect(reqwest::redirect::Policy::none())
-        .user_agent(concat!("scpd/", env!("CARGO_PKG_VERSION")))
-        .build();
+    let client = http_client(None).map_err(|error| error.to_string())?;
+    let client = client.timeout(HOOK_TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
     let client = client.map_err(|error| with_causes(&error))?;
     let answer = client.post(url).json(notice).send().await;
     let status = answer.map_err(|error| with_causes(&error.without_url()))?.status();
@@ -132,18 +139,16 @@ async fn hook(url: &str, notice: &Notice) -> Result<(), String> {
     }
 }
 
-/// What went wrong, down to its cause: `error sending request: connection refused`.
-fn with_causes(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
-}
-
-async fn by_relay(relay: &str, message: Message) -> Result<(), String> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let server = AsyncSmtpTransport::<Tokio1Executor>::from_url(&scp_model::app::settings::relay_url(relay))
-        .map_err(|error| with_causes(&error))?;
-    let server = server.timeout(Some(HOOK_TIMEOUT)).build::<Tokio1Executor>();
-    server.send(message).await.map(drop).map_err(|error| with_causes(&error))
+async fn by_relay(relay: MailRelay, to: &str, message: Message) -> Result<(), String> {
+    let sender = message.envelope().from().map(ToString::to_string).unwrap_or_default();
+    let relay = MailRelay { sender, rewrites_from: false, ..relay };
+    let mut session = Session::open(&relay).await.map_err(|error| format!("{error:#}"))?;
+    let refused = session.send(&[to.to_owned()], &message.formatted()).await;
+    session.close().await;
+    match refused.map_err(|error| format!("{error:#}"))?.pop() {
+        Some((_, refusal)) => Err(format!("the relay refuses it: {} {}", refusal.code, refusal.text)),
+        None => Ok(()),
+    }
 }
 
 fn mail(from: Option<&str>, to: &str, notice: &Notice) -> Result<Message, String> {

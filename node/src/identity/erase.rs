@@ -25,7 +25,7 @@ const FOLDERS: [(&str, &str); 16] = [
     ("volumes", "replicas of volumes"),
     ("databases", "members of databases"),
     ("compute/vms", "files of VMs"),
-    ("apps", "code of applications"),
+    ("apps", "code and queued mail of applications"),
     ("app-logs", "logs of applications"),
     ("history", "the load history of workloads"),
     ("network", "addresses and names of VMs"),

@@ -240,7 +240,7 @@ impl Nodes for ClusterAccess {
         let city = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let sent_by = state.nodes.get(&self.me()).map(|node| node.profile.name.to_string());
         self.post
-            .within(&state)
+            .unsealed(&state, &self.proposer.keyring())
             .send(alert, &post::on_trial(city, sent_by.unwrap_or_default(), self.now()))
             .await
     }

@@ -53,6 +53,7 @@ pub fn router(daemon: Arc<Daemon>) -> Router {
     Router::new()
         .route("/local/status", get(status))
         .route("/local/devices", get(devices))
+        .route("/local/outbound-proxy", get(|| async { Json(scp_host::outbound::setting()) }))
         .route("/local/init", post(init))
         .route("/local/backup", post(backups::backup))
         .route(

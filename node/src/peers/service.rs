@@ -323,6 +323,19 @@ impl Parts {
             .map_err(failed)
     }
 
+    async fn app_log(
+        &self,
+        request: &scp_cluster::requests::GetAppLog,
+    ) -> Vec<scp_model::app::order::LogLine> {
+        let Some(apps) = &self.engines.apps else { return Vec::new() };
+        apps.log(request.owner, request.filter.clone()).await
+    }
+
+    async fn mail_queue(&self) -> Result<(u64, Vec<scp_cluster::QueuedMail>), Refusal> {
+        let Some(apps) = &self.engines.apps else { return Ok((0, Vec::new())) };
+        apps.mail_queue().await.map_err(failed)
+    }
+
     async fn stats_of(&self, vm: VmId) -> Result<VmStats, Refusal> {
         Ok(vm_stats(self.engines.hypervisor.stats(vm).await.map_err(failed)?))
     }
@@ -347,10 +360,9 @@ impl Parts {
             NodeRequest::GetDatabaseActivity(it) => {
                 it.reply(&self.databases()?.activity(it.database).await.map_err(not_found)?)
             }
-            NodeRequest::GetAppLog(it) => it.reply(&match &engines.apps {
-                Some(apps) => apps.log(it.owner, it.filter.clone()).await,
-                None => Vec::new(),
-            }),
+            NodeRequest::GetAppLog(it) => it.reply(&self.app_log(&it).await),
+            NodeRequest::GetMailQueue(it) => it.reply(&self.mail_queue().await?),
+            NodeRequest::TestOutbound(it) => it.reply(&crate::outbound::test(&it).await),
             NodeRequest::GetBackendHealth(it) => it.reply(&match &engines.apps {
                 Some(apps) => apps.backend_health(&it.pool, &it.backend).await,
                 None => None,

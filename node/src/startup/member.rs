@@ -92,6 +92,7 @@ impl Member {
         let listener =
             TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
         let published = Published::default();
+        crate::outbound::follow(published.clone(), start.server.custody.keyring());
         let clock = Arc::new(CityClock::new(start.clock.clone()));
         let issuer = Arc::new(Issuer {
             directory: start.directory.clone(),
@@ -167,6 +168,7 @@ impl Member {
     pub async fn shutdown(&self) {
         self.core.shutdown().await;
         self.server.chunks.connect(None);
+        scp_host::outbound::follow(None);
         self.mesh.shutdown().await;
         if let Some(archive) = self.audit.clone() {
             // The next membership goes on behind what is in its files.

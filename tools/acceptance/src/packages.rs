@@ -139,6 +139,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Runtimes, "pebble", "an ACME server for tests"),
     (Step::Runtimes, "python3-venv", "the Python runtime"),
     (Step::Runtimes, "rsync", "copies to shares, in tests"),
+    (Step::Runtimes, "squid", "the outbound proxy in tests"),
     (Step::Runtimes, "skopeo", "pulls OCI images"),
     (Step::Runtimes, "tomcat-jakartaee-migration", "converts WARs that use javax"),
     (Step::Runtimes, "tomcat10-common", "serves WARs"),

@@ -3,7 +3,9 @@
 use reqwest::Method;
 
 use super::{Client, Result, send::Call};
-use crate::v1::{AppCapacity, CapacityQuery, CitySettings, SettingsChange};
+use crate::v1::{
+    AppCapacity, CapacityQuery, CitySettings, MailQueue, OutboundReport, OutboundTest, SettingsChange,
+};
 
 impl Client {
     pub async fn settings(&self) -> Result<CitySettings> {
@@ -12,6 +14,14 @@ impl Client {
 
     pub async fn change_settings(&self, change: &SettingsChange) -> Result<CitySettings> {
         self.json(Call::new(Method::PATCH, &["v1", "settings"]).body(change)).await
+    }
+
+    pub async fn test_outbound(&self, test: &OutboundTest) -> Result<OutboundReport> {
+        self.json(Call::new(Method::POST, &["v1", "outbound-test"]).body(test)).await
+    }
+
+    pub async fn mail_queue(&self) -> Result<MailQueue> {
+        self.get(&["v1", "mail-queue"]).await
     }
 
     /// Fails with `no_room` or `quota_exceeded` if the application does not fit.

@@ -99,6 +99,13 @@ pub fn name_of(address: &str) -> String {
     name.chars().take(scp_model::name::NAME_BYTES_MAX).collect()
 }
 
+/// `SCHEME://HOST:PORT` of an HTTP, HTTPS or SFTP URL. The other parts may be secrets.
+pub fn origin(text: &str) -> Option<String> {
+    let url =
+        Url::parse(&plain(text)).ok().filter(|url| ["http", "https", "sftp"].contains(&url.scheme()))?;
+    Some(format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default().unwrap_or(22)))
+}
+
 /// The address of a mail server that takes mail, checked; without the password that may be in it.
 pub fn relay(text: &str) -> Result<String, String> {
     let url = Url::parse(&plain(text))

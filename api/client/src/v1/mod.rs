@@ -35,6 +35,7 @@ mod message;
 pub mod network;
 mod node;
 pub mod operation;
+pub mod outbound;
 pub mod overcommit;
 pub mod package;
 pub mod problem;
@@ -74,11 +75,11 @@ pub use self::{
     alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, backup_files::*, backup_target::*,
     batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*,
     erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*,
-    keypair::*, message::*, network::*, node::*, operation::*, overcommit::*, package::*, problem::*,
-    processing::*, project_export::*, recovery::*, residency::*, resource::*, restore::*, router::*,
-    service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*, trace::*,
-    trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*, vm_import::*,
-    vm_snapshot::*,
+    keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*, package::*,
+    problem::*, processing::*, project_export::*, recovery::*, residency::*, resource::*, restore::*,
+    router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*,
+    trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*,
+    vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

@@ -195,6 +195,11 @@ pub struct AppSettings {
     pub address_on: Option<Reference>,
     /// The floating IP, or else the servers' own addresses.
     pub router_addresses: Vec<String>,
+    pub outbound_proxy: Option<super::OutboundProxy>,
+    #[serde(default)]
+    pub mail_rewrite_from: bool,
+    /// The id of the OAuth client that logs in to the relay.
+    pub mail_oauth_client: Option<String>,
     /// Without its password.
     pub mail_relay: Option<String>,
     pub mail_sender: Option<String>,
@@ -262,6 +267,17 @@ pub struct AppSettingsChange {
     pub trusted_proxies: Option<Vec<String>>,
     /// An address of an external network, `auto` or `none`.
     pub address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outbound_proxy: Option<super::OutboundProxyChange>,
+    /// Whether `From:` gets the address `mail_sender`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mail_rewrite_from: Option<bool>,
+    /// Another relay does not inherit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mail_oauth: Option<super::MailOauth>,
+    /// PEM of a private CA that signed the relay's certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mail_ca: Option<String>,
     /// `smtp://…` or `smtps://…`.
     pub mail_relay: Option<String>,
     pub mail_sender: Option<String>,

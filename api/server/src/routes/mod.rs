@@ -26,6 +26,7 @@ pub(crate) mod metrics;
 mod migration;
 mod node;
 mod operation;
+mod outbound;
 mod overcommit;
 mod probe;
 mod processing;
@@ -82,6 +83,8 @@ fn city() -> OpenApiRouter<Server> {
         .routes(routes!(history::show_history))
         .routes(routes!(overcommit::show_overcommit, overcommit::set_overcommit))
         .routes(routes!(settings::show_city_settings, settings::change_city_settings))
+        .routes(routes!(outbound::test_outbound))
+        .routes(routes!(outbound::show_mail_queue))
         .routes(routes!(encryption::show_encryption))
         .routes(routes!(encryption::set_recovery_key))
         .routes(routes!(authority::show_authority, authority::replace_authority))

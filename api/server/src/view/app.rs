@@ -282,6 +282,18 @@ pub(crate) fn app_settings_at(state: &State, now: scp_model::Timestamp) -> v1::A
         address: settings.address.map(|(_, address)| address.to_string()),
         address_on: settings.address.and(state.apps.router_node).map(|node| node_reference(state, node)),
         router_addresses: router_addresses(state),
+        outbound_proxy: settings.outbound_proxy.clone().map(|it| v1::OutboundProxy {
+            url: it.url,
+            has_login: it.login.is_some(),
+            has_ca: it.authority.is_some(),
+            exceptions: it.exceptions,
+            build_domains: it.build_domains,
+        }),
+        mail_rewrite_from: settings.mail.as_ref().is_some_and(|mail| mail.rewrites_from),
+        mail_oauth_client: settings
+            .mail
+            .as_ref()
+            .and_then(|mail| Some(mail.oauth.as_ref()?.client_id.clone())),
         mail_relay: settings.mail.as_ref().map(|mail| without_password(&mail.url)),
         mail_sender: settings.mail.as_ref().map(|mail| mail.sender.clone()),
         acme_directory: settings.acme.as_ref().map(|acme| acme.directory.clone()),

@@ -56,6 +56,15 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
             let remedy =
                 format!("Copy /var/lib/scp/audit from {node}. See what fills it: scpctl audit list --nodes");
             out.add("audit_log_full", message, remedy).about(node.to_owned());
+        } else if service.name == scp_cluster::MAIL_SERVICE {
+            let message =
+                scp_model::message::mail_queue_stuck(node, service.error.as_deref().unwrap_or_default());
+            out.add_coded(
+                "mail_queue_stuck",
+                &message,
+                "Delivery is retried. List the mail: scpctl mail queue",
+            )
+            .about(node);
         } else if !(service.name == UNLOCK_SERVICE || (is_locked && needs_key)) {
             service_fails(node, service, out);
         }

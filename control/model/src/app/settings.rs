@@ -34,6 +34,30 @@ pub struct MailRelay {
     pub url: String,
     /// The envelope sender of all mail.
     pub sender: String,
+    /// `From:` gets the sender's address, and the original becomes `Reply-To:`.
+    #[serde(default, with = "Since::<4>")]
+    pub rewrites_from: bool,
+    #[serde(default, with = "Since::<4>")]
+    pub oauth: Option<MailOauth>,
+    /// PEM of a private CA that signed the relay's certificate.
+    #[serde(default, with = "Since::<4>")]
+    pub authority: Option<String>,
+}
+
+impl MailRelay {
+    pub fn new(url: String, sender: String) -> Self {
+        Self { url, sender, rewrites_from: false, oauth: None, authority: None }
+    }
+}
+
+/// A login to the relay with a token from OAuth 2's client credentials grant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MailOauth {
+    pub token_url: String,
+    pub client_id: String,
+    /// It is sealed in the state.
+    pub client_secret: String,
+    pub scope: String,
 }
 
 /// The URL by which a relay is reached. One with a login requires TLS, whatever its options say.
@@ -93,6 +117,17 @@ pub struct AppSettings {
 impl AppSettings {
     pub const ID: ResourceId = ResourceId::from_u128(1);
     pub const NAME: &str = "applications";
+
+    /// The login of the outbound proxy, and the mail relay's client secret.
+    pub fn outbound_secrets(&self) -> impl Iterator<Item = &String> {
+        let oauth = self.mail.iter().flat_map(|relay| &relay.oauth).map(|it| &it.client_secret);
+        self.outbound_proxy.iter().flat_map(|proxy| &proxy.login).chain(oauth)
+    }
+
+    pub fn outbound_secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let oauth = self.mail.iter_mut().flat_map(|relay| &mut relay.oauth).map(|it| &mut it.client_secret);
+        self.outbound_proxy.iter_mut().flat_map(|proxy| &mut proxy.login).chain(oauth)
+    }
 
     /// The URL of a host name that the router serves.
     pub fn url(&self, host: &str, path: &str) -> String {

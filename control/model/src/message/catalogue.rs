@@ -36,6 +36,9 @@ catalogue! {
     firmware_needs_stop(vm) = "is restored only while the VM is stopped: scpctl vm stop {vm} --wait";
     shutdown_timeout_out_of_range() = "must be from 1 second to 24 hours";
 
+    // Mail.
+    mail_queue_stuck(node, error) = "the mail queue on {node} is stuck: {error}";
+
     // Operations.
     unknown_operation() = "is unknown";
     other_runner() = "is another node";
@@ -67,6 +70,13 @@ catalogue! {
     allow_single_factor() = "allow logins without a second factor";
     set_mail_relay(relay, sender) = "send all mail through {relay} as {sender}";
     remove_mail_relay() = "remove the mail relay";
+    set_mail_oauth(url, client) = "log in to the mail relay as client {client} of {url}";
+    trust_mail_authority(digest) = "trust the CA file with SHA-256 {digest} for the mail relay";
+    set_outbound_proxy(proxy) = "connect to other networks through the proxy {proxy}";
+    set_proxy_exceptions(hosts) = "connect directly to {hosts}";
+    set_proxy_build_domains(domains) = "let the proxy resolve {domains} for builds";
+    trust_proxy_authority(digest) = "trust the CA file with SHA-256 {digest} for all outbound connections";
+    remove_outbound_proxy() = "remove the outbound proxy";
     set_mirror(manager, url) = "fetch {manager} packages from {url}";
     remove_mirror(manager) = "fetch {manager} packages from the public registry";
     set_runtime(runtime, digest) = "run runtime {runtime} from SHA-256 {digest}";

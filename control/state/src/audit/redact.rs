@@ -220,6 +220,7 @@ impl Digester {
     }
 
     fn settings(self, settings: &mut AppSettings) {
+        settings.outbound_secrets_mut().for_each(|secret| self.text(secret));
         settings.wildcard.iter_mut().for_each(|issued| self.text(&mut issued.key));
         settings.mail.iter_mut().for_each(|relay| self.url(&mut relay.url));
         settings.acme.iter_mut().flat_map(|acme| acme.keys_mut()).for_each(|key| self.text(key));

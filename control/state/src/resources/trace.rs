@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use scp_model::{
     NodeId, ResourceId, VmId,
+    app::InstanceKey,
     database::Database,
     network::{
         egress::{Perimeter, Step},
@@ -188,6 +189,27 @@ impl State {
             perimeter.judge(&project.egress, to, payload)
         });
         Trace::Perimeter { router, step, node }
+    }
+
+    /// Whether an instance's own TCP connection to an address would leave its server.
+    pub fn lets_out(&self, instance: InstanceKey, to: Ipv4Addr, tcp_port: u16) -> bool {
+        let (address, payload) = (IpAddr::V4(to), Payload::Tcp(tcp_port));
+        let verdict = || {
+            let project = self.tenancy.projects.get(&self.app(instance.app)?.resource.project?)?;
+            let instance = self.instance(instance)?;
+            let (port, server) = (instance.port?, self.nodes.get(&instance.node)?);
+            let network = self.spec_of::<Port>(port)?.network;
+            let own_address = server.profile.mesh_address.ip();
+            let perimeter = Perimeter::new(&self.surroundings_of(server.id), own_address, &server.interfaces);
+            Some(
+                self.router_of(network)?.1.has_way_out
+                    && self.subnet_with(network, address).is_none()
+                    && self.route_to(network, address).is_none()
+                    && self.stopped_at(port, address, payload).is_none()
+                    && perimeter.judge(&project.egress, to, payload).is_none_or(Step::accepts),
+            )
+        };
+        !matches!(to.octets()[0], 0 | 127 | 224..) && verdict() == Some(true)
     }
 
     /// The most specific static route for an address, of the network's router.

@@ -13,7 +13,11 @@ use std::{
     time::Duration,
 };
 
-use scp_host::{priority, program};
+use scp_host::{
+    file::replace_public,
+    outbound::{self, Loopback, Url},
+    priority, program,
+};
 use scp_model::{Digest, root::RootSpec};
 use scp_sandbox::IDS;
 use sha2::{Digest as _, Sha256};
@@ -31,6 +35,7 @@ const FIRST_ID: u32 = OWNER_OF_ROOTS - IDS;
 const SILENT_MAX: Duration = Duration::from_secs(20 * 60);
 /// A build never takes the space that the node's log and databases need.
 const FREE_BYTES_MIN: u64 = 2 << 30;
+const CA_FILE: &str = "trusted.pem";
 const SPACE_POLL: Duration = Duration::from_secs(1);
 /// `$1` becomes `/tmp`, because the build's ids cannot pass through the node's data directory. The inner shell waits for its ids.
 const ENTER: &str = r#"umask 022 && mount --bind "$1" /tmp && cd /tmp && shift &&
@@ -49,19 +54,42 @@ pub struct RootBuild {
     dir: PathBuf,
     arguments: Vec<String>,
     fallback: Option<&'static str>,
+    /// The packages' scripts can read apt's settings, so apt gets this port instead of the proxy's password.
+    _forwarder: Option<Loopback>,
+    /// The CAs for apt, if they are not only the system's.
+    trusted: Option<String>,
 }
 
 impl Instances {
-    /// Prepares a build. It uses the node's apt proxy.
+    /// Prepares a build. It uses the city's outbound proxy, or else the node's apt proxy.
     pub async fn root_build(&self, root: &RootSpec, mirror: Option<&str>) -> io::Result<RootBuild> {
         let recipe = root.recipe().ok_or_else(|| io::Error::other(format!("{root} has no recipe")))?;
-        let proxies = ["dump", "--no-empty", "Acquire::http::Proxy", "Acquire::https::Proxy"];
-        let proxies = program::run(Command::new("apt-config").args(proxies)).await?;
-        let proxies = proxies.lines().map(|line| format!("--aptopt={line}"));
+        let (mut options, forwarder) = proxy_options(mirror).await?;
+        let trusted = outbound::trusted_bundle(None);
+        options.extend(trusted.as_ref().map(|_| format!("Acquire::https::CaInfo \"/tmp/{CA_FILE}\";")));
         self.make_dirs()?;
-        let arguments = proxies.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();
-        Ok(RootBuild { dir: self.config.data.join("build"), arguments, fallback: recipe.fallback_argument() })
+        let options = options.iter().map(|line| format!("--aptopt={line}"));
+        let arguments = options.chain(recipe.mmdebstrap_arguments(&root.packages, mirror)).collect();
+        let (dir, fallback) = (self.config.data.join("build"), recipe.fallback_argument());
+        Ok(RootBuild { dir, arguments, fallback, _forwarder: forwarder, trusted })
     }
+}
+
+/// Lines of apt's configuration, and the port that they name.
+async fn proxy_options(mirror: Option<&str>) -> io::Result<(Vec<String>, Option<Loopback>)> {
+    const NAMES: [&str; 2] = ["Acquire::http::Proxy", "Acquire::https::Proxy"];
+    let Some(proxy) = outbound::setting() else {
+        let own = program::run(Command::new("apt-config").args(["dump", "--no-empty"]).args(NAMES)).await?;
+        return Ok((own.lines().map(str::to_owned).collect(), None));
+    };
+    let mirror = mirror.and_then(|url| Url::parse(url).ok());
+    let domain = mirror.as_ref().and_then(Url::host_str).unwrap_or("debian.org");
+    let forwarder = proxy.serves(domain).then(|| Loopback::for_domain(proxy, domain)).transpose()?;
+    let url =
+        forwarder.as_ref().map_or_else(|| "DIRECT".to_owned(), |it| format!("http://127.0.0.1:{}", it.port));
+    let mut options = NAMES.map(|name| format!("{name} \"{url}\";")).to_vec();
+    options.push("Acquire::http::Pipeline-Depth \"0\";".to_owned());
+    Ok((options, forwarder))
 }
 
 impl RootBuild {
@@ -103,6 +131,9 @@ impl RootBuild {
     async fn run(&self, options: &[&str], output: Stdio) -> io::Result<BTreeSet<String>> {
         self.clean().await?;
         fs::create_dir(&self.dir)?;
+        if let Some(bundle) = &self.trusted {
+            replace_public(&self.dir.join(CA_FILE), bundle.as_bytes())?;
+        }
         chown(&self.dir, Some(FIRST_ID), Some(FIRST_ID))?;
         let mut command = Command::from(priority::background("unshare"));
         command.args(["--mount", "sh", "-c", ENTER, "sh"]).arg(&self.dir).args(options).args(&self.arguments);
@@ -110,7 +141,7 @@ impl RootBuild {
         command
             .env_clear()
             .env("PATH", "/usr/sbin:/usr/bin")
-            .envs(std::env::vars_os().filter(|it| is_proxy(&it.0)));
+            .envs(std::env::vars_os().filter(|it| is_proxy(&it.0) && outbound::setting().is_none()));
         let child =
             command.stdin(Stdio::piped()).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
         // It holds the pipe of the output open.

@@ -23,7 +23,7 @@ const PULL_FAILURES: [(&[&str], &str); 8] = [
     (&["no image found in"], "the image was not built for this server's processor"),
     (
         &["dial tcp", "timeout"],
-        "the project's network does not reach the registry; to use a proxy, push with --env https_proxy=URL",
+        "the project's network does not reach the registry; to use a proxy, push with --env https_proxy=URL, or see: scpctl proxy set --help",
     ),
 ];
 

@@ -1,27 +1,30 @@
-//! SMTP at `localhost:25` in the sandbox. There is no queue: a mail is accepted only when the city's relay has accepted it.
+//! SMTP at `localhost:25` in the sandbox. A mail is accepted when it is durable in the node's [queue](crate::Spool).
 
 use std::{io, sync::Arc, time::Duration};
 
-use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor, address::Envelope};
+use lettre::Address;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     sync::Semaphore,
+    task::spawn_blocking,
     time::timeout,
 };
 
 use super::{Instance, city, net};
+use crate::{Mail, Spool};
 
 pub(super) const PORT: u16 = 25;
 const SESSIONS_MAX: usize = 32;
-/// A mail is held in memory while it is sent.
+/// A mail is held in memory until it is queued.
 const MAILS_MAX: usize = 2;
 const MAIL_BYTES_MAX: usize = 25 << 20;
 const COMMAND_BYTES_MAX: usize = 4096;
 const RECIPIENTS_MAX: usize = 1000;
 /// RFC 5321, section 4.5.3.2.7.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-const RELAY_TIMEOUT: Duration = Duration::from_secs(60);
+/// `scpd` creates the queue shortly after an application's first instance on the node.
+const QUEUE_WITHIN_S: u32 = 15;
 const NO_RELAY: &str = "the city has no mail relay; an administrator sets one: \
     scpctl app settings --mail-relay smtp://mail.example.org --mail-sender noreply@example.org";
 
@@ -133,15 +136,15 @@ impl Session {
             }
         }
         let recipients = std::mem::take(&mut self.recipients);
-        let Err(Refusal { code, why }) = self.send(recipients, &mail).await else {
-            return Ok("250 2.0.0 sent".into());
+        let Err(Refusal { code, why }) = self.enqueue(&recipients, mail).await else {
+            return Ok("250 2.0.0 queued".into());
         };
         let why = why.replace(['\r', '\n'], " ");
         self.instance.log.note(&format!("a mail was not sent: {why}"));
         Ok(format!("{code} {why}"))
     }
 
-    async fn send(&self, recipients: Vec<Address>, mail: &[u8]) -> Result<(), Refusal> {
+    async fn enqueue(&self, recipients: &[Address], mail: Vec<u8>) -> Result<(), Refusal> {
         let temporary = |why: String| Refusal { code: "451 4.3.0", why };
         if mail.len() > MAIL_BYTES_MAX {
             return Err(Refusal {
@@ -149,29 +152,19 @@ impl Session {
                 why: format!("it is larger than {} MiB", MAIL_BYTES_MAX >> 20),
             });
         }
-        let relay = city::read(&self.instance).mail.ok_or_else(|| temporary(NO_RELAY.into()))?;
-        let sender = relay
-            .sender
-            .parse()
-            .map_err(|error| temporary(format!("the city's mail sender is wrong: {error}")))?;
-        let envelope =
-            Envelope::new(Some(sender), recipients).map_err(|error| temporary(error.to_string()))?;
-        // The error could show the URL's password.
-        let transport =
-            AsyncSmtpTransport::<Tokio1Executor>::from_url(&scp_model::app::settings::relay_url(&relay.url));
-        let transport =
-            transport.map_err(|_| temporary("the URL of the city's mail relay is wrong".into()))?;
-        let transport = transport.build::<Tokio1Executor>();
-        // lettre ends the last line itself.
-        let sent = transport.send_raw(&envelope, mail.strip_suffix(b"\r\n").unwrap_or(mail));
-        match timeout(RELAY_TIMEOUT, sent).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) if error.is_permanent() => {
-                Err(Refusal { code: "554 5.0.0", why: format!("the city's mail relay refused it: {error}") })
-            }
-            Ok(Err(error)) => Err(temporary(format!("the city's mail relay did not take it: {error}"))),
-            Err(_) => Err(temporary("the city's mail relay did not answer in time".into())),
+        if city::read(&self.instance).mail.is_none() {
+            return Err(temporary(NO_RELAY.into()));
         }
+        let (spool, key) = (Spool::new(&self.instance.spec.config), self.instance.spec.order.key);
+        for _ in 0..QUEUE_WITHIN_S {
+            if spool.key_file(key.app).exists() {
+                break;
+            }
+            super::next_second().await;
+        }
+        let mail = Mail { recipients: recipients.iter().map(Address::to_string).collect(), message: mail };
+        let added = spawn_blocking(move || spool.add(key, &mail)).await;
+        added.unwrap_or_else(|error| Err(error.into())).map_err(|error| temporary(error.to_string()))
     }
 }
 

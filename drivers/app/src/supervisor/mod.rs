@@ -15,6 +15,7 @@ mod mail;
 mod net;
 mod patience;
 mod persistent;
+mod proxy;
 pub(crate) mod relay;
 mod sandbox;
 mod static_files;
@@ -196,7 +197,8 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     persistent::merge(instance, &files).await?;
     let mut shares = persistent::mount(instance, &files).await?;
     let tls = spec.order.program.has_inner_tls.then(Identity::new).transpose()?;
-    let launch = runtime::prepare(spec, &files, tls.as_ref()).await?;
+    let mut launch = runtime::prepare(spec, &files, tls.as_ref()).await?;
+    proxy::offer(instance, &mut launch).context("cannot offer the outbound proxy in the sandbox")?;
     city::follow(instance, &files)?;
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
     mail::listen(instance).context("cannot listen for mail in the sandbox")?;

@@ -1,4 +1,4 @@
-//! Sockets in the instance's network namespace. The supervisor itself stays in the node's, to reach the mail relay.
+//! Sockets in the instance's network namespace. The supervisor itself stays in the node's.
 
 use std::{
     fs::{self, File},

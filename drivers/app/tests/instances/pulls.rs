@@ -103,7 +103,7 @@ async fn a_build_pulls_an_image_which_then_needs_no_registry() {
         assert!(!node.log(&pull).contains("pass:word"));
         // The city's CA is trusted too.
         if let Some(ca_pem) = app.order.env.remove(CA_VARIABLE) {
-            node.driver.set_city(&City { mail: None, ca_pem }).unwrap();
+            node.driver.set_city(&City { ca_pem, ..City::default() }).unwrap();
         }
     }
     drop(registry);

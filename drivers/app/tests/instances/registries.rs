@@ -145,8 +145,9 @@ async fn php_7_4_runs_what_8_does_not() {
         ("php7.4".parse().ok(), Some(digest), Some(file));
     node.start(&app).await;
     assert_eq!(app.get("/").await, "own 7 1 200");
-    let received = relay(&node, "").await;
+    relay(&node, "");
+    let queued = crate::services::mail_queue(&node, &app);
     let script = r#"php -r 'echo (int) mail("a@example.org", "Hi", "from 7.4");'; touch /usr/bin/x 2>/dev/null || echo"#;
     assert_eq!(node.output(&app, script).await, "1");
-    assert!(received.lock().unwrap().contains("from 7.4"));
+    assert!(queued().contains("from 7.4"));
 }

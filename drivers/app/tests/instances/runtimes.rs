@@ -132,10 +132,12 @@ async fn an_image_runs_with_its_layers_and_its_configuration() {
         json!([{ "Config": "blobs/sha256/config", "Layers": ["blobs/sha256/base", "blobs/sha256/top"] }]);
     fs::write(layout.join("manifest.json"), saved.to_string()).unwrap();
     fs::remove_file(layout.join("index.json")).unwrap();
-    let received = relay(&node, "").await;
+    relay(&node, "");
+    let sender = node.app_of(Runtime::Oci, &layout);
+    let queued = crate::services::mail_queue(&node, &sender);
     let script = r"cat index.html; printf 'To: a@example.org\n\nfrom an image\n' | /usr/sbin/sendmail -t";
-    assert_eq!(node.output(&node.app_of(Runtime::Oci, &layout), script).await, "second");
-    assert!(received.lock().unwrap().contains("from an image"));
+    assert_eq!(node.output(&sender, script).await, "second");
+    assert!(queued().contains("from an image"));
 
     fs::write(layout.join("blobs/sha256/config"), json!({ "config": { "Cmd": ["/missing"] } }).to_string())
         .unwrap();
@@ -215,7 +217,7 @@ async fn npm_and_composer_install_dependencies() {
 async fn tomcat_runs_javax_and_jakarta_and_reports_a_broken_war() {
     let node = Node::new();
     let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap().cert.pem();
-    relay(&node, &ca).await;
+    relay(&node, &ca);
     for (api, is_packed) in [("javax", true), ("jakarta", true), ("javax", false)] {
         let page = format!(
             r#"<%@ page import="{api}.servlet.http.Cookie,java.security.*,javax.net.ssl.*" %><%

@@ -1,9 +1,6 @@
 //! What the node and the city provide to an instance: its card, mail, trusted certificates and terminals.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::time::Duration;
 
 use scp_app::{City, Limits};
 use scp_model::app::{
@@ -11,16 +8,13 @@ use scp_model::app::{
     order::{CardAddress, InstanceCard, InstanceRun, Work},
     settings::MailRelay,
 };
-use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::TcpListener,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::node::{App, Node, id, sh, until};
 
 crate::tests!(
     a_card_is_connected_before_the_start_and_its_peers_are_not_trusted,
-    mail_is_accepted_only_when_the_relay_has_it,
+    accepted_mail_is_encrypted_and_outlasts_its_instance,
     a_terminal_runs_its_command_for_the_user_who_attaches
 );
 
@@ -84,38 +78,25 @@ async fn a_card_is_connected_before_the_start_and_its_peers_are_not_trusted() {
     assert!(!sh(node.dir.path(), "ip link").contains("card"));
 }
 
-/// A mail relay that refuses recipients named `nobody`. Returns all that it has been sent.
-pub async fn relay(node: &Node, ca_pem: &str) -> Arc<Mutex<String>> {
-    let (listener, all) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<Mutex<String>>::default());
-    let mail = MailRelay {
-        url: format!("smtp://{}", listener.local_addr().unwrap()),
-        sender: "city@example.org".into(),
-    };
-    node.driver.set_city(&City { mail: Some(mail), ca_pem: ca_pem.into() }).unwrap();
-    let received = all.clone();
-    tokio::spawn(async move {
-        loop {
-            let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
-            let (mut lines, mut is_data) = (BufReader::new(reader).lines(), false);
-            writer.write_all(b"220 relay\r\n").await.unwrap();
-            while let Ok(Some(line)) = lines.next_line().await {
-                *received.lock().unwrap() += &format!("{line}\n");
-                is_data = is_data && line != ".";
-                let reply = match &*line {
-                    _ if is_data => continue,
-                    "DATA" => "354 go on\r\n",
-                    line if line.contains("<nobody@") => "550 no such user\r\n",
-                    _ => "250-OK\r\n250 8BITMIME\r\n",
-                };
-                is_data = line == "DATA";
-                let _ = writer.write_all(reply.as_bytes()).await;
-            }
-        }
-    });
-    all
+/// Gives the city a relay, which only `scpd` would contact.
+pub fn relay(node: &Node, ca_pem: &str) {
+    let mail = Some(MailRelay::new("smtp://relay.invalid".into(), "city@example.org".into()));
+    node.driver.set_city(&City { mail, ca_pem: ca_pem.into(), ..City::default() }).unwrap();
 }
 
-async fn mail_is_accepted_only_when_the_relay_has_it() {
+/// Creates an application's queue. The result reads its recipients and messages.
+pub fn mail_queue(node: &Node, app: &App) -> impl Fn() -> String + use<> {
+    let (spool, app) = (node.driver.spool(), app.order.key.app);
+    spool.open(app, scp_model::Digest([9; 32])).unwrap();
+    move || {
+        let mails = spool.list(app).unwrap().into_iter().map(|id| spool.read(id).unwrap());
+        mails
+            .flat_map(|it| [format!("{:?}", it.recipients), String::from_utf8(it.message).unwrap()])
+            .collect()
+    }
+}
+
+async fn accepted_mail_is_encrypted_and_outlasts_its_instance() {
     let node = Node::new();
     let page = r#"<?php echo isset($_GET["to"]) ? (int) mail($_GET["to"], "Hi", "one\n.\nγειά", "From: shop@example.org")
         : substr_count(file_get_contents("/etc/ssl/certs/ca-certificates.crt"), "the city's CA");"#;
@@ -124,27 +105,26 @@ async fn mail_is_accepted_only_when_the_relay_has_it() {
     assert_eq!([app.get("/?to=a@example.org").await, app.get("/").await], ["0 200", "0 200"]);
     node.logged(&app, "a mail was not sent: the city has no mail relay").await;
 
-    let received = relay(&node, "the city's CA").await;
+    relay(&node, "the city's CA");
+    let queued = mail_queue(&node, &app);
     assert_eq!(app.get("/?to=a@example.org").await, "1 200");
-    let mail = received.lock().unwrap().clone();
-    for text in [
-        "MAIL FROM:<city@example.org>",
-        "RCPT TO:<a@example.org>",
-        "From: shop@example.org",
-        "\none\n..\nγειά\n.\n",
-    ] {
-        assert!(mail.contains(text), "{mail}");
-    }
-    assert_eq!(app.get("/?to=nobody@example.org").await, "0 200");
-    node.logged(&app, "no such user").await;
     until("the certificate", async || (app.get("/").await == "1 200").then_some(())).await;
 
     let session = r"printf 'EHLO x\nAUTH LOGIN\neA==\neA==\nMAIL FROM:<>\nRCPT TO:<b@example.org>\nDATA\nhi\n.\nQUIT\n' | sendmail -bs";
-    assert!(
-        node.output(&app, session).await.contains(
-            "235 2.7.0 OK\n250 OK\n250 OK\n354 end with a line that is a single dot\n250 2.0.0 sent"
-        )
-    );
+    assert!(node.output(&app, session).await.contains(
+        "235 2.7.0 OK\n250 OK\n250 OK\n354 end with a line that is a single dot\n250 2.0.0 queued"
+    ));
+    sh(&node.config.data, "! grep -r example.org mail && cd mail/* && truncate -s 256M 1-1");
+    assert_eq!(app.get("/?to=c@example.org").await, "0 200");
+    node.logged(&app, "mail queue is full").await;
+    sh(&node.config.data, "rm mail/*/1-1");
+    node.driver.remove(app.order.key).await.unwrap();
+    let mail = queued();
+    for text in
+        [r#"["a@example.org"]"#, "From: shop@example.org", "\none\r\n.\r\nγειά\r\n", r#"["b@example.org"]hi"#]
+    {
+        assert!(mail.contains(text), "{mail}");
+    }
 }
 
 async fn a_terminal_runs_its_command_for_the_user_who_attaches() {

@@ -11,7 +11,10 @@ use std::{
 };
 
 use rustix::fs::{MemfdFlags, memfd_create};
-use scp_host::file::{ignore_missing, make_private_dir};
+use scp_host::{
+    file::{ignore_missing, make_private_dir},
+    outbound::{self, Url},
+};
 use scp_model::{
     Digest,
     backup_target::{TargetCredentials, TargetLocation},
@@ -78,7 +81,10 @@ impl Access {
                 Backend::S3 {
                     url: format!("{}/{path}", endpoint.trim_end_matches('/')),
                     variables: s3_variables(region, credentials)?,
-                    authority: authority.as_deref().map(MemoryFile::new).transpose()?,
+                    authority: outbound::trusted_bundle(authority.as_deref())
+                        .as_deref()
+                        .map(MemoryFile::new)
+                        .transpose()?,
                     bucket: Bucket::new(location, credentials)?,
                 }
             }
@@ -107,8 +113,13 @@ impl Access {
             Backend::Folder(path) => format!("local:{path}"),
             Backend::Sftp(sftp) => sftp.configure(restic),
             Backend::S3 { url, variables, authority, .. } => {
-                // Like `Bucket`, restic connects directly.
                 restic.envs(variables.clone()).env("NO_PROXY", "*");
+                if let Some(proxy) = Url::parse(url).ok().and_then(|url| outbound::proxy_for(&url)) {
+                    restic.envs(
+                        ["HTTP_PROXY", "HTTPS_PROXY"].map(|name| (name, outbound::url_with_login(&proxy))),
+                    );
+                    restic.env("NO_PROXY", "localhost");
+                }
                 restic.args(authority.iter().map(|file| format!("--cacert={}", file.path())));
                 format!("s3:{url}")
             }

@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use data_encoding::{BASE64, BASE64_NOPAD};
-use scp_host::program::{self, Limit};
+use scp_host::{
+    outbound::{self, Loopback},
+    program::{self, Limit},
+};
 use scp_model::backup_target::TargetCredentials;
 use sha2::{Digest, Sha256};
 use tokio::process::Command;
@@ -35,6 +38,7 @@ pub(super) struct Sftp {
     askpass: MemoryFile,
     /// The other two files contain their paths.
     _referenced: [MemoryFile; 2],
+    _tunnel: Option<Loopback>,
 }
 
 impl Sftp {
@@ -68,14 +72,16 @@ impl Sftp {
                 return Err(Error::Invalid("an SFTP target needs a password or a private key".into()));
             }
         };
+        let tunnel = tunnel_to(host, port)?;
+        let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |it| ("127.0.0.1", it.port));
         let config = MemoryFile::new(&format!(
-            "HostName {host}\nPort {port}\nUser \"{}\"\nUserKnownHostsFile {}\n\
+            "HostName {address}\nPort {tcp_port}\nUser \"{}\"\nUserKnownHostsFile {}\n\
              PreferredAuthentications {methods}\nIdentityFile {identity}\n{OPTIONS}",
             user.replace('\\', "\\\\"),
             known.path()
         ))?;
         let askpass = MemoryFile::new(&format!("#!/bin/sh\nexec cat {answer}"))?;
-        Ok(Self { path, config, askpass, _referenced: [known, secret] })
+        Ok(Self { path, config, askpass, _referenced: [known, secret], _tunnel: tunnel })
     }
 
     /// Returns the target's location in restic's syntax.
@@ -112,6 +118,14 @@ impl Sftp {
     }
 }
 
+/// None: the host is reached without the outbound proxy.
+fn tunnel_to(host: &str, port: u16) -> std::io::Result<Option<Loopback>> {
+    outbound::proxy()
+        .filter(|it| it.serves(host))
+        .map(|proxy| Loopback::tunnel(proxy, host, port))
+        .transpose()
+}
+
 fn check(what: &str, text: &str, is_allowed: fn(char) -> bool) -> Result<()> {
     match !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed) {
         true => Ok(()),
@@ -126,8 +140,10 @@ fn check_host(host: &str) -> Result<()> {
 /// The keys that a host presents, each as `TYPE BASE64`. Nothing authenticates them: show the user their [`fingerprint`].
 pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     check_host(host)?;
+    let tunnel = tunnel_to(host, port)?;
+    let (address, tcp_port) = tunnel.as_ref().map_or((host, port), |it| ("127.0.0.1", it.port));
     let mut scan = Command::new("ssh-keyscan");
-    scan.args(["-T", "20", "-p", &port.to_string(), "-t", "ed25519,ecdsa,rsa", "--", host]);
+    scan.args(["-T", "20", "-p", &tcp_port.to_string(), "-t", "ed25519,ecdsa,rsa", "--", address]);
     let output = program::output(scan.kill_on_drop(true), SCAN_LIMIT).await;
     let output = output.map_err(|error| Error::of_tool(PACKAGE, error))?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -135,6 +151,9 @@ pub async fn fetch_host_keys(host: &str, port: u16) -> Result<Vec<String>> {
     let mut keys: Vec<String> = keys.filter(|key| fingerprint(key).is_some()).collect();
     keys.sort();
     match keys.is_empty() {
+        true if tunnel.is_some() => Err(Error::Unreachable(format!(
+            "no SSH server was found through the outbound proxy. See why: scpctl proxy test sftp://{host}:{port}"
+        ))),
         true => Err(Error::Unreachable(format!("no SSH server was found at {host}, port {port}"))),
         false => Ok(keys),
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, error::Error as _, sync::Arc, time::Duration};
 
 use data_encoding::BASE64;
 use md5::{Digest as _, Md5};
-use reqwest::{Certificate, RequestBuilder, Response, StatusCode, Url, header, redirect::Policy};
+use reqwest::{RequestBuilder, Response, StatusCode, Url, header, redirect::Policy};
 use rusty_s3::{Credentials, Method, UrlStyle, signing::sign};
 use scp_model::backup_target::{TargetCredentials, TargetLocation};
 use serde::{Deserialize, de::DeserializeOwned};
@@ -108,13 +108,8 @@ impl Bucket {
             .ok()
             .and_then(|url| rusty_s3::Bucket::new(url, UrlStyle::Path, bucket.clone(), region.clone()).ok());
         let address = address.ok_or_else(|| failed(format!("{endpoint} is not an HTTP or HTTPS address")))?;
-        // Fails only if the provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut http = reqwest::Client::builder().no_proxy().redirect(Policy::none());
-        if let Some(pem) = authority {
-            http =
-                http.tls_certs_only(Certificate::from_pem_bundle(pem.as_bytes()).map_err(transport_error)?);
-        }
+        let http =
+            scp_host::outbound::http_client(authority.as_deref()).map_err(failed)?.redirect(Policy::none());
         Ok(Self {
             http: http
                 .connect_timeout(CONNECT_TIMEOUT)

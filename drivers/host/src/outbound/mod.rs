@@ -1,21 +1,34 @@
 //! Connections that leave the city. They use the city's outbound proxy, or else `https_proxy`, `http_proxy` and `no_proxy` of
 //! this process. A failure of the proxy never leads to a direct connection.
 
+mod forward;
+
 use std::{io, sync::Mutex, time::Duration};
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use reqwest::{Certificate, ClientBuilder, Proxy, Url};
+pub use reqwest::Url;
+use reqwest::{Certificate, ClientBuilder, Proxy};
 use scp_model::outbound::OutboundProxy;
 
+pub use self::forward::{Loopback, Request, connect, refuse};
 use crate::lock;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// The city's setting, with its login unsealed. Like the environment, it applies to the whole process.
-static SETTING: Mutex<Option<OutboundProxy>> = Mutex::new(None);
+/// Returns the city's current setting, with its login unsealed.
+pub type Source = Box<dyn Fn() -> Option<OutboundProxy> + Send>;
 
-pub fn set(proxy: Option<OutboundProxy>) {
-    *lock(&SETTING) = proxy;
+/// Like the environment, it applies to the whole process.
+static SOURCE: Mutex<Option<Source>> = Mutex::new(None);
+
+pub fn follow(source: Option<Source>) {
+    *lock(&SOURCE) = source;
+}
+
+/// The city's setting, without the fallback to the environment.
+pub fn setting() -> Option<OutboundProxy> {
+    lock(&SOURCE).as_ref().and_then(|read| read())
 }
 
 /// The proxy for everything but plain HTTP.
@@ -27,7 +40,7 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
     let variable = |name: &str| {
         [name.to_owned(), name.to_uppercase()].iter().flat_map(std::env::var).find(|it| !it.is_empty())
     };
-    lock(&SETTING).clone().or_else(|| {
+    setting().or_else(|| {
         let text = variable(name).or_else(|| variable("all_proxy"))?;
         let url = Url::parse(&if text.contains("://") { text } else { format!("http://{text}") }).ok()?;
         let exceptions = variable("no_proxy").unwrap_or_default();
@@ -35,7 +48,7 @@ fn setting_or(name: &str) -> Option<OutboundProxy> {
             url: format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default()?),
             login: login_of(&url).map(|(user, password)| format!("{user}:{password}")),
             exceptions: exceptions.split([',', ' ']).filter(|it| !it.is_empty()).map(str::to_owned).collect(),
-            authority: None,
+            ..OutboundProxy::default()
         })
     })
 }
@@ -75,6 +88,14 @@ pub fn http_client(authority: Option<&str>) -> io::Result<ClientBuilder> {
     let trusted =
         Certificate::from_pem_bundle(bundle.as_bytes()).map_err(|it| io::Error::other(with_causes(&it)))?;
     Ok(if authority.is_some() { client.tls_certs_only(trusted) } else { client.tls_certs_merge(trusted) })
+}
+
+/// The CAs that [`http_client`] trusts, as PEM for another program. None: only the system's.
+pub fn trusted_bundle(authority: Option<&str>) -> Option<String> {
+    let own = authority.map(str::to_owned);
+    let Some(of_proxy) = setting().and_then(|it| it.authority) else { return own };
+    let own = own.or_else(|| std::fs::read_to_string(SYSTEM_BUNDLE).ok()).unwrap_or_default();
+    Some(format!("{}\n{of_proxy}", own.trim_end()))
 }
 
 /// An error with its causes: `error sending request: connection refused`.

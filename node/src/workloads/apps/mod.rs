@@ -7,6 +7,8 @@
 //! | `staff` | checks the logins of staff-only sites for the router |
 //! | `shares` | serves the shares whose heads are here, and keeps those mounted that instances need |
 //! | `iscsi` | runs the iSCSI targets of the exported volumes whose heads are here |
+//! | `mail` | delivers the mail queue |
+//! | `build_proxy` | forwards the requests of builds to the outbound proxy |
 //! | `probes` | sends test requests for `status` and `--wait` |
 //! | `roots` | builds the city's runtimes and engines, and unpacks them |
 //! | `upkeep` | gives instances the city's settings, and deletes what nothing needs |
@@ -15,8 +17,10 @@
 //! A node that does not know itself up to date changes nothing: what runs keeps running.
 
 mod acme;
+mod build_proxy;
 mod driver;
 mod iscsi;
+mod mail;
 mod probes;
 mod roots;
 mod router;
@@ -74,6 +78,7 @@ pub struct Applications {
     support: Mutex<AppSupport>,
     /// Set while this node is a member of a city.
     pub(crate) snapshots: Mutex<Weak<crate::snapshots::Snapshots>>,
+    mail_failures: Mutex<mail::Failures>,
 }
 
 impl Applications {
@@ -118,6 +123,7 @@ impl Applications {
             router_run: run("router"),
             databases,
             support,
+            mail_failures: Mutex::default(),
         })
     }
 
@@ -151,6 +157,18 @@ impl Applications {
             apps: self.clone(),
             proposer: proposer.clone(),
             settled: None,
+        });
+        core.start_service(mail::MailQueues {
+            apps: self.clone(),
+            proposer: proposer.clone(),
+            fresh: fresh.clone(),
+            keys: Default::default(),
+        });
+        core.start_service(mail::MailDelivery {
+            apps: self.clone(),
+            proposer: proposer.clone(),
+            fresh: fresh.clone(),
+            relay: None,
         });
         core.start_service(upkeep::Upkeep::new(self.clone(), proposer, fresh.clone(), issuer.clone()));
     }

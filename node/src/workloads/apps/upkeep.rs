@@ -1,4 +1,4 @@
-//! Gives instances the city's mail relay and CA, notices new and updated packages, and deletes what nothing needs any more.
+//! Gives instances the city's mail relay, proxy and CA, notices new and updated packages, and deletes what nothing needs any more.
 
 use std::{
     collections::BTreeSet,
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use scp_host::replaced::packages_changed_at;
 use scp_model::{Digest, Kind, NodeId, ResourceId, app::order::InstanceRun};
 use scp_state::{State, feasibility::ban_of_app};
-use tokio::{sync::watch, time::Instant};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use super::{Applications, find_support};
 use crate::{freshness, issuer::Issuer, machine::Published, proposer::Proposer, services::Service};
@@ -28,6 +28,8 @@ pub(super) struct Upkeep {
     cleaned_at: Option<Instant>,
     ca_pem: Option<String>,
     packages_changed_at: Option<SystemTime>,
+    /// Empty until the node has an outbound proxy.
+    build_proxy: JoinSet<()>,
 }
 
 impl Upkeep {
@@ -38,7 +40,33 @@ impl Upkeep {
         issuer: Arc<Issuer>,
     ) -> Self {
         let (me, published) = (proposer.me(), proposer.published.clone());
-        Self { apps, me, published, fresh, issuer, cleaned_at: None, ca_pem: None, packages_changed_at: None }
+        Self {
+            apps,
+            me,
+            published,
+            fresh,
+            issuer,
+            cleaned_at: None,
+            ca_pem: None,
+            packages_changed_at: None,
+            build_proxy: JoinSet::new(),
+        }
+    }
+
+    fn publish_settings(&mut self, state: &State) -> std::io::Result<()> {
+        let proxy = scp_host::outbound::proxy();
+        if proxy.is_some() && self.build_proxy.is_empty() {
+            let listener = self.apps.instances.listen_for_builds()?;
+            self.build_proxy.spawn(super::build_proxy::serve(
+                listener,
+                self.apps.clone(),
+                self.published.clone(),
+            ));
+        }
+        let authorities = self.ca_pem.iter().chain(proxy.iter().flat_map(|it| &it.authority));
+        let ca_pem = authorities.map(String::as_str).collect::<Vec<_>>().join("\n");
+        let (mail, proxy_exceptions) = (state.app_settings().mail.clone(), proxy.map(|it| it.exceptions));
+        self.apps.instances.set_city(&scp_app::City { mail, ca_pem, proxy_exceptions })
     }
 
     /// The former `scpd` may have ended between starting an instance and connecting it.
@@ -78,11 +106,7 @@ impl Service for Upkeep {
             self.ca_pem = self.issuer.directory.load_https()?.map(|https| https.authority_pem());
         }
         if state.resources_of(Kind::AppSettings).next().is_some() {
-            let (mail, ca_pem) = (state.app_settings().mail.clone(), self.ca_pem.clone().unwrap_or_default());
-            self.apps
-                .instances
-                .set_city(&scp_app::City { mail, ca_pem })
-                .context("instances get no settings")?;
+            self.publish_settings(&state).context("instances get no settings")?;
         }
         if self.cleaned_at.is_some_and(|at| at.elapsed() < CLEAN_INTERVAL) {
             return Ok(());

@@ -35,6 +35,24 @@ pub struct Args {
     /// The sender address of that mail
     #[arg(long, value_name = "ADDRESS")]
     mail_sender: Option<String>,
+    /// Whether From: gets that address too, as Microsoft 365 requires; the original becomes Reply-To:
+    #[arg(long, value_name = "BOOL")]
+    mail_rewrite_from: Option<bool>,
+    /// PEM of a private CA that signed the relay's certificate
+    #[arg(long, value_name = "FILE")]
+    mail_ca: Option<String>,
+    /// Log in to the relay with OAuth 2 tokens from this endpoint
+    #[arg(long, value_name = "URL")]
+    mail_oauth_url: Option<String>,
+    /// The id of the OAuth client
+    #[arg(long, value_name = "ID", requires_all = ["mail_oauth_url", "mail_oauth_secret_file"])]
+    mail_oauth_client: Option<String>,
+    /// The file with the client's secret (- for stdin)
+    #[arg(long, value_name = "FILE", requires = "mail_oauth_client")]
+    mail_oauth_secret_file: Option<String>,
+    /// The scope of the tokens, if the relay is not Microsoft 365
+    #[arg(long, value_name = "SCOPE", requires = "mail_oauth_client")]
+    mail_oauth_scope: Option<String>,
     /// The ACME server that issues certificates for routes
     #[arg(long, value_name = "URL")]
     acme_directory: Option<String>,
@@ -84,6 +102,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
             url => url.map(Into::into),
         },
         mail_sender: args.mail_sender.clone(),
+        mail_rewrite_from: args.mail_rewrite_from,
+        mail_ca: args.mail_ca.as_deref().map(crate::commands::outbound::pem).transpose()?,
+        mail_oauth: mail_oauth(args)?,
         acme_directory: args.acme_directory.clone(),
         acme_contact: args.acme_contact.clone(),
         acme_root: match args.acme_root.as_deref() {
@@ -105,6 +126,17 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
     certificate::warn(settings.wildcard.as_ref(), app);
     app.out.data(&settings, show)
+}
+
+fn mail_oauth(args: &Args) -> Result<Option<scp_client::v1::MailOauth>> {
+    let secret = args.mail_oauth_secret_file.as_ref().map(|path| files::text(Path::new(path), PEM_BYTES_MAX));
+    let client_secret = secret.transpose()?.unwrap_or_default().trim().to_owned();
+    Ok(args.mail_oauth_url.clone().map(|token_url| scp_client::v1::MailOauth {
+        token_url,
+        client_id: args.mail_oauth_client.clone().unwrap_or_default(),
+        client_secret,
+        scope: args.mail_oauth_scope.clone(),
+    }))
 }
 
 pub(super) async fn changed(change: &AppSettingsChange, app: &App) -> Result<AppSettings> {
@@ -131,6 +163,8 @@ fn show(it: &AppSettings) -> String {
         ("trusted proxies", it.trusted_proxies.join(", ")),
         ("mail relay", text(&it.mail_relay)),
         ("mail sender", text(&it.mail_sender)),
+        ("mail From:", if it.mail_rewrite_from { "rewritten" } else { "unchanged" }.into()),
+        ("mail oauth client", text(&it.mail_oauth_client)),
         ("acme directory", text(&it.acme_directory)),
         ("acme contact", text(&it.acme_contact)),
         ("acme eab id", text(&it.acme_eab_id)),

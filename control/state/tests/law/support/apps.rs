@@ -296,7 +296,7 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
             .collect(),
         https_port: line.setting("https").map_or(443, number),
         roots: line.setting("root").map(root).into_iter().collect(),
-        mail: line.setting("relay").map(|url| MailRelay { url: url.into(), sender: "a@town.example".into() }),
+        mail: line.setting("relay").map(|url| MailRelay::new(url.into(), "a@town.example".into())),
         acme: line.setting("acme-dns").map(|host| {
             let key = MacKey { id: "hmac-sha256:acme".into(), secret: "a2V5".into() };
             Acme {

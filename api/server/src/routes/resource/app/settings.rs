@@ -22,7 +22,7 @@ use crate::{
     call::{Answer, Call},
     input::alert,
     invalid::Invalid,
-    routes::{authority::ask_a_voter, resource::certificate::inspected},
+    routes::{authority::ask_a_voter, outbound, resource::certificate::inspected},
     v1::{self, Problem},
     view,
 };
@@ -104,6 +104,10 @@ pub(crate) async fn change_app_settings(mut call: Call, Body(body): Body<v1::App
     if let Some(text) = &body.address {
         invalid.take("address", set_address(&call.state, &mut settings, text));
     }
+    if let Some(change) = &body.outbound_proxy {
+        settings.outbound_proxy =
+            outbound::changed_proxy(settings.outbound_proxy.take(), change, &mut invalid);
+    }
     set_mail(&mut settings, &body, &mut invalid);
     acme::set(&call, &mut settings, &body, &mut invalid);
     set_sources(&mut settings, &body, &mut invalid);
@@ -162,6 +166,9 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     let before = settings.mail.take();
     let sender = optional(body.mail_sender.as_deref(), before.as_ref().map(|it| it.sender.as_str()));
     let Some(relay) = optional(body.mail_relay.as_deref(), before.as_ref().map(|it| it.url.as_str())) else {
+        let has_options =
+            body.mail_oauth.is_some() || body.mail_ca.is_some() || body.mail_rewrite_from.is_some();
+        invalid.check(!has_options, "mail_relay", "is needed for the other settings of mail");
         return invalid.check(
             body.mail_sender.as_deref().is_none_or(str::is_empty),
             "mail_relay",
@@ -171,7 +178,10 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     let sender = sender.ok_or_else(|| "is needed with a relay".to_owned()).and_then(|it| mail_address(&it));
     let (url, sender) =
         (invalid.take("mail_relay", alert::relay(&relay)), invalid.take("mail_sender", sender));
-    settings.mail = url.zip(sender).map(|(url, sender)| MailRelay { url, sender });
+    settings.mail = url.zip(sender).map(|(url, sender)| MailRelay::new(url, sender));
+    if let Some(relay) = &mut settings.mail {
+        outbound::set_mail_options(relay, before, body, invalid);
+    }
 }
 
 /// Registries and added runtimes.

@@ -1,0 +1,219 @@
+//! The outbound proxy and the mail relay: validation of their settings, the connection test, and the mail queue.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use scp_cluster::requests::{GetMailQueue, QUICK, SLOW, TestOutbound};
+use scp_model::{
+    Kind, Level, ResourceKey, Subject,
+    alert::Alert,
+    app::settings::{MailOauth, MailRelay, without_login},
+    backup_target::TargetLocation,
+    outbound::{OutboundProxy, block},
+};
+use scp_state::{State, level::knows};
+
+use crate::{
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    input::alert::{self, Destination},
+    invalid::Invalid,
+    v1::{self, Problem},
+};
+
+const MICROSOFT_SCOPE: &str = "https://outlook.office365.com/.default";
+
+/// Connect from every server that is up to a URL's host, or to the destinations in the city's settings.
+#[utoipa::path(post, path = "/v1/outbound-test", tag = "city", request_body = v1::OutboundTest,
+    responses(
+        (status = 200, body = v1::OutboundReport),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn test_outbound(call: Call, Body(body): Body<v1::OutboundTest>) -> Answer {
+    call.may(Action::AppSourceManage, Scope::City)?;
+    let (mut all, mut invalid) = (destinations(&call.state), Invalid::default());
+    if let Some(url) = &body.url {
+        let url =
+            invalid.take("url", alert::origin(url).ok_or("must begin with https://, http:// or sftp://"));
+        all = url.into_iter().map(|url| (url.clone(), all.get(&url).cloned().flatten())).collect();
+    }
+    invalid.finish()?;
+    let (call, mut checks) = (&call, Vec::new());
+    for (url, authority) in all {
+        for node in call.state.nodes_up() {
+            let request = TestOutbound { url: url.clone(), authority: authority.clone() };
+            let (id, node, destination) = (node.id, node.profile.name.to_string(), url.clone());
+            checks.push(async move {
+                let reply = call.cluster().call(id, request, SLOW).await;
+                let (proxy, outcome) = reply.unwrap_or_else(|error| (None, Err(error.to_string())));
+                v1::OutboundCheck { node, destination, proxy, failure: outcome.err() }
+            });
+        }
+    }
+    let checks = join_all(checks).await;
+    call.ok(&v1::OutboundReport { checks })
+}
+
+/// The origins in the city's settings, each with its private CA.
+fn destinations(state: &State) -> BTreeMap<String, Option<String>> {
+    let settings = state.app_settings();
+    let from = &settings.registries;
+    let mirrors = [&from.pypi, &from.npm, &from.composer, &from.debian].into_iter().flatten();
+    let tokens = settings.mail.iter().flat_map(|it| &it.oauth).map(|it| &it.token_url);
+    let webhooks = state.each::<Alert>().map(|(_, it)| &it.address);
+    let mut all: Vec<_> = mirrors.chain(tokens).chain(webhooks).map(|url| (url.clone(), None)).collect();
+    all.extend(settings.acme.iter().map(|it| (it.directory.clone(), it.root.clone())));
+    all.extend(state.backups.targets.values().filter_map(|target| match &target.access.location {
+        TargetLocation::S3 { endpoint, authority, .. } => Some((endpoint.clone(), authority.clone())),
+        TargetLocation::Sftp { host, port, .. } if host.contains(':') => {
+            Some((format!("sftp://[{host}]:{port}"), None))
+        }
+        TargetLocation::Sftp { host, port, .. } => Some((format!("sftp://{host}:{port}"), None)),
+        TargetLocation::Folder { .. } | TargetLocation::Partner { .. } => None,
+    }));
+    all.into_iter().filter_map(|(url, authority)| Some((alert::origin(&url)?, authority))).collect()
+}
+
+/// The applications' mail that the relay has not accepted yet, without addresses and content.
+#[utoipa::path(get, path = "/v1/mail-queue", tag = "city",
+    responses(
+        (status = 200, body = v1::MailQueue),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_mail_queue(call: Call) -> Answer {
+    call.may(Action::NodeRead, Scope::City)?;
+    let (call, mut requests) = (&call, Vec::new());
+    for node in call.state.nodes.values().filter(|node| knows(node, Level::FOURTH)) {
+        let (id, name, is_up) = (node.id, node.profile.name.to_string(), node.is_up());
+        requests.push(async move {
+            (name, if is_up { call.cluster().call(id, GetMailQueue {}, QUICK).await.ok() } else { None })
+        });
+    }
+    let mut queue = v1::MailQueue { total: 0, mails: Vec::new(), unreachable: Vec::new() };
+    for (node, reply) in join_all(requests).await {
+        let Some((total, mails)) = reply else {
+            queue.unreachable.push(node);
+            continue;
+        };
+        queue.total += total;
+        for mail in mails {
+            let app = call.state.resources.get(&ResourceKey { kind: Kind::App, id: mail.app });
+            let project = app.and_then(|it| call.state.name_of(Subject::Project(it.project?)));
+            queue.mails.push(v1::QueuedMail {
+                node: node.clone(),
+                project: project.map(ToString::to_string).unwrap_or_default(),
+                app: app.map_or_else(|| mail.app.to_string(), |it| it.name.to_string()),
+                queued_at: mail.queued_at.into(),
+                bytes: mail.bytes,
+                error: mail.error,
+            });
+        }
+    }
+    queue.mails.sort_by_key(|mail| mail.queued_at);
+    call.ok(&queue)
+}
+
+pub(super) fn changed_proxy(
+    before: Option<OutboundProxy>,
+    change: &v1::OutboundProxyChange,
+    invalid: &mut Invalid,
+) -> Option<OutboundProxy> {
+    if change.url.as_deref() == Some("") {
+        return None;
+    }
+    let mut proxy = before.unwrap_or_default();
+    let url = invalid.take("outbound_proxy.url", proxy_url(change.url.as_deref().unwrap_or(&proxy.url)))?;
+    // A new address must not receive a password that its author does not know.
+    if url != proxy.url {
+        (proxy.url, proxy.login) = (url, None);
+    }
+    if let Some(login) = &change.login {
+        let is_valid = login.is_empty() || login.contains(':') && !login.contains(char::is_control);
+        invalid.check(is_valid, "outbound_proxy.login", "must be USER:PASSWORD");
+        proxy.login = (!login.is_empty()).then(|| login.clone());
+    }
+    if let Some(pem) = &change.ca {
+        proxy.authority = invalid.take("outbound_proxy.ca", authority(pem))?;
+    }
+    if let Some(list) = &change.exceptions {
+        proxy.exceptions = invalid.take("outbound_proxy.exceptions", hosts(list))?;
+    }
+    if let Some(list) = &change.build_domains {
+        proxy.build_domains = invalid.take("outbound_proxy.build_domains", hosts(list))?;
+    }
+    Some(proxy)
+}
+
+fn proxy_url(text: &str) -> Result<String, &'static str> {
+    let place = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    if place.contains('@') {
+        return Err("cannot contain a login; give the user and the password separately");
+    }
+    let has_port = place.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let url = alert::origin(&format!("http://{place}")).filter(|_| has_port && !place.contains('/'));
+    url.ok_or("must be http://HOST:PORT, which also serves HTTPS; PAC files and SOCKS are not supported")
+}
+
+fn hosts(list: &[String]) -> Result<Vec<String>, String> {
+    let is_label =
+        |it: &str| !it.is_empty() && it.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+    let read = |text: &str| {
+        let host = text.trim_start_matches("*.").trim_matches('.').to_ascii_lowercase();
+        let is_domain = host.split('.').all(is_label) && host.contains(char::is_alphabetic);
+        match host == "*" || is_domain || block(&host).is_some() {
+            true => Ok(host),
+            false => Err(format!("{text:?} is not a domain, an address, or a CIDR block such as 10.0.0.0/8")),
+        }
+    };
+    list.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(read).collect()
+}
+
+/// None for an empty text. Every tenant can read the proxy's CA, and Squid stores it in one file with its key.
+fn authority(pem: &str) -> Result<Option<String>, &'static str> {
+    if pem.is_empty() {
+        return Ok(None);
+    }
+    if pem.contains("PRIVATE KEY") {
+        return Err("contains a private key; give only the certificate");
+    }
+    let mut roots = RootCertStore::empty();
+    let is_valid =
+        CertificateDer::pem_slice_iter(pem.as_bytes()).all(|it| it.is_ok_and(|it| roots.add(it).is_ok()));
+    if is_valid && !roots.is_empty() { Ok(Some(pem.to_owned())) } else { Err("must be certificates in PEM") }
+}
+
+pub(super) fn set_mail_options(
+    relay: &mut MailRelay,
+    before: Option<MailRelay>,
+    body: &v1::AppSettingsChange,
+    invalid: &mut Invalid,
+) {
+    if let Some(before) = before {
+        let is_same = without_login(&before.url) == without_login(&relay.url);
+        (relay.rewrites_from, relay.authority) = (before.rewrites_from, before.authority);
+        relay.oauth = before.oauth.filter(|_| is_same);
+    }
+    relay.rewrites_from = body.mail_rewrite_from.unwrap_or(relay.rewrites_from);
+    if let Some(pem) = &body.mail_ca {
+        relay.authority = invalid.take("mail_ca", authority(pem)).flatten();
+    }
+    if let Some(client) = &body.mail_oauth {
+        relay.oauth = invalid.take("mail_oauth", oauth(client.clone())).flatten();
+    }
+}
+
+fn oauth(client: v1::MailOauth) -> Result<Option<MailOauth>, &'static str> {
+    let v1::MailOauth { token_url, client_id, client_secret, scope } = client;
+    match alert::read(&token_url) {
+        _ if token_url.is_empty() && client_id.is_empty() => Ok(None),
+        _ if client_id.is_empty() || client_secret.is_empty() => Err("needs a client id and its secret"),
+        Ok(Destination::Hook(url)) if !url.authority().contains('@') => {
+            let scope = scope.unwrap_or_else(|| MICROSOFT_SCOPE.to_owned());
+            Ok(Some(MailOauth { token_url: url.to_string(), client_id, client_secret, scope }))
+        }
+        Ok(_) | Err(_) => Err("needs the https:// URL of the token endpoint, without a login"),
+    }
+}

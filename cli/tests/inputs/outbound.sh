@@ -1,0 +1,46 @@
+# For outbound.txt.
+
+# Squid at port 3128, for the user cloud with the password in proxy-password. It reaches only this server.
+start_squid() {
+    local dir=/run/squid-test
+    echo 'sw@rd:f/sh' >proxy-password && install -d -o proxy $dir
+    echo "cloud:$(openssl passwd -apr1 -in proxy-password)" >$dir/users && chmod 644 $dir/users
+    cat >$dir/squid.conf <<CONF
+http_port 10.77.0.11:3128
+visible_hostname proxy.test
+dns_nameservers 127.0.0.1
+auth_param basic program /usr/lib/squid/basic_ncsa_auth $dir/users
+acl users proxy_auth REQUIRED
+acl here dst -n 10.77.0.11
+http_access allow here users
+http_access deny all
+cache deny all
+pinger_enable off
+max_filedescriptors 1024
+netdb_filename none
+pid_filename none
+cache_log $dir/cache.log
+access_log stdio:$dir/access.log
+CONF
+    squid -N -n "test$RANDOM" -f $dir/squid.conf >squid.log 2>&1 &
+    echo $! >squid.pid
+    soon grep -q 'Accepting HTTP' $dir/cache.log
+}
+proxied() { soon grep -- "$1.* cloud " /run/squid-test/access.log; }
+
+start_outside() {
+    certify relay IP:10.77.0.11 && mkdir -p site && echo 'from outside' >site/file
+    python3 "$HERE/outbound.py" 10.77.0.11 >relay.log 2>&1 &
+    soon grep -q ready relay.log
+}
+
+# An application whose build downloads a file, and records its environment.
+push_mailer() {
+    mkdir -p mailer && date +%N >mailer/version
+    echo '<?php echo mail($_GET["to"], "Hi", "letter to $_GET[to]", "From: Shop <shop@example.org>") ? "accepted" : "refused";' >mailer/index.php
+    echo 'build = "curl -s http://10.77.0.11:8099/file >built.html; env >>built.html"' >mailer/scp.toml
+    scpctl app push mailer --instances 2 && soon scpctl app ca >apps-ca.pem
+}
+built() { page "$1" https://mailer.apps.internal/built.html; }
+mail_to() { page accepted "https://mailer.apps.internal/?to=$1"; }
+relayed() { soon grep -- "$1" relay.log; }

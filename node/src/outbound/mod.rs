@@ -1,0 +1,71 @@
+//! Connections to other networks: the city's outbound proxy with its test, and the client of the mail relay.
+
+mod oauth;
+pub(crate) mod smtp;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use reqwest::{Url, redirect::Policy};
+use scp_cluster::requests::TestOutbound;
+use scp_host::{keys::Keyring, outbound};
+use scp_model::secret::key_of;
+use scp_state::State;
+use tokio::{net::TcpStream, time::timeout};
+
+use crate::{
+    machine::Published,
+    secrets::{self, Unreadable},
+};
+
+/// Shorter than the API waits for a node.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Makes this process use the city's setting. A locked node cannot read the login, and uses the proxy without it.
+pub(crate) fn follow(published: Published, keyring: Keyring) {
+    outbound::follow(Some(Box::new(move || {
+        let state = published.state();
+        let mut proxy = state.app_settings().outbound_proxy.clone()?;
+        proxy.login = proxy.login.and_then(|login| unseal(&state, &keyring, &login).ok());
+        Some(proxy)
+    })));
+}
+
+fn unseal(state: &State, keyring: &Keyring, secret: &str) -> Result<String, Unreadable> {
+    let plain = secrets::open(state, keyring, key_of(None), secret.as_bytes())?;
+    Ok(String::from_utf8_lossy(&plain).into_owned())
+}
+
+/// Returns the proxy that leads to the destination, and the outcome.
+pub(crate) async fn test(request: &TestOutbound) -> (Option<String>, Result<(), String>) {
+    let url = match Url::parse(&request.url) {
+        Ok(url) => url,
+        Err(error) => return (None, Err(format!("the URL is invalid: {error}"))),
+    };
+    let outcome = match timeout(TEST_TIMEOUT, Box::pin(reach(&url, request.authority.as_deref()))).await {
+        Ok(outcome) => outcome.map_err(|error| format!("{error:#}")),
+        Err(_) => Err(format!("no response within {} s", TEST_TIMEOUT.as_secs())),
+    };
+    (outbound::proxy_for(&url).map(|it| it.url), outcome)
+}
+
+async fn reach(url: &Url, authority: Option<&str>) -> Result<()> {
+    let host = url.host_str().context("the URL has no host")?;
+    let port = url.port_or_known_default().unwrap_or(22);
+    match outbound::proxy_for(url) {
+        Some(_) if url.scheme() == "http" => {}
+        Some(proxy) => drop(outbound::connect(&proxy, host, port).await?),
+        None => drop(TcpStream::connect(format!("{host}:{port}")).await.context("cannot connect")?),
+    }
+    if url.scheme() == "sftp" {
+        return Ok(());
+    }
+    let client = outbound::http_client(authority)?.redirect(Policy::none()).build()?;
+    let response = client.head(url.clone()).send().await.map_err(reqwest::Error::without_url)?;
+    let status = response.status();
+    // Any other status is the destination's: a bucket, for example, refuses a request without a signature.
+    let is_from_proxy =
+        matches!(status.as_u16(), 407 | 502..=504) || response.headers().contains_key("x-squid-error");
+    ensure!(!is_from_proxy, "the response has status {status}");
+    Ok(())
+}

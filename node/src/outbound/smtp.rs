@@ -1,0 +1,250 @@
+//! The SMTP client for applications' mail and for alerts. It connects directly, and never sends a login without TLS.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use lettre::transport::smtp::{
+    Error,
+    authentication::{Credentials, Mechanism},
+    client::{AsyncSmtpConnection, Certificate, TlsParameters},
+    extension::{ClientId, Extension},
+    response::Response,
+};
+use reqwest::Url;
+use scp_host::{keys::Keyring, outbound::login_of};
+use scp_model::app::settings::{MailRelay, relay_url};
+use scp_state::State;
+use tokio::time::timeout;
+
+use super::oauth;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// RFC 5321, section 4.5.3.2.6: a shorter one causes duplicates.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(600);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For one transaction. Relays disconnect a client after some errors, and then no recipient would get the mail.
+const REFUSALS_MAX: usize = 4;
+const SILENT: &str = "the relay did not respond in time";
+
+/// The city's relay. On a locked node its client secret stays sealed.
+pub(crate) fn city_relay(state: &State, keyring: &Keyring) -> Option<MailRelay> {
+    let mut relay = state.app_settings().mail.clone()?;
+    if let Some(oauth) = &mut relay.oauth
+        && let Ok(secret) = super::unseal(state, keyring, &oauth.client_secret)
+    {
+        oauth.client_secret = secret;
+    }
+    Some(relay)
+}
+
+/// A negative reply of the relay.
+#[derive(Clone)]
+pub(crate) struct Refusal {
+    pub(crate) code: String,
+    /// It may quote an address.
+    pub(crate) text: String,
+}
+
+impl Refusal {
+    /// A refusal by policy, such as "relay access denied", is not final: an administrator can correct the settings.
+    pub(crate) fn is_final(&self) -> bool {
+        self.code.starts_with('5') && self.code != "530" && !self.text.starts_with("5.7.")
+    }
+}
+
+/// None for a positive reply. An error means that the connection has failed.
+fn refusal(reply: Result<Response, Error>) -> Result<Option<Refusal>> {
+    let Err(error) = reply else { return Ok(None) };
+    let Some(code) = error.status() else { return Err(flat(error)) };
+    let text = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+    Ok(Some(Refusal { code: code.to_string(), text: format!("{:.500}", text.replace(['\r', '\n'], " ")) }))
+}
+
+/// lettre's messages include their causes.
+fn flat(error: Error) -> anyhow::Error {
+    anyhow::Error::msg(error.to_string())
+}
+
+pub(crate) struct Session {
+    connection: AsyncSmtpConnection,
+    relay: MailRelay,
+    /// A transaction has started, and the relay has not accepted its message.
+    needs_reset: bool,
+}
+
+impl Session {
+    pub(crate) async fn open(relay: &MailRelay) -> Result<Self> {
+        let connection = timeout(COMMAND_TIMEOUT, Box::pin(connect(relay))).await.context(SILENT)??;
+        Ok(Self { connection, relay: relay.clone(), needs_reset: false })
+    }
+
+    async fn command(&mut self, line: &str) -> Result<Option<Refusal>> {
+        refusal(
+            timeout(COMMAND_TIMEOUT, self.connection.command(format!("{line}\r\n"))).await.context(SILENT)?,
+        )
+    }
+
+    /// Returns the recipients who did not get the message. After an error the session is unusable.
+    pub(crate) async fn send(
+        &mut self,
+        recipients: &[String],
+        message: &[u8],
+    ) -> Result<Vec<(String, Refusal)>> {
+        if std::mem::replace(&mut self.needs_reset, true) {
+            self.command("RSET").await?;
+        }
+        let mut start = format!("MAIL FROM:<{}>", self.relay.sender);
+        let is_international = !start.is_ascii() || recipients.iter().any(|it| !it.is_ascii());
+        if is_international && self.connection.server_info().supports_feature(Extension::SmtpUtfEight) {
+            start += " SMTPUTF8";
+        }
+        if !message.is_ascii() && self.connection.server_info().supports_feature(Extension::EightBitMime) {
+            start += " BODY=8BITMIME";
+        }
+        if let Some(Refusal { code, text }) = self.command(&start).await? {
+            bail!("the relay refuses the sender: {code} {text}");
+        }
+        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+        for recipient in recipients {
+            if refused.len() >= REFUSALS_MAX {
+                // At the front, so that the next attempt starts with those that were not tried.
+                let untried =
+                    Refusal { code: "452".into(), text: "too many other recipients were refused".into() };
+                refused.insert(0, (recipient.clone(), untried));
+                continue;
+            }
+            match self.command(&format!("RCPT TO:<{recipient}>")).await? {
+                None => accepted.push(recipient.clone()),
+                Some(refusal) => refused.push((recipient.clone(), refusal)),
+            }
+        }
+        if !accepted.is_empty() {
+            match self.transfer(message).await? {
+                None => self.needs_reset = false,
+                Some(refusal) => refused.extend(accepted.into_iter().map(|it| (it, refusal.clone()))),
+            }
+        }
+        Ok(refused)
+    }
+
+    async fn transfer(&mut self, message: &[u8]) -> Result<Option<Refusal>> {
+        if let Some(refusal) = self.command("DATA").await? {
+            return Ok(Some(refusal));
+        }
+        let rewritten = self.relay.rewrites_from.then(|| rewrite_from(message, &self.relay.sender));
+        let message = rewritten.as_deref().unwrap_or(message);
+        // lettre ends the last line itself.
+        let sent = self.connection.message(message.strip_suffix(b"\r\n").unwrap_or(message));
+        refusal(timeout(MESSAGE_TIMEOUT, sent).await.context(SILENT)?)
+    }
+
+    pub(crate) async fn close(mut self) {
+        // All replies that matter have arrived.
+        let _ = timeout(QUIT_TIMEOUT, self.connection.abort()).await;
+    }
+}
+
+async fn connect(relay: &MailRelay) -> Result<AsyncSmtpConnection> {
+    let url = Url::parse(&relay_url(&relay.url)).context("the relay's URL is invalid")?;
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let option = url.query_pairs().find(|(name, _)| name == "tls").map(|(_, value)| value.into_owned());
+    let starttls = if relay.oauth.is_some() { Some("required") } else { option.as_deref() };
+    let (default_port, implicit_tls) = match url.scheme() {
+        "smtps" => (465, Some(tls(relay, host)?)),
+        _ => (if starttls.is_some() { 587 } else { 25 }, None),
+    };
+    let (address, name) =
+        ((host.to_owned(), url.port().unwrap_or(default_port)), greeting(&url, &relay.sender));
+    let connected =
+        AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &name, implicit_tls, None);
+    let mut connection = connected.await.map_err(flat).context("cannot connect to the relay")?;
+    if !connection.is_encrypted()
+        && starttls.is_some_and(|it| it != "opportunistic" || connection.can_starttls())
+    {
+        let parameters = tls(relay, host)?;
+        connection
+            .starttls(parameters, &name)
+            .await
+            .map_err(flat)
+            .context("cannot start TLS with the relay")?;
+    }
+    let (mechanisms, credentials) = match (&relay.oauth, login_of(&url)) {
+        (Some(client), login) => {
+            let token = oauth::token(client).await.context("cannot get an OAuth token")?;
+            let mailbox = login.map_or_else(|| relay.sender.clone(), |(user, _)| user);
+            (vec![Mechanism::Xoauth2], Credentials::new(mailbox, token))
+        }
+        (None, Some((user, password))) if !password.is_empty() => {
+            (vec![Mechanism::Plain, Mechanism::Login], Credentials::new(user, password))
+        }
+        (None, _) => return Ok(connection),
+    };
+    let login = connection.auth(&mechanisms, &credentials).await.inspect_err(|_| oauth::forget_token());
+    login.map_err(flat).context("cannot log in to the relay")?;
+    Ok(connection)
+}
+
+fn tls(relay: &MailRelay, host: &str) -> Result<TlsParameters> {
+    // Fails only if the provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let own =
+        Certificate::from_pem(relay.authority.as_deref().unwrap_or_default().as_bytes()).map_err(flat)?;
+    TlsParameters::builder(host.to_owned()).add_root_certificate(own).build().map_err(flat)
+}
+
+/// The name for `EHLO`: the URL's path, or the server's host name. Relays refuse a name without a domain.
+fn greeting(url: &Url, sender: &str) -> ClientId {
+    let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    ClientId::Domain(match url.path().trim_matches('/') {
+        "" if own.contains('.') => own,
+        "" => format!("{own}.{}", sender.rsplit('@').next().unwrap_or_default()),
+        name => name.to_owned(),
+    })
+}
+
+/// Puts the sender's address into `From:`, and retains the display name. Replies still go to the original address.
+fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
+    let (mut headers, mut length) = (Vec::<Vec<u8>>::new(), 0);
+    for line in message.split_inclusive(|byte| *byte == b'\n') {
+        match headers.last_mut().filter(|_| matches!(line[0], b' ' | b'\t')) {
+            Some(folded) => folded.extend_from_slice(line),
+            None if line.contains(&b':') => headers.push(line.to_vec()),
+            None => break,
+        }
+        length += line.len();
+    }
+    let is = |header: &[u8], name: &str| {
+        header.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+    };
+    let original =
+        headers.iter().find(|it| is(it, "from:")).map(|it| it["from:".len()..].to_vec()).unwrap_or_default();
+    headers.retain(|it| !is(it, "from:") && !is(it, "sender:"));
+    let name = original.iter().rposition(|byte| *byte == b'<').map(|end| &original[..end]);
+    let name = name.filter(|it| !it.contains(&b'@')).unwrap_or(b" ".as_slice());
+    headers.push([b"From:".as_slice(), name, format!("<{sender}>\r\n").as_bytes()].concat());
+    if original.contains(&b'@') && !headers.iter().any(|it| is(it, "reply-to:")) {
+        headers.push([b"Reply-To:".as_slice(), original.as_slice()].concat());
+    }
+    [headers.concat().as_slice(), &message[length..]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::rewrite_from;
+
+    #[test]
+    fn a_rewritten_mail_retains_its_name_its_reply_address_and_its_body() {
+        for (before, after) in [
+            (
+                "FROM: Ana\n <a@x>\nSender: b@x\n\nFrom: c\n",
+                "From: Ana\n <s@y>\nReply-To: Ana\n <a@x>\n\nFrom: c\n",
+            ),
+            ("From: a@x, B <b@x>\nReply-To: r@x\n\n", "Reply-To: r@x\nFrom: <s@y>\n\n"),
+            ("To: t@x\n\nhi\n", "To: t@x\nFrom: <s@y>\n\nhi\n"),
+        ] {
+            let rewritten = rewrite_from(before.replace('\n', "\r\n").as_bytes(), "s@y");
+            assert_eq!(String::from_utf8_lossy(&rewritten), after.replace('\n', "\r\n"));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Forwards the requests of builds to the outbound proxy, if their project's network rules allow the destination.
+//!
+//! The proxy gets the address that was checked. It gets a name only if no tenant controls that name's addresses.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use scp_host::outbound::{self, Request, Url, refuse};
+use scp_model::{Epoch, ResourceId, app::InstanceKey, outbound::OutboundProxy};
+use scp_state::State;
+use tokio::{
+    io::AsyncReadExt,
+    net::{UnixListener, UnixStream, lookup_host},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::Applications;
+use crate::machine::Published;
+
+/// For all builds of a node. It bounds the descriptors that they take from `scpd`.
+const CONNECTIONS_MAX: usize = 384;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Behind a proxy, servers often cannot resolve public names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Stands for an unknown public address when rules are evaluated (RFC 7600). Nothing is sent to it.
+const ANYWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+
+pub(super) async fn serve(listener: UnixListener, apps: Arc<Applications>, published: Published) {
+    let mut connections = JoinSet::new();
+    loop {
+        let Ok((client, _)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        connections.spawn(forward(client, apps.clone(), published.clone()));
+        while connections.try_join_next().is_some() {}
+        if connections.len() >= CONNECTIONS_MAX {
+            connections.join_next().await;
+        }
+    }
+}
+
+async fn forward(mut client: UnixStream, apps: Arc<Applications>, published: Published) -> io::Result<()> {
+    let app = ResourceId::from_u128(client.read_u128().await?);
+    let build = InstanceKey { app, epoch: Epoch(client.read_u64().await?) };
+    let mut request = Request::read(&mut client).await?;
+    let Some(proxy) = outbound::proxy() else {
+        return refuse(&mut client, 502, "the outbound proxy was removed").await;
+    };
+    let addresses = resolve(request.host.clone()).await;
+    let checked = destination(&published.state(), &proxy, build, &request, &addresses);
+    match checked {
+        Ok(host) => {
+            request.host = host;
+            request.forward(&mut client, &proxy).await
+        }
+        Err(why) => {
+            apps.instances.note(app, "proxy", &why);
+            refuse(&mut client, 403, &why).await
+        }
+    }
+}
+
+async fn resolve(host: String) -> Vec<Ipv4Addr> {
+    let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0u16))).await else { return Vec::new() };
+    found.filter_map(|it| if let IpAddr::V4(address) = it.ip() { Some(address) } else { None }).collect()
+}
+
+/// The host that the proxy is given.
+fn destination(
+    state: &State,
+    proxy: &OutboundProxy,
+    build: InstanceKey,
+    request: &Request,
+    addresses: &[Ipv4Addr],
+) -> Result<String, String> {
+    let (host, port, from) = (request.host.as_str(), request.port, &state.app_settings().registries);
+    let checked: &[Ipv4Addr] = if addresses.is_empty() { &[ANYWHERE] } else { addresses };
+    // Only IPv4 leaves a project's network.
+    if host.starts_with('[') || !checked.iter().all(|address| state.lets_out(build, *address, port)) {
+        return Err(format!("the project's network rules forbid connections to {host}:{port}"));
+    }
+    let mut mirrors =
+        [&from.pypi, &from.npm, &from.composer].into_iter().flatten().flat_map(|it| Url::parse(it));
+    if proxy.resolves_for_builds(host) || mirrors.any(|it| it.host_str() == Some(host)) {
+        return Ok(host.to_owned());
+    }
+    addresses.first().map(Ipv4Addr::to_string).ok_or_else(|| {
+        format!("the server cannot resolve {host}; an administrator can add it to the build domains: scpctl proxy set --help")
+    })
+}

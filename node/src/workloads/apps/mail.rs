@@ -1,0 +1,291 @@
+//! Delivers the node's [mail queue](Spool) to the city's relay.
+//!
+//! A recipient leaves the queue when the relay has accepted the mail or refused it finally, so a crash can repeat a mail but
+//! not lose it. Nothing expires while the relay is unusable. Only the application's log names addresses.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use scp_app::{Mail, MailId, Spool};
+use scp_cluster::{MAIL_SERVICE, QueuedMail};
+use scp_host::lock;
+use scp_model::{Digest, Kind, ResourceId, ResourceKey, Timestamp, app::settings::MailRelay, keys::KeyName};
+use scp_state::State;
+use tokio::{sync::watch, task::spawn_blocking, time::Instant};
+
+use super::Applications;
+use crate::{
+    encryption::await_project_key,
+    freshness,
+    outbound::smtp::{Session, city_relay},
+    proposer::Proposer,
+    services::Service,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// No mail starts later in a session, so that new mail and new settings are noticed.
+const SESSION_TIME: Duration = Duration::from_secs(10);
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+const RELAY_PAUSE_MAX: Duration = Duration::from_secs(60);
+const MAIL_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
+/// Longer than greylisting takes.
+const STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
+/// RFC 5321, section 4.5.4.1.
+const EXPIRES_AFTER: Duration = Duration::from_secs(5 * 86_400);
+/// An old mail does not expire at the first refusal after an outage. So many attempts take hours.
+const ATTEMPTS_MIN: u32 = 20;
+/// Of a node's reply: well below a mesh frame.
+const LISTED_MAX: usize = 200;
+
+/// The failed attempts since `scpd` started or the relay's settings changed.
+#[derive(Default)]
+pub(super) struct Failures {
+    relay: Option<Failure>,
+    mails: BTreeMap<MailId, Failure>,
+}
+
+struct Failure {
+    count: u32,
+    retry_at: Instant,
+    why: String,
+}
+
+impl Failure {
+    fn after(last: Option<&Self>, why: &str, pause_max: Duration) -> Self {
+        let count = last.map_or(0, |it| it.count);
+        let pause = (FIRST_PAUSE * 2u32.pow(count.min(16))).min(pause_max);
+        Self { count: count + 1, retry_at: Instant::now() + pause, why: format!("{why:.500}") }
+    }
+
+    fn is_due(&self) -> bool {
+        self.retry_at <= Instant::now()
+    }
+}
+
+fn age(id: MailId) -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_micros(id.queued_at_us))
+}
+
+/// All mail, with the applications taking turns.
+fn scan(spool: &Spool) -> io::Result<Vec<MailId>> {
+    let mut all = Vec::new();
+    for app in spool.apps()? {
+        all.extend(spool.list(app)?.into_iter().enumerate());
+    }
+    all.sort();
+    Ok(all.into_iter().map(|(_, id)| id).collect())
+}
+
+impl Applications {
+    async fn with_spool<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Spool) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let spool = self.instances.spool();
+        spawn_blocking(move || work(&spool)).await?
+    }
+
+    /// The length of the queue, and its first mails.
+    pub async fn mail_queue(&self) -> io::Result<(u64, Vec<QueuedMail>)> {
+        let all = self.with_spool(scan).await?;
+        let (spool, failures) = (self.instances.spool(), lock(&self.mail_failures));
+        let listed = all.iter().take(LISTED_MAX).map(|id| QueuedMail {
+            app: id.app,
+            queued_at: Timestamp(id.queued_at_us / 1000),
+            bytes: spool.bytes(*id),
+            error: failures.relay.as_ref().or(failures.mails.get(id)).map(|it| it.why.clone()),
+        });
+        Ok((all.len() as u64, listed.collect()))
+    }
+}
+
+/// Creates the queues of the node's applications, and erases those of deleted ones. A slow relay does not delay it.
+pub(super) struct MailQueues {
+    pub(super) apps: Arc<Applications>,
+    pub(super) proposer: Proposer,
+    pub(super) fresh: watch::Receiver<Option<Instant>>,
+    pub(super) keys: BTreeMap<ResourceId, Digest>,
+}
+
+impl MailQueues {
+    /// None: the node is locked.
+    async fn key(&self, state: &State, name: KeyName) -> Option<Digest> {
+        let Some(custody) = self.proposer.custody.as_ref().filter(|_| state.keys.is_enabled()) else {
+            return Some(Spool::PUBLIC_KEY);
+        };
+        if !state.keys.projects.contains_key(&name.project) {
+            Box::pin(await_project_key(&self.proposer, custody, name.project)).await;
+        }
+        custody.keyring().mail_key(name).ok()
+    }
+}
+
+impl Service for MailQueues {
+    const NAME: &str = "mail-queues";
+
+    async fn reconcile(&mut self) -> Result<()> {
+        if !freshness::is_caught_up(&self.fresh) {
+            return Ok(());
+        }
+        let (state, me) = (self.proposer.published.state(), self.proposer.me());
+        let mut apps = BTreeSet::from_iter(self.apps.with_spool(Spool::apps).await?);
+        if state.app_settings().mail.is_some() {
+            let here = state.apps().filter(|app| app.status.instances.values().any(|it| it.node == me));
+            apps.extend(here.map(|app| app.resource.id));
+        }
+        for id in apps {
+            let project = state.resources.get(&ResourceKey { kind: Kind::App, id }).and_then(|it| it.project);
+            let Some(project) = project else {
+                self.keys.remove(&id);
+                self.apps
+                    .with_spool(move |spool| spool.erase(id))
+                    .await
+                    .context("cannot erase a mail queue")?;
+                continue;
+            };
+            let key = self.key(&state, KeyName { project, resource: id }).await;
+            if let Some(key) = key.filter(|key| self.keys.get(&id) != Some(key)) {
+                self.apps
+                    .with_spool(move |spool| spool.open(id, key))
+                    .await
+                    .context("cannot create a mail queue")?;
+                self.keys.insert(id, key);
+            }
+        }
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Its rounds fail while the queue is stuck, which `status` reports.
+pub(super) struct MailDelivery {
+    pub(super) apps: Arc<Applications>,
+    pub(super) proposer: Proposer,
+    pub(super) fresh: watch::Receiver<Option<Instant>>,
+    pub(super) relay: Option<MailRelay>,
+}
+
+impl MailDelivery {
+    async fn deliver_all(&self, due: Vec<MailId>) -> Result<()> {
+        let mut session = Session::open(self.relay.as_ref().context("the city has no mail relay")?).await?;
+        let started_at = Instant::now();
+        for (tried, id) in due.into_iter().enumerate() {
+            if let Err(error) = self.deliver(&mut session, id).await {
+                self.defer(id, &format!("{error:#}"));
+                // Some relays limit the mails of one connection.
+                return if tried == 0 { Err(error) } else { Ok(()) };
+            }
+            if started_at.elapsed() > SESSION_TIME {
+                break;
+            }
+        }
+        session.close().await;
+        Ok(())
+    }
+
+    fn defer(&self, id: MailId, why: &str) {
+        let mut failures = lock(&self.apps.mail_failures);
+        let failure = Failure::after(failures.mails.get(&id), why, MAIL_PAUSE_MAX);
+        failures.mails.insert(id, failure);
+    }
+
+    async fn deliver(&self, session: &mut Session, id: MailId) -> Result<()> {
+        let note = |text: String| self.apps.instances.note(id.app, "mail", &text);
+        let attempts = lock(&self.apps.mail_failures).mails.get(&id).map_or(0, |it| it.count);
+        let has_expired = attempts >= ATTEMPTS_MIN && age(id) > EXPIRES_AFTER;
+        let mut mail = match self.apps.with_spool(move |spool| spool.read(id)).await {
+            Ok(mail) => mail,
+            Err(error) if has_expired && error.kind() == io::ErrorKind::InvalidData => {
+                note(format!("a mail was not delivered: {error}"));
+                return self.store(id, Mail { recipients: Vec::new(), message: Vec::new() }).await;
+            }
+            Err(error) => {
+                self.defer(id, &error.to_string());
+                return Ok(());
+            }
+        };
+        let (recipients, mut deferred_with) = (std::mem::take(&mut mail.recipients), None);
+        for (recipient, refusal) in session.send(&recipients, &mail.message).await? {
+            if refusal.is_final() || has_expired {
+                note(format!("a mail to {recipient} was not delivered: {} {}", refusal.code, refusal.text));
+                continue;
+            }
+            if attempts == 0 {
+                note(format!("a mail to {recipient} stays in the queue: {} {}", refusal.code, refusal.text));
+            }
+            mail.recipients.push(recipient);
+            deferred_with = Some(refusal.code);
+        }
+        let has_progress = mail.recipients.len() < recipients.len();
+        if has_progress && let Some(failure) = lock(&self.apps.mail_failures).mails.get_mut(&id) {
+            failure.count = 1;
+        }
+        if let Some(code) = deferred_with {
+            self.defer(id, &format!("the relay replies with {code}; the application's log has the reason"));
+        }
+        if mail.recipients == recipients { Ok(()) } else { self.store(id, mail).await }
+    }
+
+    async fn store(&self, id: MailId, mail: Mail) -> Result<()> {
+        self.apps.with_spool(move |spool| spool.write(id, &mail)).await.context("cannot update the queue")
+    }
+
+    /// Also forgets the failures of mail that has left the queue.
+    fn due(&self, all: &[MailId]) -> Vec<MailId> {
+        let (mut failures, queued) =
+            (lock(&self.apps.mail_failures), all.iter().copied().collect::<BTreeSet<_>>());
+        failures.mails.retain(|id, _| queued.contains(id));
+        let is_relay_due = failures.relay.as_ref().is_none_or(Failure::is_due);
+        let is_due = |id: &MailId| is_relay_due && failures.mails.get(id).is_none_or(Failure::is_due);
+        let mut due: Vec<MailId> = all.iter().copied().filter(is_due).collect();
+        // A mail that breaks the connection must not block the others.
+        due.sort_by_key(|id| failures.mails.get(id).map(|it| it.retry_at));
+        due
+    }
+}
+
+impl Service for MailDelivery {
+    const NAME: &str = MAIL_SERVICE;
+    /// Every step of a session has its own time-out.
+    const DEADLINE: Duration = Duration::from_secs(3600);
+
+    /// After a restart the state may name a former relay. Later, delivery needs no quorum.
+    async fn ready(&mut self) {
+        while !freshness::is_caught_up(&self.fresh) {
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    async fn reconcile(&mut self) -> Result<()> {
+        let all = self.apps.with_spool(scan).await.context("cannot read the queue")?;
+        let relay = city_relay(&self.proposer.published.state(), &self.proposer.keyring());
+        if all.is_empty() || relay != self.relay {
+            self.relay = relay;
+            *lock(&self.apps.mail_failures) = Failures::default();
+        }
+        let due = self.due(&all);
+        if !due.is_empty() {
+            let why = Box::pin(self.deliver_all(due)).await.err().map(|error| format!("{error:#}"));
+            let mut failures = lock(&self.apps.mail_failures);
+            failures.relay = why.map(|why| Failure::after(failures.relay.as_ref(), &why, RELAY_PAUSE_MAX));
+        }
+        if let Some(failure) = &lock(&self.apps.mail_failures).relay {
+            bail!("{}", failure.why);
+        }
+        let minutes = STUCK_AFTER.as_secs() / 60;
+        ensure!(all.iter().all(|id| age(*id) < STUCK_AFTER), "a mail has waited for over {minutes} minutes");
+        Ok(())
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

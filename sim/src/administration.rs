@@ -206,12 +206,14 @@ fn user(id: UserId, label: Name) -> (Command, Vec<Command>) {
         id,
         name: label,
         password_hash: "hash".into(),
+        person: Default::default(),
         city_roles: BTreeSet::new(),
         grants: BTreeMap::new(),
     };
     let update = UpdateUser {
         id,
         password_hash: None,
+        person: Default::default(),
         city_roles: None,
         grants: BTreeMap::new(),
         enabled: Some(false),

@@ -86,11 +86,11 @@ impl Credential {
         Ok(Identity::of(owner, Some(WithToken { id: *id, limits: token.limits })))
     }
 
-    /// For a browser's session or a token of Keystone: the command that ends it.
+    /// For an access token: the command that ends it.
     pub(crate) fn session(&self) -> Option<EndSession> {
         let Self::Access(token) = self else { return None };
         let token::Claims { user, id, expires_at, .. } = token.claims;
-        token.is_session().then_some(EndSession { user, session: SessionId(id), expires_at })
+        Some(EndSession { user, session: SessionId(id), expires_at })
     }
 
     /// When it ends by itself.

@@ -52,6 +52,7 @@ pub mod operations;
 mod page;
 pub mod password;
 mod probes;
+mod providers;
 pub mod reader;
 mod refusal;
 mod resolve;

@@ -117,7 +117,7 @@ fn add_parameter(operation: &mut Value, parameter: Value) {
 /// Whether a route is about one thing that people change.
 fn is_tagged(path: &str) -> bool {
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
-    let has_none = ["backup-targets", "join-tokens", "legal-bases", "operations", "uploads"];
+    let has_none = ["backup-targets", "directories", "join-tokens", "legal-bases", "operations", "uploads"];
     matches!(parts[..], ["v1", kind, one] if one.starts_with('{') && !has_none.contains(&kind))
 }
 

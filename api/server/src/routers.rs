@@ -46,6 +46,11 @@ impl<T: Translation + Default> Api<T> {
         self.routes(Door::Network)
     }
 
+    /// On the leader, disables the LDAP users who have left, and updates the roles of the others.
+    pub fn recheck_users(&self) -> futures::future::BoxFuture<'static, Result<(), String>> {
+        Box::pin(crate::providers::users::recheck_all(Server { shared: self.shared.clone(), door: Door::Local }))
+    }
+
     /// For the local socket: whoever can open it is the city's administrator.
     pub fn router_local(&self) -> Router {
         self.routes(Door::Local)
@@ -82,6 +87,8 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
     let router = router
         .merge(console.unwrap_or_default())
         .route("/v1/openapi.json", get(move || openapi::serve(document.clone())))
+        .route("/login/start", get(routes::single_sign_on::start))
+        .route("/login/callback", get(routes::single_sign_on::callback))
         .route("/healthz", get(async || "ok\n"))
         .route("/metrics", get(routes::metrics::show))
         .route("/errors/{code}", get(routes::access::explain_code))

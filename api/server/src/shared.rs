@@ -12,13 +12,16 @@ use crate::{
     meter::Meter,
     operations::Runners,
     password::{PasswordCost, Passwords},
-    reader, session,
+    providers, reader, session,
     signature_cache::SignatureCache,
     staging,
     throttle::Throttle,
     totp,
     upload::Sessions,
 };
+
+/// Prepares a client for a server outside the city, given that server's own CA.
+type HttpClient = fn(Option<&str>) -> std::io::Result<reqwest::ClientBuilder>;
 
 /// Bounds of one node's API.
 #[derive(Debug, Clone)]
@@ -46,6 +49,8 @@ pub struct Options {
     pub jobs: Option<Arc<dyn Jobs>>,
     /// None: this node reads no backup targets.
     pub restores: Option<Arc<dyn Restores>>,
+    /// None: this node reaches no OpenID provider.
+    pub http_client: Option<HttpClient>,
 }
 
 impl Default for Options {
@@ -63,6 +68,7 @@ impl Default for Options {
             reader: None,
             jobs: None,
             restores: None,
+            http_client: None,
         }
     }
 }
@@ -74,6 +80,7 @@ pub struct Shared {
     pub(crate) passwords: Passwords,
     pub(crate) signatures: SignatureCache,
     pub(crate) throttle: Throttle,
+    pub(crate) providers: providers::Limits,
     pub(crate) budgets: attempts::Budgets,
     pub(crate) codes: totp::Codes,
     pub logouts: session::Logouts,
@@ -116,6 +123,7 @@ impl Shared {
             passwords: Passwords::new(options.password_cost),
             signatures: SignatureCache::default(),
             throttle: Throttle::default(),
+            providers: providers::Limits::default(),
             budgets: attempts::Budgets::default(),
             codes: totp::Codes::default(),
             logouts: session::Logouts::default(),

@@ -25,6 +25,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
 const CODE_WAIT_MAX: Duration = Duration::from_secs(3600);
 const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
+/// Longer than the ten minutes after which Windows forgets failed logins by default.
+const BIND_WAIT: Duration = Duration::from_secs(11 * 60);
 /// Keys remembered: some megabytes. When it is full, the one that failed longest ago goes.
 const KEYS_MAX: usize = 10_000;
 /// Of a name, what counts: names are shorter.
@@ -39,24 +41,24 @@ struct Failures {
 }
 
 impl Failures {
-    fn wait(&self, longest: Duration) -> Duration {
+    fn wait(&self, backoff: &Backoff) -> Duration {
         match self.count.checked_sub(FREE) {
             None | Some(0) => Duration::ZERO,
-            Some(beyond) => Backoff { first: WAIT_MIN, longest }.pause(beyond - 1),
+            Some(beyond) => backoff.pause(beyond - 1),
         }
     }
 }
 
 pub(crate) struct Throttle {
     table: Mutex<BTreeMap<Key, Failures>>,
-    wait_max: Duration,
+    backoff: Backoff,
     forget: Duration,
 }
 
 /// For passwords.
 impl Default for Throttle {
     fn default() -> Self {
-        Self { table: Mutex::default(), wait_max: WAIT_MAX, forget: FORGET }
+        Self { table: Mutex::default(), backoff: Backoff { first: WAIT_MIN, longest: WAIT_MAX }, forget: FORGET }
     }
 }
 
@@ -83,15 +85,20 @@ fn key(user: &str, address: IpAddr) -> Key {
 }
 
 impl Throttle {
+    /// For the passwords of a directory, which locks an account after some failures.
+    pub(crate) fn for_binds() -> Self {
+        Self { backoff: Backoff { first: BIND_WAIT, longest: BIND_WAIT }, ..Self::default() }
+    }
+
     pub(crate) fn for_codes() -> Self {
-        Self { table: Mutex::default(), wait_max: CODE_WAIT_MAX, forget: CODE_FORGET }
+        Self { table: Mutex::default(), backoff: Backoff { first: WAIT_MIN, longest: CODE_WAIT_MAX }, forget: CODE_FORGET }
     }
 
     /// As [`Throttle::attempt`], but it counts nothing.
     pub(crate) fn check(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let table = self.table.lock().expect("nothing panics while it holds this lock");
         let left =
-            table.get(&key(user, address)).map(|it| it.wait(self.wait_max).saturating_sub(it.last.elapsed()));
+            table.get(&key(user, address)).map(|it| it.wait(&self.backoff).saturating_sub(it.last.elapsed()));
         left.filter(|left| !left.is_zero()).map_or(Ok(()), Err)
     }
 
@@ -104,8 +111,8 @@ impl Throttle {
         let failures = table.get(&key).copied().filter(|failures| now - failures.last < self.forget);
         let failures = failures.unwrap_or(Failures { count: 0, last: now });
         let since = now - failures.last;
-        if failures.count > 0 && since < failures.wait(self.wait_max) {
-            return Err(failures.wait(self.wait_max) - since);
+        if failures.count > 0 && since < failures.wait(&self.backoff) {
+            return Err(failures.wait(&self.backoff) - since);
         }
         if table.len() >= KEYS_MAX && !table.contains_key(&key) {
             table.retain(|_, failures| now - failures.last < self.forget);

@@ -54,6 +54,8 @@ pub(crate) enum Purpose {
     Bearer = 1,
     Session = 2,
     Keystone = 3,
+    /// Only in exchange for a bearer token, with the verifier from which its id derives.
+    Approval = 4,
 }
 
 /// What a token says.
@@ -142,6 +144,11 @@ pub(crate) fn issue(
     let expires_at = cluster.now().plus_ms(lifetime_s.min(TOKEN_LIFETIME_S_MAX) * 1000);
     let claims = Claims::of_login(cluster, login, expires_at);
     (signed(cluster, &claims.payload(purpose), None), claims)
+}
+
+/// Signs verified claims for another purpose.
+pub(crate) fn reissue(cluster: &dyn Cluster, claims: Claims, purpose: Purpose) -> String {
+    signed(cluster, &Claims { signer: cluster.node(), ..claims }.payload(purpose), None)
 }
 
 /// A token of Keystone.
@@ -250,15 +257,14 @@ fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
 }
 
 impl Unverified {
-    /// Whether it can be ended alone, without the other tokens of its user.
-    pub(crate) fn is_session(&self) -> bool {
-        self.payload[0] != Purpose::Bearer as u8
+    pub(crate) fn is_of_browser(&self) -> bool {
+        self.payload[0] == Purpose::Session as u8
     }
 
     /// The permissions of its user, within its scope.
     pub fn identity(&self, user: &User, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let is_login = self.scoped.is_none_or(|scoped| scoped.api_token.is_none());
-        if state.settings.requires_second_factor && is_login && !self.claims.has_second_factor(user) {
+        if state.requires_totp_of(user) && is_login && !self.claims.has_second_factor(user) {
             return Err(if user.totp.is_some() { TokenError::WithoutCode } else { TokenError::NotEnrolled });
         }
         self.scoped.map_or_else(|| Ok(Identity::of(user, None)), |scoped| scoped.identity(user, state, now))

@@ -173,6 +173,7 @@ fn found(cluster: &TestCluster) {
         id: UserId::from_u128(id),
         name: name(text),
         password_hash: hash.clone(),
+        person: Default::default(),
         city_roles: city.iter().copied().collect(),
         grants: grants.iter().copied().collect(),
     };

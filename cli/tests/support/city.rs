@@ -233,6 +233,7 @@ fn user(id: u128, text: &str, city: &[CityRole], grants: &[(ProjectId, ProjectRo
         id: UserId::from_u128(id),
         name: name(text),
         password_hash: password::hash(CHEAP, PASSWORD).unwrap(),
+        person: Default::default(),
         city_roles: city.iter().copied().collect(),
         grants: grants.iter().copied().collect(),
     }

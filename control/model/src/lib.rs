@@ -52,6 +52,7 @@ pub mod operation;
 pub mod outbound;
 pub mod outside;
 pub mod processor;
+pub mod provider;
 pub mod rejection;
 pub mod released;
 pub mod residency;

@@ -67,6 +67,7 @@ pub enum SecretHolder {
     User(UserId),
     /// A credential of the directory, by its id.
     Credential(String),
+    Provider(crate::Name),
 }
 
 /// Returns the replacement of a secret; none leaves it as it is.

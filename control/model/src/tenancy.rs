@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
-    PublicKey, SessionId, Since, Timestamp, UserId, command::UsedCode, network::egress::Allowance, shared,
+    PublicKey, SessionId, Since, Timestamp, UserId, command::UsedCode, network::egress::Allowance, provider::{ExternalAccount, Person, Provider}, shared,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +38,8 @@ pub struct City {
     /// When the last secret was sealed that had been stored in the clear. Older log entries and backups still have it.
     #[serde(default, with = "Since::<4>")]
     pub had_clear_secrets_until: Option<Timestamp>,
+    #[serde(default, with = "Since::<4>")]
+    pub providers: BTreeMap<Name, Arc<Provider>>,
 }
 
 impl City {
@@ -186,6 +188,17 @@ pub struct User {
     pub ended_sessions: BTreeMap<SessionId, Timestamp>,
     #[serde(default, with = "Since::<4>")]
     pub second_factor: SecondFactor,
+    #[serde(default, with = "Since::<4>")]
+    pub person: Person,
+    /// None: a local user. The others have no password here.
+    #[serde(default, with = "Since::<4>")]
+    pub external: Option<ExternalAccount>,
+}
+
+impl User {
+    pub fn has_role(&self) -> bool {
+        !self.city_roles.is_empty() || !self.grants.is_empty()
+    }
 }
 
 /// What the city records about a user's TOTP secret.

@@ -222,6 +222,7 @@ pub fn subject_of(command: &Command) -> Subject {
         | Command::SetJoinApproval(_) | Command::MoveRouterAddress(_) | Command::CorrectTime(_) | Command::ChangeSettings(_) | Command::ReplaceAuthority(_)
         | Command::SetLegalBasis(_) | Command::ChangeDirectory(_) | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_)
         | Command::ConfirmErasure(_) | Command::SetController(_) | Command::SetTunnelEncryption(_) | Command::ChangeVault(_) => Subject::City,
+        Command::ChangeLogins(it) => it.subject(),
         Command::UseSecondFactor(it) => Subject::User(it.user),
         Command::SealSecrets(it) => holder_subject(&it.holder),
         Command::HoldEvacuation(HoldEvacuation { node, .. }) | Command::ApproveJoin(ApproveJoin { node, .. }) => Subject::Node(*node),
@@ -293,7 +294,7 @@ fn holder_subject(holder: &SecretHolder) -> Subject {
         SecretHolder::Resource(key) => Subject::Resource(*key),
         SecretHolder::Vm(id) => Subject::Vm(*id),
         SecretHolder::User(id) => Subject::User(*id),
-        SecretHolder::Credential(_) => Subject::City,
+        SecretHolder::Provider(_) | SecretHolder::Credential(_) => Subject::City,
     }
 }
 

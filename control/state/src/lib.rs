@@ -53,6 +53,7 @@ mod names;
 mod operations;
 mod outside;
 pub mod overhead;
+mod providers;
 pub mod queries;
 mod recovery;
 mod requests;

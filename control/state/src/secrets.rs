@@ -31,6 +31,7 @@ impl State {
                 let spec = &self.compute.vms.get(id)?.spec;
                 (secret::key_of(Some(spec.project)), spec.secrets())
             }
+            SecretHolder::Provider(name) => (secret::key_of(None), self.provider(name)?.secret.0.secrets()),
             SecretHolder::User(id) => (secret::key_of_user(*id), self.tenancy.users.get(id)?.totp.secrets()),
             SecretHolder::Credential(id) => match self.entry(&EntryKind::Credential.key(id))? {
                 entry @ Entry::Credential(it) => (secret::key_of_user(it.user_id), entry.secrets()),
@@ -54,6 +55,7 @@ impl State {
         let credentials = self.entries(EntryKind::Credential);
         (resources.map(|it| SecretHolder::Resource(it.key())))
             .chain(vms.map(|vm| SecretHolder::Vm(vm.id)))
+            .chain(self.providers().map(|(name, _)| SecretHolder::Provider(name.clone())))
             .chain(users.map(|user| SecretHolder::User(user.id)))
             .chain(credentials.map(|(id, _)| SecretHolder::Credential(id.to_owned())))
             .filter(|holder| !self.clear_secrets_of(holder).is_empty())
@@ -64,6 +66,7 @@ impl State {
         match holder {
             SecretHolder::Resource(key) => self.resources.get(key).map_or(0, |it| it.generation),
             SecretHolder::Vm(id) => self.compute.vms.get(id).map_or(0, |vm| vm.generation),
+            SecretHolder::Provider(name) => self.provider(name).map_or(0, |it| it.version),
             SecretHolder::User(id) => {
                 self.tenancy.users.get(id).map_or(0, |it| it.second_factor.enabled_at.0)
             }

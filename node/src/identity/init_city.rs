@@ -166,6 +166,7 @@ fn admin(password_hash: String) -> CreateUser {
         id: UserId(Uuid::new_v4()),
         name: name("admin"),
         password_hash,
+        person: Default::default(),
         city_roles: [CityRole::Admin].into(),
         grants: std::iter::empty::<(ProjectId, ProjectRole)>().collect(),
     }

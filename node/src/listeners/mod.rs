@@ -4,3 +4,4 @@ pub mod cluster_access;
 pub(crate) mod cluster_errors;
 pub mod local;
 pub mod serve;
+pub(crate) mod leavers;

@@ -129,6 +129,7 @@ impl Member {
         let options = Options {
             staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
+            http_client: Some(scp_host::outbound::http_client),
             jobs: start_jobs(&start, &core, &backups).await,
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
             ..Options::default()
@@ -155,6 +156,7 @@ impl Member {
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
         start_workload_services(&start.server, &core, &issuer, &api);
+        core.start_service(crate::listeners::leavers::Leavers(api.clone()));
         let local = api.router_local();
         Ok(Self { proposer, cluster, issuer, local, finder, core, mesh, server: start.server, audit })
     }

@@ -57,6 +57,7 @@ fn init() -> Command {
             id: UserId::from_u128(1),
             name: name("admin"),
             password_hash: "a hash".into(),
+            person: Default::default(),
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         },

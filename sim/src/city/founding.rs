@@ -88,6 +88,7 @@ impl City {
                 id: UserId::from_u128(1),
                 name: name("admin"),
                 password_hash: "simulated".into(),
+                person: Default::default(),
                 city_roles: [CityRole::Admin].into(),
                 grants: BTreeMap::new(),
             },

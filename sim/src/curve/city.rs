@@ -68,6 +68,7 @@ impl City {
                 id: UserId::from_u128(1),
                 name: name("admin".into()),
                 password_hash: "$argon2id$curve".into(),
+                person: Default::default(),
                 city_roles: [CityRole::Admin].into(),
                 grants: BTreeMap::new(),
             },

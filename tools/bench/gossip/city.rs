@@ -77,6 +77,7 @@ impl LeaderState {
             id: UserId::from_u128(1),
             name: Name::new("admin")?,
             password_hash: "$argon2id$bench".into(),
+            person: Default::default(),
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };

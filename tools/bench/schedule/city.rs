@@ -118,6 +118,7 @@ impl Fleet {
             id: UserId::from_u128(1),
             name: name("admin".into()),
             password_hash: "$argon2id$bench".into(),
+            person: Default::default(),
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };

@@ -26,6 +26,7 @@ mod local_calls;
 mod login;
 mod operations;
 mod project_export;
+mod providers;
 mod records;
 mod resume;
 mod send;

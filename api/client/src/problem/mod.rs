@@ -79,6 +79,7 @@ codes! {
     BadContent = "bad_content", 422, "The bytes are not what they should be";
     Failed = "failed", 422, "The work was tried, and has failed";
     CityUnreachable = "city_unreachable", 424, "Another city does not answer";
+    DirectoryUnavailable = "directory_unavailable", 424, "The directory cannot be used";
     KeyReused = "key_reused", 422, "The idempotency key belongs to another request";
     TooManyLogins = "too_many_logins", 429, "Too many failed logins";
     TooManyQuestions = "too_many_questions", 429, "Too many queries from another city";

@@ -41,6 +41,7 @@ pub mod package;
 pub mod problem;
 pub mod processing;
 pub mod project_export;
+pub mod provider;
 pub mod recovery;
 pub mod residency;
 pub mod resource;
@@ -76,10 +77,10 @@ pub use self::{
     batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*,
     erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*,
     keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*, package::*,
-    problem::*, processing::*, project_export::*, recovery::*, residency::*, resource::*, restore::*,
-    router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*, time::Time, token::*,
-    trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*, vm_control::*,
-    vm_import::*, vm_snapshot::*,
+    problem::*, processing::*, project_export::*, provider::*, recovery::*, residency::*, resource::*,
+    restore::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*,
+    time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*,
+    vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

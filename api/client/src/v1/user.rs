@@ -60,6 +60,13 @@ pub struct Grant {
 pub struct User {
     pub id: String,
     pub name: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub full_name: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub email: String,
+    /// The directory that has the password and decides the roles; absent for a local user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     pub city_roles: Vec<CityRole>,
     pub grants: Vec<Grant>,
     pub enabled: bool,
@@ -83,6 +90,11 @@ pub struct UserCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub name: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub full_name: String,
+    /// The user can also log in with it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub email: String,
     /// At least 15 characters.
     pub password: String,
     #[serde(default)]
@@ -95,6 +107,10 @@ pub struct UserCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserUpdate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub email: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub city_roles: Option<Vec<CityRole>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

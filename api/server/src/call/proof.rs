@@ -42,7 +42,7 @@ pub enum Check {
 /// Whether the request is one of those that enable a second factor.
 pub(super) fn is_enrolment(parts: &Parts) -> bool {
     let path: Vec<&str> = parts.uri.path().split('/').collect();
-    matches!(path[..], ["", "v1", "whoami" | "session"] | ["", "v1", "users", _, "totp"])
+    matches!(path[..], ["", "v1", "whoami" | "session" | "tokens"] | ["", "v1", "users", _, "totp"])
 }
 
 pub fn identify(proof: &Proof, state: &State, server: &Server, check: Check) -> Result<Identity, Problem> {

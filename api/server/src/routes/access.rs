@@ -22,7 +22,7 @@ use crate::{
     json_text,
     throttle::too_many,
     token::{self, CheckedLogin, Claims, Purpose},
-    totp::Standing,
+    providers::{self, Claimant},
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
     view,
 };
@@ -62,7 +62,22 @@ pub(super) async fn authenticate(
     invalid.check(login.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
     invalid.finish()?;
     let Snapshot { state, .. } = freshest(server).await?;
-    let user = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
+    let named = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
+    let user = named.or_else(|| state.local_user_with_email(&providers::folded(&login.user)));
+    if named.is_none_or(|user| user.external.is_some()) && !providers::ldap_names(&state).is_empty() {
+        match through_directory(server, &state, Claimant::Typed(&login.user), &login.password, address).await {
+            Ok(Some((state, user))) => {
+                let login = conclude(server, &state, Some(&user), login, address, Ok(())).await?;
+                return Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose));
+            }
+            Err(problem) if user.is_none_or(|user| user.external.is_some()) => {
+                attempts::login(server, user, &login.user, address, Some(&problem)).await;
+                return Err(problem);
+            }
+            // It may be a local user's mail address, or the name that the city gave to a directory's user.
+            Ok(None) | Err(_) => {}
+        }
+    }
     let login = check_login(server, &state, user, login, address).await?;
     Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose))
 }
@@ -75,9 +90,58 @@ pub async fn check_login<'a>(
     login: v1::TokenRequestWithCode,
     address: IpAddr,
 ) -> Result<CheckedLogin<'a>, Problem> {
-    let typed = login.user.clone();
-    let checked = check_factors(server, state, user, login, address).await;
-    attempts::login(server, user, &typed, address, checked.as_ref().err()).await;
+    let password = login.password.clone();
+    let first_factor = match user {
+        Some(user) => check_password_of(server, state, user, address, password).await,
+        None => check_password(server, &login.user, address, None, password).await,
+    };
+    conclude(server, state, user, login, address, first_factor).await
+}
+
+/// None: no LDAP directory knows the person.
+async fn through_directory(
+    server: &Server,
+    state: &Arc<scp_state::State>,
+    who: Claimant<'_>,
+    password: &str,
+    address: IpAddr,
+) -> Result<Option<(Arc<scp_state::State>, User)>, Problem> {
+    let checked = Box::pin(providers::check_password(server, state, who, password, address)).await?;
+    let Some((provider, account)) = checked else { return Ok(None) };
+    providers::users::admit(server, state, &provider, &account, address).await.map(Some)
+}
+
+/// Checks the password of a local user or of a directory's user.
+pub(super) async fn check_password_of(
+    server: &Server,
+    state: &Arc<scp_state::State>,
+    user: &User,
+    address: IpAddr,
+    password: String,
+) -> Result<(), Problem> {
+    let Some(account) = &user.external else {
+        return check_password(server, user.name.as_str(), address, Some(user.password_hash.clone()), password).await;
+    };
+    let admitted = through_directory(server, state, Claimant::Linked(account), &password, address).await?;
+    admitted.map(drop).ok_or_else(login_failed)
+}
+
+/// Checks the second factor if the password was right, and records the attempt.
+async fn conclude<'a>(
+    server: &Server,
+    state: &Arc<scp_state::State>,
+    user: Option<&'a User>,
+    login: v1::TokenRequestWithCode,
+    address: IpAddr,
+    first_factor: Result<(), Problem>,
+) -> Result<CheckedLogin<'a>, Problem> {
+    let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
+    let enabled = first_factor.and_then(|()| user.filter(|user| user.enabled).ok_or_else(login_failed));
+    let checked = match enabled {
+        Ok(user) => codes.check(cluster, state, user, login.code.as_deref(), address).await.map(|it| (user, it)),
+        Err(problem) => Err(problem),
+    };
+    attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
     // The time of a city stands still between its changes, and a token's age counts from it.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
@@ -86,20 +150,6 @@ pub async fn check_login<'a>(
     };
     let state = if later.tenancy.users.get(&user.id).is_some_and(is_same) { later } else { state.clone() };
     Ok(CheckedLogin { user, state, standing })
-}
-
-async fn check_factors<'a>(
-    server: &Server,
-    state: &scp_state::State,
-    user: Option<&'a User>,
-    login: v1::TokenRequestWithCode,
-    address: IpAddr,
-) -> Result<(&'a User, Standing), Problem> {
-    let name = user.map_or(login.user.as_str(), |user| user.name.as_str());
-    check_password(server, name, address, user.map(|it| it.password_hash.clone()), login.password).await?;
-    let user = user.filter(|user| user.enabled).ok_or_else(login_failed)?;
-    let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
-    Ok((user, codes.check(cluster, state, user, login.code.as_deref(), address).await?))
 }
 
 /// One can log in without a quorum, to see what is wrong.
@@ -132,7 +182,7 @@ pub(crate) async fn check_password(
     Ok(())
 }
 
-fn login_failed() -> Problem {
+pub(crate) fn login_failed() -> Problem {
     Problem::new(Code::LoginFailed, "the user name or the password is wrong")
         .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
 }
@@ -165,7 +215,7 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     };
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
-    let needs_second_factor = call.state.settings.requires_second_factor
+    let needs_second_factor = call.state.requires_totp_of(user)
         && user.totp.is_none()
         && call.identity.api_token().is_none();
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));

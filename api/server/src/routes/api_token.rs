@@ -21,6 +21,9 @@ use crate::{
     view,
 };
 
+/// An OpenID provider does not report leavers, so the tokens of its users expire.
+const OIDC_LIFETIME_S_MAX: u64 = 30 * 86_400;
+
 /// Users see their own, admins and auditors all.
 fn is_visible(call: &Call, token: &ApiToken) -> bool {
     call.allowed(Action::UserRead, Scope::User(token.user))
@@ -73,12 +76,10 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     let name = invalid.name("name", &body.name);
     let project = body.project.as_deref().map(|text| call.find_project(text).map(|project| project.id));
     let project = invalid.take("project", project.transpose().map_err(Unusable::from));
-    let lifetime_s = invalid.number(
-        "lifetime_s",
-        body.lifetime_s,
-        API_TOKEN_LIFETIME_S_MAX,
-        60..=API_TOKEN_LIFETIME_S_MAX,
-    );
+    let provider = call.state.tenancy.users.get(&user).and_then(|it| call.state.provider_of(it));
+    let must_expire = provider.is_some_and(|it| it.issuer().is_some());
+    let longest_s = if must_expire { OIDC_LIFETIME_S_MAX } else { API_TOKEN_LIFETIME_S_MAX };
+    let lifetime_s = invalid.number("lifetime_s", body.lifetime_s, longest_s, 60..=longest_s);
     invalid.finish()?;
     let (id, (secret, secret_digest)) = (valid(id), new_secret());
     let now = call.cluster().now().max(call.state.time);
@@ -92,7 +93,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
             role: body.role.map(project_role),
             is_read_only: body.read_only,
         },
-        expires_at: body.lifetime_s.map(|_| now.plus_ms(lifetime_s * 1000)),
+        expires_at: (must_expire || body.lifetime_s.is_some()).then(|| now.plus_ms(lifetime_s * 1000)),
     };
     call.commit(Command::CreateApiToken(Box::new(command))).await?;
     let token = call.made(call.state.tenancy.api_tokens.get(&id))?;

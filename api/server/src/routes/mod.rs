@@ -32,12 +32,14 @@ mod probe;
 mod processing;
 mod project;
 mod project_export;
+mod provider;
 pub(crate) mod pull;
 mod residency;
 pub mod resource;
 mod session;
 mod settings;
 mod shutdown;
+pub(crate) mod single_sign_on;
 mod status;
 mod totp;
 mod trash;
@@ -74,7 +76,10 @@ pub(crate) fn of_many() -> OpenApiRouter<Many> {
 
 fn city() -> OpenApiRouter<Server> {
     OpenApiRouter::new()
-        .routes(routes!(access::login))
+        .routes(routes!(access::login, session::delete_token))
+        .routes(routes!(single_sign_on::list_login_methods))
+        .routes(routes!(single_sign_on::approve_login))
+        .routes(routes!(single_sign_on::exchange_login))
         .routes(routes!(access::whoami))
         .routes(routes!(session::create_session, session::show_session, session::delete_session))
         .routes(routes!(api_token::list_api_tokens, api_token::create_api_token))
@@ -158,6 +163,9 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(user::list, user::create))
         .routes(routes!(user::show, user::update, user::delete))
         .routes(routes!(user::set_password))
+        .routes(routes!(provider::list_login_directories))
+        .routes(routes!(provider::show_login_directory, provider::add_login_directory, provider::change_login_directory, provider::remove_login_directory))
+        .routes(routes!(provider::test_login_directory))
         .routes(routes!(directory::show_directory))
         .routes(routes!(totp::offer_totp, totp::enable_totp, totp::disable_totp))
         .routes(routes!(user::set_grant, user::remove_grant))

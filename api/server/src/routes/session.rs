@@ -1,4 +1,4 @@
-//! Routes for browser sessions. All three work without a quorum.
+//! Routes for browser sessions, which work without a quorum, and for the logout of an access token.
 
 use axum::{
     Json,
@@ -6,7 +6,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     response::IntoResponse,
 };
-use scp_model::{Timestamp, command::EndSession};
+use scp_model::{Command, Timestamp, command::EndSession};
 
 use super::access::{authenticate, client_address};
 use crate::{
@@ -82,4 +82,17 @@ pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Part
     };
     response.headers_mut().insert(header::SET_COOKIE, session::clear_cookie());
     Ok(response)
+}
+
+/// Log out: every node refuses the request's access token.
+#[utoipa::path(delete, path = "/v1/tokens", tag = "access",
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_token(mut call: Call) -> Answer {
+    let end = call.proof.token().and_then(Credential::session).ok_or_else(|| {
+        Problem::new(Code::Forbidden, "the request has no login").remedy("To end an API token: scpctl token revoke NAME")
+    })?;
+    call.commit(Command::EndSession(end)).await?;
+    call.no_content()
 }

@@ -6,7 +6,7 @@ use axum::extract::Path;
 use scp_model::{Command, Digest, Level, Subject, command::SetTotp, tenancy::User};
 
 use super::{
-    access::check_password,
+    access::check_password_of,
     user::{find, shown},
 };
 use crate::{
@@ -69,8 +69,8 @@ pub(crate) async fn enable_totp(
         true => Problem::invalid_field("password", "is wrong"),
         false => problem,
     };
-    let (anywhere, hash) = (Ipv4Addr::UNSPECIFIED.into(), Some(user.password_hash));
-    check_password(&call.server, user.name.as_str(), anywhere, hash, body.password).await.map_err(wrong)?;
+    let anywhere = Ipv4Addr::UNSPECIFIED.into();
+    check_password_of(&call.server, &call.state, &user, anywhere, body.password).await.map_err(wrong)?;
     let (step, codes) = match call.state.level >= Level::FOURTH {
         true => (valid(step), totp::new_recovery_codes()),
         false => (0, Vec::new()),

@@ -7,7 +7,7 @@ use std::{
 
 use axum::extract::Path;
 use scp_model::{
-    Command, ProjectId, Subject, UserId,
+    Command, ProjectId, Subject, UserId, control_character, message, provider::Person,
     command::{CreateUser, DeleteUser, UpdateUser},
     tenancy::{CityRole, ProjectRole, User},
 };
@@ -20,6 +20,7 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels,
+    providers,
     page::{ByProject, Filter, NoPhase},
     v1::{self, PASSWORD_BYTES_MAX, Problem},
     view,
@@ -41,6 +42,8 @@ pub(super) fn shown(call: &Call, id: UserId) -> Answer {
         view.labels.clear();
         view.annotations = None;
         view.has_totp = false;
+        view.email.clear();
+        view.directory = None;
         view.grants.retain(|grant| {
             let project: Result<ProjectId, _> = grant.project.parse();
             project.is_ok_and(|project| call.allowed(Action::GrantManage, Scope::Project(project)))
@@ -57,6 +60,7 @@ fn unchanged(id: UserId) -> UpdateUser {
         grants: BTreeMap::new(),
         enabled: None,
         revoke_tokens: false,
+        person: None,
     }
 }
 
@@ -75,6 +79,15 @@ pub(super) fn project_role(role: v1::ProjectRole) -> ProjectRole {
         v1::ProjectRole::Member => ProjectRole::Member,
         v1::ProjectRole::Manager => ProjectRole::Manager,
     }
+}
+
+fn person(invalid: &mut Invalid, full_name: &str, email: &str) -> Person {
+    let (full_name, email) = (full_name.trim().to_owned(), providers::folded(email));
+    invalid.check(control_character(&full_name).is_none(), "full_name", "must be one line");
+    let is_address = email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
+        && !email.contains(|c: char| c.is_whitespace() || c.is_control());
+    invalid.check(email.is_empty() || is_address, "email", "is not a mail address");
+    Person { full_name, email }
 }
 
 fn check_new_password(invalid: &mut Invalid, password: &str) {
@@ -116,7 +129,14 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     call.may(Action::UserManage, Scope::City)?;
     let mut invalid = Invalid::default();
     let id = invalid.id(body.id.as_deref(), UserId(call.made_id()));
-    let name = invalid.name("name", &body.name);
+    // A mail address in place of the name fills its own field, and the name is derived from it.
+    let is_address = body.name.contains('@');
+    let email = if is_address && body.email.is_empty() { &body.name } else { &body.email };
+    let person = person(&mut invalid, &body.full_name, email);
+    let name = match is_address {
+        true => Some(providers::users::free_name(&call.state, &body.name)),
+        false => invalid.name("name", &body.name),
+    };
     check_new_password(&mut invalid, &body.password);
     let mut grants = BTreeMap::new();
     for (at, grant) in body.grants.iter().enumerate() {
@@ -129,7 +149,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     let id = valid(id);
     let password_hash = call.server.shared.passwords.hash(body.password).await?;
     let city_roles = city_roles(&body.city_roles);
-    let command = CreateUser { id, name: valid(name), password_hash, city_roles, grants };
+    let command = CreateUser { id, name: valid(name), password_hash, city_roles, grants, person };
     call.commit(Command::CreateUser(command)).await?;
     call.created(&view::user(&call.state, call.made(call.state.tenancy.users.get(&id))?))
 }
@@ -146,17 +166,21 @@ pub(crate) async fn update(
     Path(user): Path<String>,
     Body(body): Body<v1::UserUpdate>,
 ) -> Answer {
-    let id = find(&call, &user)?.id;
-    if body.city_roles.is_some() || body.enabled.is_some() || !body.labels.is_empty() {
+    let User { id, person: before, .. } = find(&call, &user)?.clone();
+    let is_described = body.full_name.is_some() || body.email.is_some();
+    if is_described || body.city_roles.is_some() || body.enabled.is_some() || !body.labels.is_empty() {
         call.may(Action::UserManage, Scope::City)?;
     }
     call.may(Action::TokensRevoke, Scope::User(id))?;
     let mut invalid = Invalid::default();
+    let (full_name, email) = (body.full_name.unwrap_or(before.full_name), body.email.unwrap_or(before.email));
+    let person = is_described.then(|| person(&mut invalid, &full_name, &email));
     call.labels = labels::changes(&body.labels, &mut invalid);
     invalid.finish()?;
     let command = UpdateUser {
         city_roles: body.city_roles.as_deref().map(city_roles),
         enabled: body.enabled,
+        person,
         revoke_tokens: body.revoke_tokens,
         ..unchanged(id)
     };
@@ -193,6 +217,9 @@ pub(crate) async fn set_password(
     let user = find(&call, &user)?;
     let (id, name, hash) = (user.id, user.name.to_string(), user.password_hash.clone());
     call.may(Action::PasswordSet, Scope::User(id))?;
+    if let Some(account) = &user.external {
+        return Err(message::managed_by_provider(&name, &account.provider).invalid("user").into());
+    }
     let own = call.identity.user() == Some(id);
     let mut invalid = Invalid::default();
     check_new_password(&mut invalid, &body.password);

@@ -191,7 +191,7 @@ fn verb(command: &Command) -> &'static str {
         | Command::SetController(_) | Command::SetTwoPersonRule(_) | Command::RequestApproval(_) | Command::DecideApproval(_)
         | Command::OpenEmergencyAccess(_) | Command::EraseProject(_) | Command::ConfirmFolderErasure(_) | Command::SetDataRules(_)
         | Command::SetDataClass(_) | Command::CountersignAudit(_) | Command::SetTunnelEncryption(_)
-        | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
+        | Command::ChangeLogins(_) | Command::UseSecondFactor(_) | Command::SealSecrets(_) | Command::ReplaceAuthority(_) | Command::RecordAccess(_) | Command::RecordAttempt(_)
         | Command::SetRecoveryKey(_) | Command::DealSecret(_) | Command::ChangeTarget(_) | Command::ReportTarget(_) | Command::AddProjectKey(_) => protection_verb(command),
         Command::ChangeSettings(_) => "change settings of",
         Command::HoldEvacuation(_) => "hold evacuation of",
@@ -255,6 +255,7 @@ fn protection_verb(command: &Command) -> &'static str {
         Command::DealSecret(_) => "deal secret of",
         Command::RecordAccess(_) => "look at",
         Command::RecordAttempt(_) => "attempt",
+        Command::ChangeLogins(it) => super::providers::verb(it),
         Command::UseSecondFactor(_) => "use second factor of",
         Command::SealSecrets(_) => "encrypt secrets of",
         Command::ReplaceAuthority(_) => "replace CA of",

@@ -32,6 +32,7 @@ pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditP
             city_roles(&BTreeSet::new(), &it.city_roles).into_iter().chain(grants).collect()
         }
         (Command::UpdateUser(it), _) => user(state, it, previous),
+        (Command::ChangeLogins(it), _) => super::providers::changes(state, it),
         (Command::CreateApiToken(it), _) => api_token(state, it),
         (Command::ChangeResource(it), Some(AuditPrevious::Spec(before))) => {
             // A spec is an object with one key, its kind.

@@ -24,6 +24,7 @@ mod maintenance;
 mod node;
 pub(crate) mod operation;
 mod outside;
+mod providers;
 mod redundancy;
 mod release;
 mod residency;

@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DepartmentId, KeypairId, Name, ProjectId, UserId, shared,
+    DepartmentId, KeypairId, Name, ProjectId, Since, UserId, provider::Person, shared,
     tenancy::{CityRole, ProjectRole, Quota, QuotaChange},
 };
 
@@ -50,6 +50,8 @@ pub struct CreateUser {
     pub password_hash: String,
     pub city_roles: BTreeSet<CityRole>,
     pub grants: BTreeMap<ProjectId, ProjectRole>,
+    #[serde(default, with = "Since::<4>")]
+    pub person: Person,
 }
 
 /// Changes what is given and leaves the rest. The city keeps at least one enabled admin.
@@ -63,6 +65,8 @@ pub struct UpdateUser {
     pub enabled: Option<bool>,
     /// Refuse every access token signed until now.
     pub revoke_tokens: bool,
+    #[serde(default, with = "Since::<4>")]
+    pub person: Option<Person>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

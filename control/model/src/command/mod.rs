@@ -30,6 +30,7 @@ pub use self::{
     egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
     vm_snapshot::*,
 };
+pub use crate::provider::ChangeLogins;
 pub use crate::backup_target::{ChangeTarget, ReportTarget};
 pub use crate::migration::MigrateVm;
 pub use crate::operation::ChangeOperation;
@@ -193,6 +194,7 @@ commands! {
         ReplaceAuthority(Box<ReplaceAuthority>) = 236,
         StepDatabase(Box<StepDatabase>) = 237,
         ChangeOperation(Box<ChangeOperation>) = 238,
+        ChangeLogins(Box<ChangeLogins>) = 243,
         ChangeTarget(Box<ChangeTarget>) = 245,
         ReportTarget(Box<ReportTarget>) = 246,
     }

@@ -181,6 +181,18 @@ catalogue! {
     snapshots_on_one_server(images) = "these snapshots are on one server only: {images}";
     reverts_blocked(volumes) = "these volumes are partly reverted, and no server that is up has their snapshots: {volumes}";
 
+    // Logins from directories.
+    provider_changed(directory) = "the directory {directory} or this user was changed meanwhile; repeat the request";
+    too_many_providers(limit) = "directories: at most {limit}";
+    managed_by_provider(user, directory) =
+        "the password, roles and details of {user} come from a directory: scpctl directory show {directory}";
+    last_local_admin() = "is the last local administrator, whom the city needs when its directory is down";
+    email_taken(user) = "is already the address of {user}";
+    approver_needs_totp(user) =
+        "a directory's administrators can log in as {user}; name a local user, or an LDAP user with TOTP";
+    set_provider(directory, settings) = "accept logins from the directory {directory} with {settings}";
+    remove_provider(directory) = "remove the directory {directory}, and disable its users";
+
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";

@@ -89,6 +89,7 @@ impl Town {
             id: UserId::from_u128(1),
             name: name("admin"),
             password_hash: "$argon2id$test".into(),
+            person: Default::default(),
             city_roles: [CityRole::Admin].into(),
             grants: BTreeMap::new(),
         };

@@ -117,6 +117,9 @@ impl Effect for SetTwoPersonRule {
             if !user.enabled {
                 return Err(invalid("approvers", format!("{} is disabled", user.name)));
             }
+            if user.external.is_some() && user.totp.is_none() {
+                return Err(scp_model::message::approver_needs_totp(&user.name).invalid("approvers"));
+            }
         }
         let before = match approvers.is_empty() {
             true => state.tenancy.approvers.remove(project),

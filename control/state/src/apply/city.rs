@@ -47,6 +47,7 @@ fn begin(init: &InitCity, change: &mut Change<'_>) -> Verdict {
         tunnel_encryption: Default::default(),
         former_authorities: Vec::new(),
         had_clear_secrets_until: None,
+        providers: Default::default(),
     });
     change.event(Subject::City, None, EventKind::CityInitialised { name: init.name.clone() });
     let AdmitNode { node, public_key, profile, token: _, secret_digest: _ } = &init.node;

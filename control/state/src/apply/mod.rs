@@ -86,6 +86,7 @@ mod outside;
 mod permit;
 mod placement;
 mod project;
+mod provider;
 mod recovery;
 mod recreate;
 mod remove_node;
@@ -313,7 +314,7 @@ fn effect(command: &Command) -> &dyn Effect {
         RequestApproval ChangeVault ReportVault ChangeTarget ReportTarget
         DealSecret SealSecrets ReplaceAuthority StepDatabase ChangeOperation
         RecordAttempt CountersignAudit
-        RegisterImage FillImage ChangeDirectory
+        RegisterImage FillImage ChangeDirectory ChangeLogins
         InitCity AdmitNode UpdateNode CreateImage CreateVm CreateResource ChangeResource
         SetDataRules RecordAccess AddDisk ChangeVm Amend CreateApiToken RequestJoin ChangeEgress
         RecordVmSnapshot ControlVm CreateArchive StepApp RunTask

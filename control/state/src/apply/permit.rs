@@ -114,6 +114,6 @@ fn speaker(command: &Command) -> Speaker {
         | Command::SetLegalBasis(_) | Command::RecordAccess(_) | Command::AddDisk(_)
         | Command::RemoveDisk(_) | Command::ChangeVm(_) | Command::CreateApiToken(_)
         | Command::RevokeApiToken(_) | Command::RecordApiTokenUse(_) | Command::EndSession(_)
-        | Command::ControlVm(_) | Command::SetTotp(_) | Command::ChangeDirectory(_) => Speaker::Owner,
+        | Command::ControlVm(_) | Command::SetTotp(_) | Command::ChangeDirectory(_) | Command::ChangeLogins(_) => Speaker::Owner,
     }
 }

@@ -55,6 +55,11 @@ fn replace_in(state: &mut State, holder: &SecretHolder, replace: &mut Replace<'_
                 Arc::make_mut(&mut vm.spec).replace_secrets(replace);
             }
         }
+        SecretHolder::Provider(name) => {
+            if let Some(provider) = state.city.as_mut().and_then(|city| city.providers.get_mut(name)) {
+                Arc::make_mut(provider).secret.0.replace_secrets(replace);
+            }
+        }
         SecretHolder::User(id) => {
             if let Some(user) = state.tenancy.users.get_mut(id) {
                 user.totp.replace_secrets(replace);

@@ -1,7 +1,7 @@
 //! Users and their roles.
 
 use scp_model::{
-    EventKind, Level, ProjectId, Rejection, Subject,
+    EventKind, Level, Name, ProjectId, Rejection, Subject, UserId, message, provider::Person,
     command::{CreateUser, DeleteUser, UpdateUser},
     directory::Target,
     tenancy::{CityRole, User},
@@ -29,27 +29,58 @@ impl Effect for CreateUser {
         line_within("password_hash", &self.password_hash, PASSWORD_HASH_BYTES_MAX)?;
         at_most("roles of one user", self.grants.len(), GRANTS_MAX)?;
         projects_are_known(change.state, self.grants.keys())?;
-        change.state.name_is_free(NameScope::Users, &self.name, "user")?;
-        room_for("users", change.state.tenancy.users.len(), USERS_MAX)?;
-
+        person_fits(change.state, self.id, &self.person)?;
         let user = User {
-            id: self.id,
-            name: self.name.clone(),
             password_hash: self.password_hash.clone(),
             city_roles: self.city_roles.clone(),
             grants: self.grants.clone(),
+            person: self.person.clone(),
+            ..change.new_user(self.id, &self.name)
+        };
+        change.add_user(user)
+    }
+}
+
+impl Change<'_> {
+    /// A user without a password and without roles.
+    pub(super) fn new_user(&self, id: UserId, name: &Name) -> User {
+        User {
+            id,
+            name: name.clone(),
+            password_hash: String::new(),
+            city_roles: Default::default(),
+            grants: Default::default(),
             enabled: true,
-            tokens_valid_from: change.now(),
-            created_at: change.now(),
+            tokens_valid_from: self.now(),
+            created_at: self.now(),
             totp: None,
             ended_sessions: Default::default(),
             second_factor: Default::default(),
-        };
-        change.state.derived.names.insert((NameScope::Users, self.name.clone()), subject);
-        change.state.tenancy.users.insert(self.id, user);
-        change.event(subject, None, EventKind::UserCreated { name: self.name.clone() });
+            person: Person::default(),
+            external: None,
+        }
+    }
+
+    pub(super) fn add_user(&mut self, user: User) -> Verdict {
+        let (subject, name) = (Subject::User(user.id), user.name.clone());
+        self.state.name_is_free(NameScope::Users, &name, "user")?;
+        room_for("users", self.state.tenancy.users.len(), USERS_MAX)?;
+        self.state.derived.names.insert((NameScope::Users, name.clone()), subject);
+        self.state.tenancy.users.insert(user.id, user);
+        self.event(subject, None, EventKind::UserCreated { name });
         Ok(())
     }
+}
+
+/// Local users can log in with their mail addresses, so those are unique.
+fn person_fits(state: &State, id: UserId, person: &Person) -> Verdict {
+    for (field, text) in [("full_name", &person.full_name), ("email", &person.email)] {
+        if text.len() > Person::BYTES_MAX {
+            return Err(message::too_long(text.len(), Person::BYTES_MAX).invalid(field));
+        }
+    }
+    let other = state.local_user_with_email(&person.email).filter(|it| it.id != id);
+    other.map_or(Ok(()), |it| Err(message::email_taken(&it.name).invalid("email")))
 }
 
 impl Effect for UpdateUser {
@@ -75,6 +106,14 @@ impl Effect for UpdateUser {
             };
         }
         at_most("roles of one user", changed.grants.len(), GRANTS_MAX)?;
+        if let Some(person) = &self.person {
+            person_fits(change.state, self.id, person)?;
+            changed.person.clone_from(person);
+        }
+        if let Some(account) = user.external.as_ref().filter(|_| changed != *user) {
+            return Err(message::managed_by_provider(&user.name, &account.provider).invalid("user"));
+        }
+        changed.external.iter_mut().for_each(|it| it.has_left &= self.enabled.is_none());
         changed.enabled = self.enabled.unwrap_or(changed.enabled);
         let is_enabled_again = changed.enabled && !user.enabled && change.state.level >= Level::FOURTH;
         if self.revoke_tokens || is_enabled_again {
@@ -117,12 +156,15 @@ fn projects_are_known<'a>(state: &State, mut projects: impl Iterator<Item = &'a 
     projects.try_for_each(|project| state.known_project(*project).map(|_| ()))
 }
 
-/// A city without an enabled admin could never get one again.
+/// A city without an enabled admin could never get one again. Only local users count, because a directory can be down.
 fn admin_remains(state: &State, user: &User, after: Option<&User>) -> Verdict {
-    let is_admin = |user: &User| user.enabled && user.city_roles.contains(&CityRole::Admin);
+    let is_admin = |user: &User| user.external.is_none() && user.enabled && user.city_roles.contains(&CityRole::Admin);
     let stays = after.is_some_and(is_admin);
-    if !is_admin(user) || stays || state.admins().any(|admin| admin.id != user.id) {
+    if !is_admin(user) || stays || state.admins().any(|admin| admin.id != user.id && is_admin(admin)) {
         return Ok(());
+    }
+    if state.admins().any(|admin| admin.external.is_some()) {
+        return Err(message::last_local_admin().invalid("user"));
     }
     Err(Rejection::Forbidden { why: "the city keeps at least one enabled admin".into() })
 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use scp_model::{
     Actor, Command, ProjectId, Subject, UserId,
     approval::{ApprovalNeed, Guarded},
-    command::UpdateUser,
+    command::{ChangeLogins, UpdateUser},
+    message,
     tenancy::{CityRole, ProjectRole, User},
 };
 
@@ -45,8 +46,22 @@ impl State {
             }
             Command::SetTotp(set) => takeover(set.user, "change the second factor of"),
             Command::CreateApiToken(create) => takeover(create.user, "create an API token of"),
+            Command::ChangeLogins(change) => self.provider_needs(change),
             _ => Vec::new(),
         }
+    }
+
+    /// A provider can give any role and vouch for any of its users, so every rule applies.
+    fn provider_needs(&self, change: &ChangeLogins) -> Vec<ApprovalNeed> {
+        let what = match change {
+            ChangeLogins::SetProvider { name, provider } => {
+                message::set_provider(name, self.provider_settings(provider).join(", "))
+            }
+            ChangeLogins::RemoveProvider { name } => message::remove_provider(name),
+            ChangeLogins::Sync { .. } | ChangeLogins::Leave { .. } => return Vec::new(),
+        };
+        let rules = self.tenancy.approvers.keys();
+        rules.filter_map(|rule| self.coded_need(*rule, Guarded::Grant, Subject::City, vec![what.clone()])).collect()
     }
 
     fn promotion_needs(&self, actor: Actor, update: &UpdateUser) -> Vec<ApprovalNeed> {

@@ -2,7 +2,7 @@
 //!
 //! | from level | what | becomes |
 //! |---|---|---|
-//! | any | TOTP secrets, wrapped keys, a directory entry's blob, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors | empty |
+//! | any | TOTP secrets, wrapped keys, a directory entry's blob, an identity provider's secret, the hash of a guest's password, UEFI and TPM state, an operation's parameters and texts, a backup target's credentials and errors | empty |
 //! | 3 | user data, annotations, variables, shell commands, passwords and their hashes, keys, URLs with logins | a digest |
 //! | 4 | the URLs of the mail relay and of mirrors | the URL without its login, and a digest |
 //!
@@ -19,7 +19,7 @@ use scp_model::{
         settings::{AppSettings, without_login},
     },
     backup_target::{ChangeTarget, ReportTarget, RepositoryReport, TargetChange, TargetReport},
-    command::{Amend, ChangeDirectory, ChangeOperation, SealSecrets, SetTotp},
+    command::{Amend, ChangeDirectory, ChangeLogins, ChangeOperation, SealSecrets, SetTotp},
     keys::Wrapped,
     operation::{OperationChange, OperationError, OperationUpdate, Work, Workflow},
     resource::Spec,
@@ -92,6 +92,7 @@ pub(super) fn emptied(command: &Command) -> Option<Command> {
         }
         Command::ChangeTarget(it) => emptied_target(it.clone()).map(Command::ChangeTarget),
         Command::ReportTarget(it) => emptied_backup_report(it.clone()).map(Command::ReportTarget),
+        Command::ChangeLogins(it) => emptied_logins(it.clone()).map(Command::ChangeLogins),
         Command::ChangeOperation(it) => emptied_operation(it.clone()).map(Command::ChangeOperation),
         Command::Amend(amend) => {
             let command = Some(emptied(amend.command.as_ref()?)?);
@@ -112,6 +113,12 @@ fn emptied_operation(mut command: Box<ChangeOperation>) -> Option<Box<ChangeOper
         | OperationChange::Fail { error: OperationError::Step(text), .. } => text.clear(),
         _ => return None,
     }
+    Some(command)
+}
+
+fn emptied_logins(mut command: Box<ChangeLogins>) -> Option<Box<ChangeLogins>> {
+    let ChangeLogins::SetProvider { provider, .. } = &mut *command else { return None };
+    provider.secret.0.clear();
     Some(command)
 }
 

@@ -25,6 +25,7 @@ pub fn user(world: &mut World, line: &Line<'_>) -> Option<Command> {
         "update-user" => Command::UpdateUser(UpdateUser {
             id: UserId::from_u128(world.number("user", line.subject(0))),
             password_hash: line.setting("hash").map(text),
+            person: Default::default(),
             city_roles: line.setting("roles").map(city_roles),
             grants: grants(world, line.setting("grants").unwrap_or("")),
             enabled: line.setting("enabled").map(|enabled| enabled == "yes"),
@@ -44,6 +45,7 @@ pub fn create_user(world: &mut World, user: &str, roles: &str, granted: &str) ->
         id: UserId::from_u128(world.number("user", user)),
         name: name(user),
         password_hash: "$argon2id$x".into(),
+        person: Default::default(),
         city_roles: city_roles(roles),
         grants: given.filter_map(|(project, role)| Some((project, role?))).collect(),
     }

@@ -1,0 +1,301 @@
+//! Reads people and their groups from Active Directory or another LDAP server, always over TLS.
+//!
+//! An error means that the server has given no usable answer. It never means that a person is absent.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use data_encoding::HEXLOWER;
+use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, Scope, SearchEntry, ldap_escape};
+use rustls::{
+    ClientConfig, RootCertStore,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use scp_model::Timestamp;
+
+use super::{Account, Opened};
+
+/// For a connection, and for each response.
+const TIMEOUT: Duration = Duration::from_secs(4);
+const ACTIVE_DIRECTORY_CAPABILITY: &str = "1.2.840.113556.1.4.800";
+/// The result codes of a refused bind: constraint violation, inappropriate authentication, invalid credentials, unwilling to perform.
+const REFUSED: [u32; 4] = [19, 48, 49, 53];
+/// From 1601, the epoch of `accountExpires`, to 1970.
+const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
+const ANY: &str = "(objectClass=*)";
+#[rustfmt::skip]
+const ATTRIBUTES: &[&str] = &[
+    "objectGUID", "entryUUID", "sAMAccountName", "uid", "displayName", "cn", "mail",
+    "userAccountControl", "accountExpires", "pwdAccountLockedTime", "nsAccountLock", "shadowExpire",
+];
+
+pub(crate) struct Entry(SearchEntry);
+
+impl Entry {
+    /// A binary value that happens to be UTF-8 is among the texts.
+    fn values(&self, name: &str) -> Vec<&[u8]> {
+        let texts = self.0.attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
+        let binary = self.0.bin_attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
+        texts.map(String::as_bytes).chain(binary.map(Vec::as_slice)).collect()
+    }
+
+    /// The first value of the first attribute that has one.
+    fn text(&self, names: &[&str]) -> String {
+        let first = names.iter().flat_map(|name| self.values(name)).next();
+        String::from_utf8_lossy(first.unwrap_or_default()).into_owned()
+    }
+
+    /// A lockout after wrong passwords does not count, because anybody can cause it.
+    fn is_disabled(&self, now: Timestamp) -> bool {
+        let number = |name: &str| self.text(&[name]).parse::<u64>().ok().filter(|it| *it != 0);
+        number("userAccountControl").is_some_and(|flags| flags & 2 != 0)
+            || number("accountExpires").is_some_and(|ticks| ticks / 10_000 <= now.0 + WINDOWS_EPOCH_MS)
+            || number("shadowExpire").is_some_and(|day| day <= now.0 / 86_400_000)
+            || self.text(&["pwdAccountLockedTime"]) == "000001010000Z"
+            || self.text(&["nsAccountLock"]).eq_ignore_ascii_case("true")
+    }
+
+    pub(crate) fn dn(&self) -> &str {
+        &self.0.dn
+    }
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("\\{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+pub(crate) fn roots(pem: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+    if roots.is_empty() { Err("has no certificate in PEM format".into()) } else { Ok(roots) }
+}
+
+async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
+    // Fails only if the provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let mut settings = LdapConnSettings::new().set_conn_timeout(TIMEOUT).set_starttls(true);
+    if !ca.is_empty() {
+        let config = ClientConfig::builder().with_root_certificates(roots(ca)?).with_no_client_auth();
+        settings = settings.set_config(Arc::new(config));
+    }
+    let (connection, ldap) = LdapConnAsync::with_settings(settings, url).await.map_err(|error| {
+        let advice = match error.to_string().contains("certificate") {
+            true => "Give its CA with --ca. The certificate needs the URL's host as a subject alternative name, and must not use SHA-1",
+            false => "Check the host, the port and the firewall, and that the server has a certificate",
+        };
+        format!("no TLS connection to {url}: {error}. {advice}")
+    })?;
+    // It ends when the handle is dropped.
+    tokio::spawn(connection.drive());
+    Ok(ldap)
+}
+
+/// A connection that is bound as the service account.
+pub(crate) struct Connection {
+    ldap: Ldap,
+    is_active_directory: bool,
+    base: String,
+    group_base: String,
+    user_filter: String,
+}
+
+impl Connection {
+    /// Uses the first server that works.
+    pub(crate) async fn open(provider: &Opened) -> Result<Self, String> {
+        let mut errors = Vec::new();
+        for url in &provider.settings.urls {
+            match Self::open_at(provider, url, &mut Vec::new()).await {
+                Ok(connection) => return Ok(connection),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(errors.join("; "))
+    }
+
+    /// Describes each successful step in `steps`.
+    pub(crate) async fn open_at(provider: &Opened, url: &str, steps: &mut Vec<String>) -> Result<Self, String> {
+        let settings = &provider.settings;
+        let ldap = connect(url, &settings.ca).await?;
+        steps.push(format!("connected to {url} with TLS"));
+        let mut this = Self {
+            ldap,
+            is_active_directory: false,
+            base: settings.base.clone(),
+            group_base: settings.group_base.clone(),
+            user_filter: settings.user_filter.clone(),
+        };
+        let account = &settings.account;
+        if !this.bind(account, &settings.secret.0).await? {
+            return Err(format!("{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"));
+        }
+        steps.push(format!("logged in as {account}"));
+        let wanted = &["supportedCapabilities", "defaultNamingContext", "namingContexts"];
+        if let Some(root) = search(&mut this.ldap, "", Scope::Base, ANY, wanted).await?.pop() {
+            this.is_active_directory = root.values(wanted[0]).contains(&ACTIVE_DIRECTORY_CAPABILITY.as_bytes());
+            for base in [&mut this.base, &mut this.group_base] {
+                if base.is_empty() {
+                    *base = root.text(&wanted[1..]);
+                }
+            }
+        }
+        this.check_bases().await?;
+        let kind = if this.is_active_directory { "Active Directory" } else { "an LDAP directory" };
+        steps.push(format!("read {} in {kind}", this.base));
+        Ok(this)
+    }
+
+    /// A service account without read access would report everybody as deleted.
+    pub(crate) async fn check_bases(&mut self) -> Result<(), String> {
+        for base in [&self.base, &self.group_base] {
+            let found = search(&mut self.ldap, base, Scope::Base, ANY, &["1.1"]).await;
+            let advice = "Check --base, --group-base and the service account's permissions";
+            if found.map_err(|error| format!("{error}. {advice}"))?.is_empty() || base.is_empty() {
+                return Err(format!("the subtree {base:?} is not readable. {advice}"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn bind(&mut self, dn: &str, password: &str) -> Result<bool, String> {
+        // Servers treat this as an anonymous bind, and report success.
+        if password.is_empty() || password.contains('\0') {
+            return Ok(false);
+        }
+        match self.ldap.with_timeout(TIMEOUT).simple_bind(dn, password).await {
+            Ok(result) if result.rc == 0 || REFUSED.contains(&result.rc) => Ok(result.rc == 0),
+            Ok(result) => Err(format!("the bind failed: {result}")),
+            Err(error) => Err(format!("the bind failed: {error}")),
+        }
+    }
+
+    pub(crate) async fn is_password_of(mut self, entry: &Entry, password: &str) -> Result<bool, String> {
+        self.bind(entry.dn(), password).await
+    }
+
+    async fn people(&mut self, condition: &str) -> Result<Vec<Entry>, String> {
+        let class = match self.is_active_directory {
+            true => "(objectCategory=person)(objectClass=user)",
+            false => "(|(objectClass=person)(objectClass=posixAccount))",
+        };
+        let filter = format!("(&{class}{condition}{})", self.user_filter);
+        search(&mut self.ldap, &self.base, Scope::Subtree, &filter, ATTRIBUTES).await
+    }
+
+    /// The only person with this account name, `DOMAIN\name` or principal name; otherwise, with this mail address.
+    pub(crate) async fn find(&mut self, typed: &str) -> Result<Option<Entry>, String> {
+        let name = ldap_escape(typed.split_once('\\').map_or(typed, |(_, name)| name));
+        if name.is_empty() {
+            return Ok(None);
+        }
+        let condition = match self.is_active_directory {
+            true => format!("(|(sAMAccountName={name})(userPrincipalName={name}))"),
+            false => format!("(uid={name})"),
+        };
+        let mut found = self.people(&condition).await?;
+        if found.is_empty() && name.contains('@') {
+            found = self.people(&format!("(mail={name})")).await?;
+        }
+        Ok(found.pop().filter(|_| found.is_empty()))
+    }
+
+    fn subject_attribute(&self) -> &'static str {
+        if self.is_active_directory { "objectGUID" } else { "entryUUID" }
+    }
+
+    pub(crate) async fn find_subject(&mut self, subject: &str) -> Result<Option<Entry>, String> {
+        let Ok(bytes) = HEXLOWER.decode(subject.as_bytes()) else { return Ok(None) };
+        let condition = format!("({}={})", self.subject_attribute(), escaped(&bytes));
+        Ok(self.people(&condition).await?.pop())
+    }
+
+    /// None: the account is disabled, expired or deleted.
+    pub(crate) async fn recheck(&mut self, subject: &str, now: Timestamp) -> Result<Option<Account>, String> {
+        let Some(entry) = self.find_subject(subject).await? else { return Ok(None) };
+        self.account(&entry, now).await
+    }
+
+    /// None: the account is disabled or expired.
+    pub(crate) async fn account(&mut self, entry: &Entry, now: Timestamp) -> Result<Option<Account>, String> {
+        if entry.is_disabled(now) {
+            return Ok(None);
+        }
+        let flags = self.is_active_directory.then_some("userAccountControl");
+        if let Some(name) = flags.into_iter().chain([self.subject_attribute()]).find(|it| entry.values(it).is_empty()) {
+            return Err(format!("the service account cannot read {name} of {}", entry.dn()));
+        }
+        let groups = match self.is_active_directory {
+            true => self.token_groups(entry).await?,
+            false => self.nested_groups(entry).await?,
+        };
+        Ok(Some(Account {
+            subject: HEXLOWER.encode(&entry.values(self.subject_attribute()).concat()),
+            login: super::printable(&entry.text(&["sAMAccountName", "uid", "mail"])),
+            person: super::person(&entry.text(&["displayName", "cn"]), &entry.text(&["mail"])),
+            groups: groups.iter().map(|it| super::folded(&it.text(&["sAMAccountName", "cn"]))).collect(),
+        }))
+    }
+
+    async fn groups(&mut self, alternatives: &[String]) -> Result<Vec<Entry>, String> {
+        let filter = format!("(|{})", alternatives.concat());
+        search(&mut self.ldap, &self.group_base, Scope::Subtree, &filter, &["sAMAccountName", "cn"]).await
+    }
+
+    /// Unlike `memberOf`, `tokenGroups` includes nested groups and the primary group.
+    async fn token_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+        let mut sids = Vec::new();
+        for found in search(&mut self.ldap, entry.dn(), Scope::Base, ANY, &["tokenGroups"]).await? {
+            sids.extend(found.values("tokenGroups").iter().map(|sid| format!("(objectSid={})", escaped(sid))));
+        }
+        if sids.is_empty() {
+            let dn = entry.dn();
+            return Err(format!("the service account cannot read the groups of {dn}. Add it to the Windows Authorization Access Group"));
+        }
+        self.groups(&sids).await
+    }
+
+    async fn nested_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
+        let has_member = |dn: &str| format!("(member={0})(uniqueMember={0})", ldap_escape(dn));
+        let mut next = vec![has_member(entry.dn())];
+        next.extend(entry.values("uid").first().map(|uid| format!("(memberUid={})", escaped(uid))));
+        let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+        while !next.is_empty() {
+            let mut found = self.groups(&next).await?;
+            found.retain(|group| seen.insert(group.dn().to_owned()));
+            next = found.iter().map(|group| has_member(group.dn())).collect();
+            groups.append(&mut found);
+        }
+        Ok(groups)
+    }
+}
+
+/// `Ldap::search` omits referrals.
+async fn search(ldap: &mut Ldap, base: &str, scope: Scope, filter: &str, wanted: &[&str]) -> Result<Vec<Entry>, String> {
+    let wanted: Vec<String> = wanted.iter().map(|it| (*it).to_owned()).collect();
+    let result = ldap.with_timeout(TIMEOUT).search::<String, _>(base, scope, filter, wanted).await;
+    let (entries, _) = result.and_then(|it| it.success()).map_err(|error| format!("the search in {base:?} failed: {error}"))?;
+    Ok(entries.into_iter().map(|it| Entry(SearchEntry::construct(it))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disabled_and_expired_accounts_have_left_and_locked_out_ones_have_not() {
+        for (name, value, has_left) in [
+            ("userAccountControl", "512", false),
+            ("useraccountcontrol", "514", true),
+            ("accountExpires", "0", false),
+            ("accountExpires", "9223372036854775807", false),
+            ("accountExpires", "133000000000000000", true),
+            ("accountExpires", "135000000000000000", false),
+            ("pwdAccountLockedTime", "20260101000000Z", false),
+            ("pwdAccountLockedTime", "000001010000Z", true),
+            ("shadowExpire", "-1", false),
+            ("shadowExpire", "1", true),
+        ] {
+            let attrs = [(name.to_owned(), vec![value.to_owned()])].into();
+            let entry = Entry(SearchEntry { dn: String::new(), attrs, bin_attrs: Default::default() });
+            assert_eq!(entry.is_disabled(Timestamp(1_790_000_000_000)), has_left, "{name} {value}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Logins through [identity providers](scp_model::provider).
+//!
+//! ```text
+//! password ─▶ ldap ─┐               ┌─▶ users: a user with roles ─▶ session or token
+//!                   ├─▶ Account ────┤
+//! browser  ─▶ oidc ─┘               └─▶ a pass for staff-only sites
+//! ```
+//!
+//! # Guarantees
+//! - A password goes only to the first directory that knows the name, and only over TLS.
+//! - A login with a local user's name contacts no directory.
+//! - An outage disables nobody.
+
+pub(crate) mod ldap;
+pub(crate) mod oidc;
+pub(crate) mod users;
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+    time::Duration,
+};
+
+use scp_model::{
+    Name,
+    provider::{ExternalAccount, Person, Provider},
+    secret,
+};
+use scp_state::State;
+use tokio::{sync::Semaphore, time::timeout};
+
+use self::ldap::{Connection, Entry};
+use crate::{
+    Code, Server,
+    frame::overloaded,
+    input::text,
+    routes::access::login_failed,
+    throttle::{Throttle, too_many},
+    v1::Problem,
+};
+
+/// Concurrent logins on one node, so that a silent directory cannot occupy all of the API's requests.
+const LOGINS_MAX: usize = 64;
+/// Below the time limits of the API and the router.
+const LOGIN_WITHIN: Duration = Duration::from_secs(18);
+
+pub(crate) struct Limits {
+    logins: Semaphore,
+    binds: Throttle,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { logins: Semaphore::new(LOGINS_MAX), binds: Throttle::for_binds() }
+    }
+}
+
+/// Bounds the number and the duration of the exchanges that unauthenticated clients cause.
+pub(crate) async fn limited<T>(server: &Server, work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+    let _permit = server.shared.providers.logins.try_acquire().map_err(|_| overloaded())?;
+    let late = |_| Problem::new(Code::DirectoryUnavailable, "the directory did not answer in time");
+    timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
+}
+
+/// A provider with its secret in the clear.
+pub(crate) struct Opened {
+    pub name: Name,
+    pub settings: Provider,
+}
+
+impl Opened {
+    pub(crate) fn new(server: &Server, name: &Name, stored: &Provider) -> Result<Self, Problem> {
+        let mut settings = stored.clone();
+        let cluster = &server.shared.cluster;
+        settings.secret.0 = secret::opened(&stored.secret.0, |it| cluster.open_secret(secret::key_of(None), it))?;
+        Ok(Self { name: name.clone(), settings })
+    }
+
+    pub(crate) fn named(server: &Server, state: &State, name: &str) -> Result<Self, Problem> {
+        let (name, stored) = find(state, name)?;
+        Self::new(server, name, stored)
+    }
+
+    /// Logs the cause, which is not for unauthenticated clients.
+    pub(crate) fn unavailable(&self, cause: &str) -> Problem {
+        let name = &self.name;
+        tracing::warn!(directory = %name, cause, "a login could not be checked");
+        Problem::new(Code::DirectoryUnavailable, format!("the directory {name} could not check the login"))
+            .reason("the cause is in the server's log")
+            .remedy(format!("Try again. Local users can still log in, and an administrator can run: scpctl directory test {name}"))
+    }
+
+    pub(crate) fn link(&self, account: &Account) -> ExternalAccount {
+        let Account { subject, login, groups, .. } = account.clone();
+        ExternalAccount { provider: self.name.clone(), subject, login, groups, has_left: false }
+    }
+}
+
+pub(crate) fn find<'a>(state: &'a State, name: &str) -> Result<(&'a Name, &'a Provider), Problem> {
+    let found = state.providers().find(|it| it.0.as_str() == name);
+    found.ok_or_else(|| Problem::not_found("directory", name).remedy("List them: scpctl directory list"))
+}
+
+pub(crate) fn ldap_names(state: &State) -> Vec<String> {
+    state.providers().filter(|it| it.1.issuer().is_none()).map(|it| it.0.to_string()).collect()
+}
+
+pub(crate) fn oidc_names(state: &State) -> Vec<String> {
+    state.providers().filter(|it| it.1.issuer().is_some()).map(|it| it.0.to_string()).collect()
+}
+
+/// What a provider reports about an active account.
+#[derive(Clone)]
+pub(crate) struct Account {
+    pub subject: String,
+    pub login: String,
+    pub person: Person,
+    /// See [`folded`].
+    pub groups: BTreeSet<String>,
+}
+
+/// The form in which groups and mail addresses are compared: NFC, in lower case.
+pub(crate) fn folded(name: &str) -> String {
+    text::password(name.trim()).to_lowercase()
+}
+
+fn printable(text: &str) -> String {
+    let fitting = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= Person::BYTES_MAX);
+    fitting.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect()
+}
+
+fn person(full_name: &str, email: &str) -> Person {
+    Person { full_name: printable(full_name), email: printable(email) }
+}
+
+/// Whose password is checked.
+#[derive(Clone, Copy)]
+pub(crate) enum Claimant<'a> {
+    Typed(&'a str),
+    Linked(&'a ExternalAccount),
+}
+
+async fn locate(server: &Server, state: &State, name: &str, who: Claimant<'_>) -> Result<Option<(Opened, Connection, Entry)>, Problem> {
+    if matches!(who, Claimant::Linked(account) if account.provider.as_str() != name) {
+        return Ok(None);
+    }
+    let provider = Opened::named(server, state, name)?;
+    let mut connection = Connection::open(&provider).await.map_err(|it| provider.unavailable(&it))?;
+    let entry = match who {
+        Claimant::Typed(typed) => connection.find(&printable(&text::password(typed.trim()))).await,
+        Claimant::Linked(account) => connection.find_subject(&account.subject).await,
+    };
+    let entry = entry.map_err(|it| provider.unavailable(&it))?;
+    Ok(entry.map(|entry| (provider, connection, entry)))
+}
+
+/// Checks a password by LDAP. None: no directory knows the person.
+pub(crate) async fn check_password(
+    server: &Server,
+    state: &State,
+    who: Claimant<'_>,
+    password: &str,
+    address: IpAddr,
+) -> Result<Option<(Opened, Account)>, Problem> {
+    let work = async {
+        let mut outcome = Ok(None);
+        for name in ldap_names(state) {
+            match locate(server, state, &name, who).await {
+                Ok(Some((provider, connection, entry))) => {
+                    let account = bind(server, &provider, connection, &entry, password).await;
+                    if account.is_err() {
+                        tracing::info!(directory = %name, account = entry.dn(), %address, "a login has failed");
+                    }
+                    return account.map(|account| Some((provider, account)));
+                }
+                Ok(None) => {}
+                Err(problem) => outcome = Err(problem),
+            }
+        }
+        outcome
+    };
+    limited(server, work).await
+}
+
+async fn bind(server: &Server, provider: &Opened, mut connection: Connection, entry: &Entry, password: &str) -> Result<Account, Problem> {
+    let account = connection.account(entry, server.shared.cluster.now()).await;
+    let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
+    // The directory counts failures for each account, under any of its names and from any address.
+    let (binds, anywhere) = (&server.shared.providers.binds, IpAddr::from(Ipv4Addr::UNSPECIFIED));
+    binds.attempt(&account.subject, anywhere).map_err(|wait| too_many("failed logins as this user", wait))?;
+    if !connection.is_password_of(entry, password).await.map_err(|it| provider.unavailable(&it))? {
+        return Err(login_failed());
+    }
+    binds.succeeded(&account.subject, anywhere);
+    Ok(account)
+}

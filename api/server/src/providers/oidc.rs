@@ -1,0 +1,268 @@
+//! The OpenID Connect code flow with PKCE.
+//!
+//! The browser holds a random *pending* text in a cookie. The state, the nonce and the PKCE verifier are hashes of that text, so any
+//! node can finish a login, and a changed cookie matches no callback. Metadata and keys are fetched for each login, which covers
+//! key rotation.
+
+use std::{collections::BTreeSet, error::Error, time::Duration};
+
+use data_encoding::BASE64URL_NOPAD;
+use openidconnect::{
+    ClientId, IssuerUrl, Nonce,
+    core::{CoreIdToken, CoreIdTokenVerifier, CoreJsonWebKeySet, CoreJwsSigningAlgorithm as Algorithm},
+    url::form_urlencoded,
+};
+use reqwest::{RequestBuilder, StatusCode, Url, header, redirect::Policy};
+use scp_model::{Name, provider::Provider};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+use super::{Account, Opened};
+use crate::Server;
+
+/// For each of a login's three requests.
+const TIMEOUT: Duration = Duration::from_secs(6);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const ALGORITHMS: [Algorithm; 6] = [
+    Algorithm::RsaSsaPkcs1V15Sha256,
+    Algorithm::RsaSsaPkcs1V15Sha512,
+    Algorithm::RsaSsaPssSha256,
+    Algorithm::EcdsaP256Sha256,
+    Algorithm::EcdsaP384Sha384,
+    Algorithm::EdDsa,
+];
+
+/// `PROVIDER~RANDOM`. The caller may append `~` and text of its own.
+pub(crate) fn new_pending(provider: &Name) -> String {
+    format!("{provider}~{}", BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>()))
+}
+
+pub(crate) fn provider_of(pending: &str) -> &str {
+    pending.split('~').next().unwrap_or_default()
+}
+
+fn derived(purpose: &str, pending: &str) -> String {
+    BASE64URL_NOPAD.encode(&Sha256::new().chain_update(purpose).chain_update(pending).finalize())
+}
+
+pub(crate) fn parameter(query: &str, name: &str) -> Option<String> {
+    form_urlencoded::parse(query.as_bytes()).find(|it| it.0 == name).map(|it| it.1.into_owned())
+}
+
+/// The authorization code in a callback's query, if this browser has started the login.
+pub(crate) fn code_of(query: &str, pending: &str) -> Result<String, String> {
+    if pending.is_empty() || parameter(query, "state") != Some(derived("state", pending)) {
+        return Err("the login has expired, or was started in another browser".into());
+    }
+    parameter(query, "code").ok_or_else(|| {
+        let error = parameter(query, "error_description").or_else(|| parameter(query, "error"));
+        format!("the provider has refused the login: {}", super::printable(&error.unwrap_or_default()))
+    })
+}
+
+fn with_causes(error: &dyn Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+}
+
+/// A body that is not JSON is returned as null.
+async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
+    let failed = |error: reqwest::Error| format!("{}. Check the URL, --ca and the city's proxy", with_causes(&error));
+    let mut response = request.send().await.map_err(failed)?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(failed)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(format!("the response of {} is too large", response.url()));
+        }
+    }
+    Ok((response.status(), serde_json::from_slice(&body).unwrap_or_default()))
+}
+
+/// The first of these members that is a string.
+fn text<'a>(object: &'a Value, names: &[&str]) -> &'a str {
+    names.iter().find_map(|name| object[*name].as_str()).unwrap_or_default()
+}
+
+/// The claims of the ID token in a token response, without verification.
+fn claims_of(tokens: &Value) -> Option<Value> {
+    let payload = tokens["id_token"].as_str()?.split('.').nth(1)?;
+    serde_json::from_slice(&BASE64URL_NOPAD.decode(payload.as_bytes()).ok()?).ok()
+}
+
+fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
+    let values = match claim {
+        "" => vec![&claims["groups"], &claims["roles"]],
+        path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
+    };
+    let items = values.into_iter().flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
+    items.filter_map(Value::as_str).map(super::folded).collect()
+}
+
+/// The result of a refresh.
+pub(crate) enum Refreshed {
+    Refused,
+    /// With the current groups, if the provider has sent a new ID token.
+    Accepted(Option<BTreeSet<String>>),
+}
+
+pub(crate) struct Issuer {
+    http: reqwest::Client,
+    settings: Provider,
+    metadata: Value,
+}
+
+impl Issuer {
+    pub(crate) async fn discover(server: &Server, provider: &Opened) -> Result<Self, String> {
+        let settings = provider.settings.clone();
+        let issuer = settings.issuer().ok_or("it is not an OpenID provider")?.trim_end_matches('/');
+        let builder = server.shared.options.http_client.ok_or("this server has no HTTP client")?;
+        let builder = builder(Some(settings.ca.as_str()).filter(|it| !it.is_empty())).map_err(|it| it.to_string())?;
+        let http = builder.https_only(true).redirect(Policy::none()).timeout(TIMEOUT).build();
+        let http = http.map_err(|error| with_causes(&error))?;
+        let url = format!("{issuer}/.well-known/openid-configuration");
+        let (status, metadata) = fetch(http.get(&url)).await?;
+        match text(&metadata, &["issuer"]).trim_end_matches('/') {
+            "" => return Err(format!("{url} answers {status} without metadata. Give the issuer's URL")),
+            named if named != issuer => {
+                return Err(format!("the provider's issuer is {named:?}. Give that URL; for Entra ID, with the tenant's id"));
+            }
+            _ => {}
+        }
+        Ok(Self { http, settings, metadata })
+    }
+
+    fn endpoint(&self, name: &str) -> Result<Url, String> {
+        let url = Url::parse(text(&self.metadata, &[name])).ok().filter(|it| it.scheme() == "https");
+        url.ok_or_else(|| format!("the provider's {name} is not an https URL"))
+    }
+
+    fn supports(&self, list: &str, item: &str) -> bool {
+        self.metadata[list].as_array().is_some_and(|all| all.iter().any(|it| it.as_str() == Some(item)))
+    }
+
+    /// Where the browser logs in. Optional scopes are requested only if the provider lists them.
+    pub(crate) fn login_url(&self, redirect_uri: &str, pending: &str, optional: &[&str]) -> Result<String, String> {
+        let mut scopes = vec!["openid", "profile", "email"];
+        scopes.extend(optional.iter().copied().filter(|it| self.supports("scopes_supported", it)));
+        let mut url = self.endpoint("authorization_endpoint")?;
+        url.query_pairs_mut()
+            .append_pair("response_type", "code")
+            .append_pair("client_id", &self.settings.account)
+            .append_pair("redirect_uri", redirect_uri)
+            .append_pair("scope", &scopes.join(" "))
+            .append_pair("state", &derived("state", pending))
+            .append_pair("nonce", &derived("nonce", pending))
+            .append_pair("code_challenge", &derived("", &derived("verifier", pending)))
+            .append_pair("code_challenge_method", "S256");
+        Ok(url.into())
+    }
+
+    pub(crate) async fn keys(&self) -> Result<CoreJsonWebKeySet, String> {
+        let (status, keys) = fetch(self.http.get(self.endpoint("jwks_uri")?)).await?;
+        serde_json::from_value(keys).map_err(|error| format!("the signing keys are unreadable ({status}): {error}"))
+    }
+
+    fn token_request(&self, grant: &[(&str, &str)]) -> Result<RequestBuilder, String> {
+        let (id, secret) = (&self.settings.account, &self.settings.secret.0);
+        let mut request = self.http.post(self.endpoint("token_endpoint")?);
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        form.extend_pairs(grant);
+        let methods = "token_endpoint_auth_methods_supported";
+        if self.supports(methods, "client_secret_post") && !self.supports(methods, "client_secret_basic") {
+            form.append_pair("client_id", id).append_pair("client_secret", secret);
+        } else {
+            let encoded = |it: &str| form_urlencoded::byte_serialize(it.as_bytes()).collect::<String>();
+            request = request.basic_auth(encoded(id), Some(encoded(secret)));
+        }
+        Ok(request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.finish()))
+    }
+
+    /// The inner error: the provider has refused the grant itself.
+    async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Result<Value, String>, String> {
+        let (status, body) = fetch(self.token_request(grant)?).await?;
+        let error = super::printable(text(&body, &["error_description", "error"]));
+        match (status.as_u16(), text(&body, &["error"])) {
+            (200, "") if body.is_object() => Ok(Ok(body.clone())),
+            (401, _) | (_, "invalid_client" | "unauthorized_client") => {
+                Err(format!("the provider refuses the client: {error}. Check its id, and whether its secret has expired"))
+            }
+            (400 | 403, _) => Ok(Err(error)),
+            _ => Err(format!("the token endpoint answers {status} {error}")),
+        }
+    }
+
+    /// Redeems a code that does not exist. Most providers check the client's secret first.
+    pub(crate) async fn check_client(&self, redirect_uri: &str) -> Result<(), String> {
+        let grant = [("grant_type", "authorization_code"), ("code", "test"), ("redirect_uri", redirect_uri)];
+        self.tokens(&grant).await.map(drop)
+    }
+
+    /// Returns the person, and the refresh token or an empty text.
+    pub(crate) async fn redeem(&self, redirect_uri: &str, code: &str, pending: &str) -> Result<(Account, String), String> {
+        let verifier = derived("verifier", pending);
+        let grant = [
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", redirect_uri),
+            ("code_verifier", verifier.as_str()),
+        ];
+        let tokens = self.tokens(&grant).await?.map_err(|error| format!("the provider refuses the code: {error}"))?;
+        let keys = self.keys().await?;
+        self.verify(text(&tokens, &["id_token"]), keys, pending)
+            .map_err(|error| format!("the ID token is invalid: {}", with_causes(&*error)))?;
+        let claims = claims_of(&tokens).ok_or("the ID token is unreadable")?;
+        let groups = groups_of(&claims, &self.settings.groups_claim);
+        if groups.is_empty() && !claims["_claim_names"]["groups"].is_null() {
+            return Err("the person has too many groups for an ID token. Use app roles".into());
+        }
+        // Entra ID's `sub` changes with the client. Its issuer contains the tenant.
+        let issuer = text(&claims, &["iss"]);
+        let id: &[&str] = if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
+        let account = Account {
+            subject: format!("{issuer}#{}", text(&claims, id)),
+            login: super::printable(text(&claims, &["preferred_username", "upn", "email", "sub"])),
+            person: super::person(text(&claims, &["name"]), text(&claims, &["email"])),
+            groups,
+        };
+        Ok((account, text(&tokens, &["refresh_token"]).to_owned()))
+    }
+
+    /// Checks the signature, the issuer, the audience, the expiry and the nonce.
+    fn verify(&self, token: &str, keys: CoreJsonWebKeySet, pending: &str) -> Result<(), Box<dyn Error>> {
+        let issuer = IssuerUrl::new(text(&self.metadata, &["issuer"]).to_owned())?;
+        let client = ClientId::new(self.settings.account.clone());
+        let verifier = CoreIdTokenVerifier::new_public_client(client, issuer, keys).set_allowed_algs(ALGORITHMS);
+        token.parse::<CoreIdToken>()?.claims(&verifier, &Nonce::new(derived("nonce", pending)))?;
+        Ok(())
+    }
+
+    /// A provider refuses the refresh token of a disabled person. TLS authenticates its response.
+    pub(crate) async fn refresh(&self, token: &str) -> Result<Refreshed, String> {
+        Ok(match self.tokens(&[("grant_type", "refresh_token"), ("refresh_token", token)]).await? {
+            Ok(tokens) => Refreshed::Accepted(claims_of(&tokens).map(|it| groups_of(&it, &self.settings.groups_claim))),
+            Err(_) => Refreshed::Refused,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_callback_needs_the_cookie_of_its_login() {
+        let query = |pending| format!("state={}&code=a%20b", derived("state", pending));
+        assert_eq!(code_of(&query("town~1"), "town~1"), Ok("a b".to_owned()));
+        assert!(code_of(&query("town~1"), "other~1").is_err());
+        assert!(code_of(&query(""), "").is_err() && code_of("code=a", "town~1").is_err());
+    }
+
+    #[test]
+    fn groups_are_lists_or_single_texts_at_any_depth() {
+        let claims = serde_json::json!({ "groups": "IT", "roles": ["a", 1], "realm": { "roles": ["b"] } });
+        assert_eq!(Vec::from_iter(groups_of(&claims, "")), ["a", "it"]);
+        assert_eq!(Vec::from_iter(groups_of(&claims, "realm.roles")), ["b"]);
+        assert!(groups_of(&claims, "groups.none").is_empty());
+    }
+}

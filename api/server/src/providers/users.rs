@@ -1,0 +1,145 @@
+//! Keeps the users of a provider current: at each login, and for LDAP periodically.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use scp_cluster::{Cluster, Consistency};
+use scp_model::{Actor, Command, Name, Proposal, RequestId, UserId, provider::ChangeLogins, tenancy::User};
+use scp_state::State;
+use tokio::time::timeout;
+use unicode_normalization::UnicodeNormalization;
+use uuid::Uuid;
+
+use super::{Account, Opened, ldap::Connection};
+use crate::{Code, Server, v1::Problem};
+
+/// Longer than an election.
+const COMMIT_WITHIN: Duration = Duration::from_secs(5);
+/// Leaves space for a number.
+const STEM_BYTES_MAX: usize = 50;
+
+/// A free user name that resembles the login: `joão.simões@town.example` becomes `joao.simoes`.
+pub(crate) fn free_name(state: &State, login: &str) -> Name {
+    let letters = login.split('@').next().unwrap_or_default().nfd();
+    let stem: String = letters.filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(STEM_BYTES_MAX).collect();
+    let stem = stem.trim_matches(['-', '_', '.']).to_ascii_lowercase();
+    let stem = if stem.is_empty() { "user" } else { stem.as_str() };
+    let (mut name, mut number) = (stem.to_owned(), 1);
+    while state.tenancy.users.values().any(|it| it.name.as_str().eq_ignore_ascii_case(&name)) {
+        number += 1;
+        name = format!("{stem}-{number}");
+    }
+    Name::new(name).expect("it has only the characters of a name")
+}
+
+async fn commit(cluster: &dyn Cluster, actor: Actor, change: ChangeLogins) -> Result<Arc<State>, Problem> {
+    let command = Command::ChangeLogins(Box::new(change));
+    let proposal = Proposal { request: RequestId(Uuid::now_v7()), actor, time: cluster.now(), command };
+    let applied = async {
+        cluster.propose(proposal).await?.result?;
+        Ok::<_, Problem>(cluster.read(Consistency::Linearizable).await?.state)
+    };
+    timeout(COMMIT_WITHIN, applied).await.map_err(|_| {
+        Problem::new(Code::NoQuorum, "a first login and changed roles need a quorum").remedy("Log in as a local user.")
+    })?
+}
+
+/// Whether the user has the permissions that the account gives.
+fn has_same_roles(state: &State, provider: &Opened, account: &Account, user: &User) -> bool {
+    let (city_roles, grants) = state.mapped_roles(&provider.link(account));
+    user.city_roles == city_roles && user.grants == grants
+}
+
+/// The command that brings a user up to date, unless they are.
+fn update(state: &State, provider: &Opened, account: &Account, id: UserId) -> Option<ChangeLogins> {
+    let (link, person) = (provider.link(account), account.person.clone());
+    let name = match state.tenancy.users.get(&id) {
+        Some(user)
+            if user.external.as_ref() == Some(&link)
+                && user.person == person
+                && has_same_roles(state, provider, account, user) =>
+        {
+            return None;
+        }
+        Some(user) => user.name.clone(),
+        None => free_name(state, &account.login),
+    };
+    Some(ChangeLogins::Sync { user: id, name, account: link, person, version: provider.settings.version })
+}
+
+/// The enabled user of an authenticated account, and a state that has this user. An account without a role gets no user.
+pub(crate) async fn admit(
+    server: &Server,
+    state: &Arc<State>,
+    provider: &Opened,
+    account: &Account,
+    address: IpAddr,
+) -> Result<(Arc<State>, User), Problem> {
+    let link = provider.link(account);
+    let known = state.user_of_account(&link);
+    let has_role = state.mapped_roles(&link) != Default::default();
+    let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
+    let mut current = state.clone();
+    if let Some(change) = update(state, provider, account, id).filter(|_| has_role || known.is_some()) {
+        let actor = Actor::User(id, Some(address.to_canonical()).filter(|it| !it.is_unspecified()));
+        match commit(&*server.shared.cluster, actor, change).await {
+            Ok(later) => current = later,
+            Err(_) if known.is_some_and(|user| has_same_roles(state, provider, account, user)) => {}
+            Err(problem) => return Err(problem),
+        }
+    }
+    if !has_role {
+        let name = &provider.name;
+        return Err(Problem::new(Code::Forbidden, format!("no group of {} has a role in this city", account.login))
+            .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
+    }
+    let user = current.tenancy.users.get(&id).filter(|user| user.enabled).cloned();
+    let user = user.ok_or_else(|| {
+        Problem::new(Code::Forbidden, format!("{} is disabled in this city", account.login)).remedy("Ask an administrator.")
+    })?;
+    Ok((current, user))
+}
+
+/// On the leader, compares all LDAP users with their directories.
+pub(crate) async fn recheck_all(server: Server) -> Result<(), String> {
+    let cluster = &server.shared.cluster;
+    if cluster.leader() != Some(cluster.node()) {
+        return Ok(());
+    }
+    let state = cluster.read(Consistency::Stale).await.map_err(|error| error.to_string())?.state;
+    let mut outcome = Ok(());
+    for name in super::ldap_names(&state) {
+        if let Err(error) = recheck(&server, &state, &name).await {
+            outcome = Err(format!("leavers keep their access: {error}. See: scpctl directory test {name}"));
+        }
+    }
+    outcome
+}
+
+async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), String> {
+    let cluster = &*server.shared.cluster;
+    let provider = Opened::named(server, state, name).map_err(|problem| problem.detail)?;
+    let mut connection = Connection::open(&provider).await?;
+    let mut outcome = Ok(());
+    for (user, link) in state.users_of_provider(&provider.name) {
+        // A leaver who returns is enabled by the next login.
+        if !user.enabled {
+            continue;
+        }
+        let change = match connection.recheck(&link.subject, cluster.now()).await {
+            Ok(Some(account)) => update(state, &provider, &account, user.id),
+            Ok(None) => Some(ChangeLogins::Leave { user: user.id, version: provider.settings.version }),
+            Err(error) => {
+                // One unreadable account must not hide the others, but a lost connection ends the round.
+                connection.check_bases().await?;
+                outcome = Err(error);
+                None
+            }
+        };
+        if let Some(change) = change
+            && let Err(problem) = commit(cluster, Actor::Leader(cluster.node()), change).await
+        {
+            outcome = Err(problem.detail);
+        }
+    }
+    outcome
+}

@@ -1,0 +1,266 @@
+//! Routes for directories: the city's [identity providers](scp_model::provider). No response contains a secret.
+
+use axum::extract::Path;
+use reqwest::Url;
+use scp_model::{
+    Command, Level, Name, control_character,
+    provider::{ChangeLogins, MappedRole, Provider},
+    secret,
+    tenancy::{CityRole, ProjectRole},
+};
+use scp_state::State;
+
+use super::single_sign_on::redirect_uri;
+use crate::{
+    Code,
+    authorize::{Action, Scope},
+    body::Body,
+    call::{Answer, Call},
+    invalid::{Invalid, Unusable, valid},
+    providers::{self, Opened, find, ldap::{self, Connection}, oidc::Issuer},
+    v1::{self, Problem},
+    view,
+};
+
+/// A login must be able to try them all within its time limit.
+const URLS_MAX: usize = 3;
+
+fn group_role(state: &State, group: &str, role: MappedRole) -> v1::GroupRole {
+    let (project, role) = match role {
+        MappedRole::City(role) => (None, format!("{role:?}")),
+        MappedRole::Project(id, role) => (Some(view::project_reference(state, id).name), format!("{role:?}")),
+    };
+    v1::GroupRole { group: group.to_owned(), project, role: role.to_lowercase() }
+}
+
+fn mapped_role(call: &Call, it: &v1::GroupRole) -> Result<(String, MappedRole), Unusable> {
+    let project = it.project.as_deref().map(|text| call.find_project(text).map(|it| it.id)).transpose()?;
+    let role = match (project, it.role.as_str()) {
+        (None, "admin") => MappedRole::City(CityRole::Admin),
+        (None, "operator") => MappedRole::City(CityRole::Operator),
+        (None, "auditor") => MappedRole::City(CityRole::Auditor),
+        (Some(id), "reader") => MappedRole::Project(id, ProjectRole::Reader),
+        (Some(id), "member") => MappedRole::Project(id, ProjectRole::Member),
+        (Some(id), "manager") => MappedRole::Project(id, ProjectRole::Manager),
+        _ => return Err("a role is admin, operator or auditor; or with a project reader, member or manager".into()),
+    };
+    let group = providers::folded(&it.group);
+    if group.is_empty() || control_character(&group).is_some() {
+        return Err("needs a group's name".into());
+    }
+    Ok((group, role))
+}
+
+fn shown(state: &State, name: &Name, it: &Provider) -> v1::LoginDirectory {
+    let exists = |role: MappedRole| !matches!(role, MappedRole::Project(id, _) if !state.tenancy.projects.contains_key(&id));
+    v1::LoginDirectory {
+        name: name.to_string(),
+        urls: it.urls.clone(),
+        ca: it.ca.clone(),
+        account: it.account.clone(),
+        base: it.base.clone(),
+        group_base: it.group_base.clone(),
+        user_filter: it.user_filter.clone(),
+        groups_claim: it.groups_claim.clone(),
+        redirect_uri: it.issuer().map(|_| redirect_uri(it)),
+        has_second_factor: it.has_second_factor,
+        roles: it.roles.iter().filter(|it| exists(it.1)).map(|(group, role)| group_role(state, group, *role)).collect(),
+        users: state.users_of_provider(name).len() as u64,
+    }
+}
+
+fn respond(call: &Call, name: &str) -> Answer {
+    let (name, provider) = find(&call.state, name)?;
+    call.ok(&shown(&call.state, name, provider))
+}
+
+/// The directories whose people can log in.
+#[utoipa::path(get, path = "/v1/directories", tag = "users",
+    responses(
+        (status = 200, body = v1::LoginDirectories),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_login_directories(call: Call) -> Answer {
+    call.may(Action::UserRead, Scope::City)?;
+    let items = call.state.providers().map(|(name, it)| shown(&call.state, name, it)).collect();
+    call.ok(&v1::LoginDirectories { items })
+}
+
+/// One directory.
+#[utoipa::path(get, path = "/v1/directories/{name}", tag = "users",
+    params(("name", description = "the directory's name")),
+    responses(
+        (status = 200, body = v1::LoginDirectory),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn show_login_directory(call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::UserRead, Scope::City)?;
+    respond(&call, &name)
+}
+
+/// Add an LDAP directory or an OpenID provider, after a test of the connection.
+#[utoipa::path(put, path = "/v1/directories/{name}", tag = "users", request_body = v1::DirectorySettings,
+    params(("name", description = "the directory's name")),
+    responses(
+        (status = 200, body = v1::LoginDirectory),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn add_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectorySettings>) -> Answer {
+    call.may(Action::UserManage, Scope::City)?;
+    call.needs_level(Level::FOURTH)?;
+    if find(&call.state, &name).is_ok() && call.repeated().is_none() {
+        return Err(Problem::new(Code::NameTaken, format!("the directory {name} exists already"))
+            .remedy(format!("See it: scpctl directory show {name}")));
+    }
+    store(call, &name, Provider::default(), body).await
+}
+
+/// Change the given settings of a directory. A new mapping applies immediately.
+#[utoipa::path(patch, path = "/v1/directories/{name}", tag = "users", request_body = v1::DirectorySettings,
+    params(("name", description = "the directory's name")),
+    responses(
+        (status = 200, body = v1::LoginDirectory),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn change_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectorySettings>) -> Answer {
+    call.may(Action::UserManage, Scope::City)?;
+    let before = find(&call.state, &name)?.1.clone();
+    store(call, &name, before, body).await
+}
+
+fn merged(call: &Call, mut it: Provider, body: &v1::DirectorySettings, invalid: &mut Invalid) -> Provider {
+    for (field, stored, given) in [
+        ("account", &mut it.account, &body.account),
+        ("base", &mut it.base, &body.base),
+        ("group_base", &mut it.group_base, &body.group_base),
+        ("user_filter", &mut it.user_filter, &body.user_filter),
+        ("groups_claim", &mut it.groups_claim, &body.groups_claim),
+        ("console_url", &mut it.console_url, &body.console_url),
+    ] {
+        if let Some(given) = given {
+            given.trim().clone_into(stored);
+            invalid.check(control_character(stored).is_none(), field, "must be one line");
+        }
+    }
+    if !body.urls.is_empty() {
+        it.urls.clone_from(&body.urls);
+    }
+    it.ca = body.ca.clone().unwrap_or(it.ca);
+    it.secret.0 = body.secret.clone().unwrap_or(it.secret.0);
+    it.has_second_factor = body.has_second_factor.unwrap_or(it.has_second_factor);
+    for group in &body.unmap {
+        let (group, count) = (providers::folded(group), it.roles.len());
+        it.roles.retain(|(mapped, _)| *mapped != group);
+        invalid.check(it.roles.len() < count, "unmap", format!("the group {group:?} has no role"));
+    }
+    it.roles.extend(body.map.iter().filter_map(|role| invalid.take("map", mapped_role(call, role))));
+    it
+}
+
+fn parsed(url: &str, schemes: &[&str]) -> Option<Url> {
+    let is_plain = |it: &Url| it.has_host() && it.username().is_empty() && it.password().is_none() && it.query().is_none();
+    Url::parse(url).ok().filter(|it| is_plain(it) && schemes.contains(&it.scheme()) && control_character(url).is_none())
+}
+
+fn validate(it: &mut Provider, invalid: &mut Invalid) {
+    let is_oidc = it.issuer().is_some();
+    let (schemes, limit) = if is_oidc { (&["https"][..], 1) } else { (&["ldaps", "ldap"][..], URLS_MAX) };
+    let fits = (1..=limit).contains(&it.urls.len()) && it.urls.iter().all(|url| parsed(url, schemes).is_some());
+    invalid.check(fits, "urls", "give up to three ldaps:// or ldap:// servers, or one https:// issuer");
+    invalid.check(!it.account.is_empty(), "account", "is needed: the service account, or the client id");
+    if !it.ca.is_empty() {
+        invalid.take("ca", ldap::roots(&it.ca));
+        invalid.check(!it.ca.contains("PRIVATE KEY"), "ca", "must not contain a private key");
+    }
+    let filter = &it.user_filter;
+    let is_filter = !is_oidc && filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
+    invalid.check(filter.is_empty() || is_filter, "user_filter", "is an LDAP filter in parentheses, for LDAP only");
+    invalid.check(is_oidc || !it.has_second_factor, "has_second_factor", "applies only to OpenID providers");
+    if is_oidc {
+        let url = parsed(&it.console_url, &["https"]).ok_or("is needed, for example https://cloud.town.example:8443");
+        it.console_url = invalid.take("console_url", url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+    }
+}
+
+async fn store(mut call: Call, text: &str, before: Provider, body: v1::DirectorySettings) -> Answer {
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| respond(&call, text));
+    }
+    call.has_fresh_proof()?;
+    let mut invalid = Invalid::default();
+    let name = invalid.name("name", text);
+    let mut provider = merged(&call, before.clone(), &body, &mut invalid);
+    validate(&mut provider, &mut invalid);
+    // A stored secret must not be sent to a server of the caller's choice.
+    let is_same_server = provider.urls == before.urls && provider.ca == before.ca;
+    let has_secret = body.secret.as_ref().map_or(is_same_server, |it| secret::is_clear(it.as_bytes()));
+    invalid.check(has_secret, "secret", "is needed for a new URL or CA");
+    invalid.finish()?;
+    let name = valid(name);
+    let is_only_mapping = provider == Provider { roles: provider.roles.clone(), ..before };
+    if !(body.skip_test || is_only_mapping) {
+        let (opened, mut steps) = (Opened::new(&call.server, &name, &provider)?, Vec::new());
+        test(&call, &opened, None, &mut steps).await.map_err(|failure| {
+            Problem::new(Code::DirectoryUnavailable, failure).remedy("Nothing was changed. Correct the settings, or add --skip-test.")
+        })?;
+    }
+    if let Some(plain) = body.secret {
+        provider.secret.0 = call.cluster().seal_secret(secret::key_of(None), plain).await?;
+    }
+    call.commit(Command::ChangeLogins(Box::new(ChangeLogins::SetProvider { name, provider }))).await?;
+    respond(&call, text)
+}
+
+/// Remove a directory. Its users are disabled, and lose their sessions and API tokens.
+#[utoipa::path(delete, path = "/v1/directories/{name}", tag = "users",
+    params(("name", description = "the directory's name")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn remove_login_directory(mut call: Call, Path(name): Path<String>) -> Answer {
+    call.may(Action::UserManage, Scope::City)?;
+    if let Some(answer) = call.repeated() {
+        return answer.and_then(|()| call.no_content());
+    }
+    let name = find(&call.state, &name)?.0.clone();
+    call.commit(Command::ChangeLogins(Box::new(ChangeLogins::RemoveProvider { name }))).await?;
+    call.no_content()
+}
+
+/// Test a directory step by step from this server, and optionally look up a person.
+#[utoipa::path(post, path = "/v1/directories/{name}/test", tag = "users", request_body = v1::DirectoryTestRequest,
+    params(("name", description = "the directory's name")),
+    responses(
+        (status = 200, body = v1::DirectoryTest),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn test_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectoryTestRequest>) -> Answer {
+    call.may(Action::UserManage, Scope::City)?;
+    let (provider, mut steps) = (Opened::named(&call.server, &call.state, &name)?, Vec::new());
+    let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err();
+    call.ok(&v1::DirectoryTest { steps, failure })
+}
+
+async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Vec<String>) -> Result<(), String> {
+    if let Some(url) = provider.settings.issuer() {
+        let issuer = Issuer::discover(&call.server, provider).await?;
+        steps.push(format!("read the metadata of {url}"));
+        issuer.keys().await?;
+        steps.push("read the signing keys".into());
+        issuer.check_client(&redirect_uri(&provider.settings)).await?;
+        steps.push(format!("the token endpoint does not refuse the client {}", provider.settings.account));
+        return user.map_or(Ok(()), |_| Err("an OpenID provider describes people only when they log in".into()));
+    }
+    for url in &provider.settings.urls {
+        let mut connection = Connection::open_at(provider, url, steps).await?;
+        let Some(user) = user else { continue };
+        let missing = || format!("nobody, or more than one person, has the name {user:?}. Check --base and --user-filter");
+        let entry = connection.find(user).await?.ok_or_else(missing)?;
+        steps.push(format!("found {}", entry.dn()));
+        let account = connection.account(&entry, call.cluster().now()).await?;
+        let groups = account.ok_or("the account is disabled or has expired")?.groups;
+        let mut roles = shown(&call.state, &provider.name, &provider.settings).roles;
+        roles.retain(|it| groups.contains(&it.group));
+        steps.push(format!("groups: {}", Vec::from_iter(groups).join(", ")));
+        steps.extend(roles.iter().map(|it| format!("role: {it}")));
+        if roles.is_empty() {
+            steps.push("no group has a role: this person can log in only to staff-only applications".into());
+        }
+    }
+    Ok(())
+}

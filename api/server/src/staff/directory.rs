@@ -1,0 +1,124 @@
+//! Logins to staff-only sites through the city's [providers](crate::providers). They need no user and no quorum.
+//!
+//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. The refresh token, which only OpenID logins have, is useless without the
+//! client secret.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use scp_model::staff::{Login, Methods, Person, Redirect, Refusal};
+use scp_state::State;
+
+use crate::{
+    Code, Server,
+    providers::{
+        self, Account, Claimant, Opened,
+        ldap::Connection,
+        oidc::{self, Issuer, Refreshed},
+    },
+    v1::Problem,
+};
+
+/// A working day.
+const LIFETIME_MS: u64 = 10 * 3_600_000;
+/// Of a login that cannot be rechecked.
+const UNCHECKED_LIFETIME_MS: u64 = 5 * 60_000;
+/// A pass must fit a cookie.
+const REFRESH_TOKEN_BYTES_MAX: usize = 2000;
+
+fn refusal(problem: Problem) -> Refusal {
+    match problem.code.as_str() {
+        code if code == Code::LoginFailed.text() || code == Code::NotFound.text() => Refusal::Denied,
+        code if code == Code::TooManyLogins.text() => Refusal::Throttled,
+        _ => Refusal::Unavailable,
+    }
+}
+
+fn among(named: &BTreeSet<String>, own: &BTreeSet<String>) -> BTreeSet<String> {
+    named.iter().filter(|it| own.contains(&providers::folded(it))).cloned().collect()
+}
+
+fn person_of(provider: &Opened, account: Account, refresh_token: &str, groups: &BTreeSet<String>) -> Person {
+    Person {
+        subject: format!("{} {refresh_token} {}", provider.name, account.subject),
+        groups: among(groups, &account.groups),
+        user: account.login,
+        full_name: account.person.full_name,
+        email: account.person.email,
+    }
+}
+
+async fn exchange<T>(server: &Server, provider: &Opened, work: impl Future<Output = Result<T, String>>) -> Result<T, Refusal> {
+    let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
+    providers::limited(server, logged).await.map_err(refusal)
+}
+
+pub(super) fn methods(state: &State) -> Methods {
+    Methods { has_password: !providers::ldap_names(state).is_empty(), providers: providers::oidc_names(state) }
+}
+
+pub(super) async fn password(
+    server: &Server,
+    state: &State,
+    user: &str,
+    password: &str,
+    client: IpAddr,
+    groups: &BTreeSet<String>,
+) -> Result<Login, Refusal> {
+    let checked = providers::check_password(server, state, Claimant::Typed(user), password, client).await;
+    let (provider, account) = checked.map_err(refusal)?.ok_or(Refusal::Denied)?;
+    tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
+    let expires_at = server.shared.cluster.now().plus_ms(LIFETIME_MS);
+    Ok(Login { person: person_of(&provider, account, "", groups), expires_at })
+}
+
+pub(super) async fn start_oidc(server: &Server, state: &State, provider: &str, redirect_uri: &str) -> Result<Redirect, Refusal> {
+    let provider = Opened::named(server, state, provider).map_err(refusal)?;
+    let pending = oidc::new_pending(&provider.name);
+    let work = async { Issuer::discover(server, &provider).await?.login_url(redirect_uri, &pending, &["groups", "offline_access"]) };
+    let url = exchange(server, &provider, work).await?;
+    Ok(Redirect { url, pending })
+}
+
+pub(super) async fn finish_oidc(
+    server: &Server,
+    state: &State,
+    redirect_uri: &str,
+    query: &str,
+    pending: &str,
+    client: IpAddr,
+    groups: &BTreeSet<String>,
+) -> Result<Login, Refusal> {
+    let code = oidc::code_of(query, pending).map_err(|_| Refusal::Denied)?;
+    let provider = Opened::named(server, state, oidc::provider_of(pending)).map_err(refusal)?;
+    let work = async { Issuer::discover(server, &provider).await?.redeem(redirect_uri, &code, pending).await };
+    let (account, token) = exchange(server, &provider, work).await?;
+    tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
+    let fits = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(' ');
+    let (token, lifetime_ms) = if fits { (token.as_str(), LIFETIME_MS) } else { ("", UNCHECKED_LIFETIME_MS) };
+    let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
+    Ok(Login { person: person_of(&provider, account, token, groups), expires_at })
+}
+
+pub(super) async fn recheck(server: &Server, state: &State, person: &Person, groups: &BTreeSet<String>) -> Result<Person, Refusal> {
+    let (name, rest) = person.subject.split_once(' ').ok_or(Refusal::Denied)?;
+    let (token, subject) = rest.split_once(' ').ok_or(Refusal::Denied)?;
+    let provider = Opened::named(server, state, name).map_err(refusal)?;
+    let Some(issuer) = provider.settings.issuer() else {
+        let now = server.shared.cluster.now();
+        let work = async { Connection::open(&provider).await?.recheck(subject, now).await };
+        let account = exchange(server, &provider, work).await?.ok_or(Refusal::Denied)?;
+        return Ok(person_of(&provider, account, "", groups));
+    };
+    if !subject.starts_with(issuer.trim_end_matches('/')) {
+        return Err(Refusal::Denied);
+    }
+    if token.is_empty() {
+        return Ok(person.clone());
+    }
+    let work = async { Issuer::discover(server, &provider).await?.refresh(token).await };
+    match exchange(server, &provider, work).await? {
+        Refreshed::Refused => Err(Refusal::Denied),
+        Refreshed::Accepted(None) => Ok(person.clone()),
+        Refreshed::Accepted(Some(own)) => Ok(Person { groups: among(groups, &own), ..person.clone() }),
+    }
+}

@@ -1,0 +1,26 @@
+//! The audit log's descriptions of changes to directories and their users.
+
+use scp_model::provider::ChangeLogins;
+use scp_state::State;
+
+pub(super) fn verb(change: &ChangeLogins) -> &'static str {
+    match change {
+        ChangeLogins::SetProvider { .. } => "set a directory of",
+        ChangeLogins::RemoveProvider { .. } => "remove a directory of",
+        ChangeLogins::Sync { .. } => "synchronise",
+        ChangeLogins::Leave { .. } => "disable the leaver",
+    }
+}
+
+pub(super) fn changes(state: &State, change: &ChangeLogins) -> Vec<String> {
+    let (name, mut lines) = match change {
+        ChangeLogins::SetProvider { name, provider } => (name, state.provider_settings(provider)),
+        ChangeLogins::RemoveProvider { name } => (name, Vec::new()),
+        ChangeLogins::Sync { account, .. } => {
+            (&account.provider, vec![format!("login={}", account.login), format!("groups={:?}", account.groups)])
+        }
+        ChangeLogins::Leave { .. } => return Vec::new(),
+    };
+    lines.insert(0, format!("directory={name}"));
+    lines
+}

@@ -1,0 +1,100 @@
+//! Identity providers: the LDAP directories and OpenID providers whose people can log in. Users know them as *directories*.
+//!
+//! A person is linked to a user by the provider's stable subject, never by a name or a mail address. That user's roles follow from
+//! the person's groups.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Name, ProjectId, Subject, UserId,
+    directory::Blob,
+    tenancy::{CityRole, ProjectRole},
+};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provider {
+    /// LDAP servers, which are tried in order; or one `https` URL, the OpenID issuer.
+    pub urls: Vec<String>,
+    /// PEM. Empty: the system's CAs.
+    pub ca: String,
+    /// The LDAP service account, or the OpenID client id.
+    pub account: String,
+    /// The account's password or client secret; sealed with the city's key.
+    pub secret: Blob,
+    /// LDAP: the subtree of people. Empty: the server's naming context.
+    pub base: String,
+    /// LDAP: the subtree of groups. Empty: the server's naming context.
+    pub group_base: String,
+    /// LDAP: a further condition for people.
+    pub user_filter: String,
+    /// OpenID: the claim that lists groups. Empty: `groups` and `roles`.
+    pub groups_claim: String,
+    /// OpenID: the console's origin, to which the provider returns browsers.
+    pub console_url: String,
+    /// OpenID: the provider enforces a second factor.
+    pub has_second_factor: bool,
+    /// Groups, in lower case, with their roles.
+    pub roles: BTreeSet<(String, MappedRole)>,
+    /// The index of the last change. In a command: the version that it replaces, or 0.
+    pub version: u64,
+}
+
+impl Provider {
+    /// None: it is an LDAP directory.
+    pub fn issuer(&self) -> Option<&str> {
+        self.urls.first().map(String::as_str).filter(|url| url.starts_with("https://"))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum MappedRole {
+    City(CityRole),
+    Project(ProjectId, ProjectRole),
+}
+
+/// Each field is empty if it is unknown.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Person {
+    pub full_name: String,
+    pub email: String,
+}
+
+impl Person {
+    /// The limit of each field.
+    pub const BYTES_MAX: usize = 256;
+}
+
+/// A person's account at a provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExternalAccount {
+    pub provider: Name,
+    pub subject: String,
+    /// The account's name at the provider.
+    pub login: String,
+    /// In lower case.
+    pub groups: BTreeSet<String>,
+    /// The provider has disabled the user, and can enable them again.
+    pub has_left: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeLogins {
+    SetProvider { name: Name, provider: Provider },
+    /// Also disables the provider's users.
+    RemoveProvider { name: Name },
+    /// Records what this version of a provider has reported. `name` applies only to a new user.
+    Sync { user: UserId, name: Name, account: ExternalAccount, person: Person, version: u64 },
+    /// The provider has disabled or deleted the account.
+    Leave { user: UserId, version: u64 },
+}
+
+impl ChangeLogins {
+    pub fn subject(&self) -> Subject {
+        match self {
+            Self::SetProvider { .. } | Self::RemoveProvider { .. } => Subject::City,
+            Self::Sync { user, .. } | Self::Leave { user, .. } => Subject::User(*user),
+        }
+    }
+}

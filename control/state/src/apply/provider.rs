@@ -1,0 +1,121 @@
+//! Identity providers and their users.
+//!
+//! # Guarantees
+//! - A change of the mapping applies to all of the provider's users in the same commit.
+//! - A user who leaves, or loses the last role, loses all sessions and API tokens.
+//! - A provider never enables a user whom an administrator has disabled.
+
+use std::sync::Arc;
+
+use scp_model::{
+    EventKind, Name, Rejection, Subject, UserId, message,
+    provider::{ChangeLogins, ExternalAccount, Person, Provider},
+    tenancy::User,
+};
+
+use super::{Change, Effect, Verdict, check::coded_bytes_within};
+use crate::State;
+
+/// A login by password may try each provider.
+const PROVIDERS_MAX: usize = 8;
+/// A request for approval must hold all settings.
+const SETTINGS_BYTES_MAX: usize = 15 << 10;
+/// Of a provider's CAs with its secret, and of an account with its groups.
+const RECORD_BYTES_MAX: usize = 32 << 10;
+
+impl Effect for ChangeLogins {
+    fn apply(&self, change: &mut Change<'_>) -> Verdict {
+        match self {
+            Self::SetProvider { name, provider } => set_provider(change, name, provider),
+            Self::RemoveProvider { name } => {
+                if let Some(city) = &mut change.state.city {
+                    city.providers.remove(name);
+                }
+                users_of(change.state, name).into_iter().for_each(|user| leave(change, user));
+                Ok(())
+            }
+            Self::Sync { user, name, account, person, version } => {
+                is_current(change.state, &account.provider, *version)?;
+                sync(change, *user, name, account, person)
+            }
+            Self::Leave { user, version } => {
+                let user = change.state.tenancy.users.get(user).cloned();
+                let Some(user) = user else { return Err(Rejection::NotFound { subject: self.subject() }) };
+                user.external.iter().try_for_each(|it| is_current(change.state, &it.provider, *version))?;
+                leave(change, user);
+                Ok(())
+            }
+        }
+    }
+}
+
+fn is_current(state: &State, name: &Name, version: u64) -> Verdict {
+    let current = state.provider(name).map_or(0, |it| it.version);
+    if current == version { Ok(()) } else { Err(message::provider_changed(name).stale()) }
+}
+
+fn users_of(state: &State, name: &Name) -> Vec<User> {
+    state.users_of_provider(name).into_iter().map(|(user, _)| user.clone()).collect()
+}
+
+fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Verdict {
+    is_current(change.state, name, provider.version)?;
+    coded_bytes_within("roles", change.state.provider_settings(provider).join(", ").len(), SETTINGS_BYTES_MAX)?;
+    coded_bytes_within("ca", provider.ca.len() + provider.secret.0.len(), RECORD_BYTES_MAX)?;
+    if provider.version == 0 && change.state.providers().count() >= PROVIDERS_MAX {
+        return Err(message::too_many_providers(PROVIDERS_MAX).limit_reached());
+    }
+    // Another issuer has other people.
+    let is_replaced = change.state.provider(name).is_some_and(|it| it.issuer() != provider.issuer());
+    let city = change.state.city.as_mut().ok_or(Rejection::NotInitialised)?;
+    city.providers.insert(name.clone(), Arc::new(Provider { version: change.index, ..provider.clone() }));
+    for user in users_of(change.state, name) {
+        if is_replaced { leave(change, user) } else { store(change, user) }
+    }
+    Ok(())
+}
+
+fn sync(change: &mut Change<'_>, id: UserId, name: &Name, account: &ExternalAccount, person: &Person) -> Verdict {
+    let texts = [&account.subject, &account.login, &person.full_name, &person.email];
+    coded_bytes_within("groups", account.groups.iter().chain(texts).map(String::len).sum(), RECORD_BYTES_MAX)?;
+    let (person, external) = (person.clone(), Some(account.clone()));
+    match change.state.user_of_account(account).cloned() {
+        Some(user) if user.id == id => {
+            let enabled = user.enabled || user.external.as_ref().is_some_and(|it| it.has_left);
+            store(change, User { enabled, person, external, ..user });
+            Ok(())
+        }
+        None if !change.state.tenancy.users.contains_key(&id)
+            && !change.state.tenancy.retired_ids.contains_key(&Subject::User(id)) =>
+        {
+            let (city_roles, grants) = change.state.mapped_roles(account);
+            let user = User { city_roles, grants, person, external, ..change.new_user(id, name) };
+            change.add_user(user)
+        }
+        Some(_) | None => Err(message::provider_changed(&account.provider).stale()),
+    }
+}
+
+fn leave(change: &mut Change<'_>, mut user: User) {
+    let Some(account) = &mut user.external else { return };
+    account.groups.clear();
+    account.has_left |= user.enabled;
+    user.enabled = false;
+    store(change, user);
+}
+
+/// Replaces a provider's user, with the roles of their groups.
+fn store(change: &mut Change<'_>, mut user: User) {
+    let id = user.id;
+    let (Some(account), Some(before)) = (&user.external, change.state.tenancy.users.get(&id)) else { return };
+    (user.city_roles, user.grants) = change.state.mapped_roles(account);
+    if user == *before {
+        return;
+    }
+    if before.enabled && !user.enabled || before.has_role() && !user.has_role() {
+        user.tokens_valid_from = change.now();
+        change.drop_api_tokens_of(id);
+    }
+    change.state.tenancy.users.insert(id, user);
+    change.event(Subject::User(id), None, EventKind::UserChanged);
+}

@@ -1,0 +1,93 @@
+//! Queries on [identity providers](scp_model::provider) and their users.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_model::{
+    Digest, Name, ProjectId, Subject,
+    provider::{ExternalAccount, MappedRole, Provider},
+    tenancy::{CityRole, ProjectRole, User},
+};
+use sha2::{Digest as _, Sha256};
+
+use crate::State;
+
+impl State {
+    pub fn providers(&self) -> impl Iterator<Item = (&Name, &Provider)> {
+        self.city.iter().flat_map(|city| &city.providers).map(|(name, it)| (name, &**it))
+    }
+
+    pub fn provider(&self, name: &Name) -> Option<&Provider> {
+        self.city.as_ref()?.providers.get(name).map(|it| &**it)
+    }
+
+    pub fn provider_of(&self, user: &User) -> Option<&Provider> {
+        self.provider(&user.external.as_ref()?.provider)
+    }
+
+    pub fn users_of_provider(&self, name: &Name) -> Vec<(&User, &ExternalAccount)> {
+        let linked = self.tenancy.users.values().filter_map(|user| Some((user, user.external.as_ref()?)));
+        linked.filter(|(_, account)| account.provider == *name).collect()
+    }
+
+    pub fn user_of_account(&self, account: &ExternalAccount) -> Option<&User> {
+        let mut users = self.users_of_provider(&account.provider).into_iter();
+        users.find(|(_, it)| it.subject == account.subject).map(|(user, _)| user)
+    }
+
+    pub fn local_user_with_email(&self, email: &str) -> Option<&User> {
+        if email.is_empty() {
+            return None;
+        }
+        let mut local = self.tenancy.users.values().filter(|user| user.external.is_none());
+        local.find(|user| user.person.email == email)
+    }
+
+    /// The roles that an account's groups give. In each project the highest role applies.
+    pub fn mapped_roles(&self, account: &ExternalAccount) -> (BTreeSet<CityRole>, BTreeMap<ProjectId, ProjectRole>) {
+        let (mut city_roles, mut grants) = (BTreeSet::new(), BTreeMap::new());
+        let mapping = self.provider(&account.provider).into_iter().flat_map(|it| &it.roles);
+        for (_, role) in mapping.filter(|(group, _)| account.groups.contains(group)) {
+            match *role {
+                MappedRole::City(role) => {
+                    city_roles.insert(role);
+                }
+                MappedRole::Project(project, role) if self.tenancy.projects.contains_key(&project) => {
+                    let highest = grants.entry(project).or_insert(role);
+                    *highest = role.max(*highest);
+                }
+                MappedRole::Project(..) => {}
+            }
+        }
+        (city_roles, grants)
+    }
+
+    /// Whether the city requires a TOTP code for the user's logins.
+    pub fn requires_totp_of(&self, user: &User) -> bool {
+        self.settings.requires_second_factor && !self.provider_of(user).is_some_and(|it| it.has_second_factor)
+    }
+
+    /// All settings but the secret, as `key=value`. Approvals store these texts, so they are a format.
+    pub fn provider_settings(&self, it: &Provider) -> Vec<String> {
+        let ca = (!it.ca.is_empty()).then(|| Digest(Sha256::digest(&it.ca).into()).to_string());
+        let settings = [
+            ("urls", it.urls.join(",")),
+            ("ca", ca.unwrap_or_default()),
+            ("account", it.account.clone()),
+            ("base", it.base.clone()),
+            ("group_base", it.group_base.clone()),
+            ("user_filter", it.user_filter.clone()),
+            ("groups_claim", it.groups_claim.clone()),
+            ("console_url", it.console_url.clone()),
+            ("has_second_factor", it.has_second_factor.to_string()),
+        ];
+        let roles = it.roles.iter().map(|(group, role)| match *role {
+            MappedRole::City(role) => format!("group:{group}={role:?}"),
+            MappedRole::Project(id, role) => {
+                let name = self.name_of(Subject::Project(id)).map_or("", Name::as_str);
+                format!("group:{group}={name}({id}):{role:?}")
+            }
+        });
+        let given = settings.iter().filter(|(_, value)| !value.is_empty());
+        given.map(|(key, value)| format!("{key}={value}")).chain(roles).collect()
+    }
+}

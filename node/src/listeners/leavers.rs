@@ -1,0 +1,25 @@
+//! The service that ends the access of people who have left an LDAP directory.
+
+use std::time::Duration;
+
+use scp_api::server::Api;
+
+use crate::services::Service;
+
+/// Several rounds can fail within the five minutes that a leaver may keep access.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+pub(crate) struct Leavers(pub Api);
+
+impl Service for Leavers {
+    const NAME: &str = "directory";
+    const RETRY: Duration = INTERVAL;
+
+    async fn reconcile(&mut self) -> anyhow::Result<()> {
+        self.0.recheck_users().await.map_err(anyhow::Error::msg)
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

@@ -86,10 +86,12 @@ People:
   department   Parts of the city's administration
   project      What owns resources, and their quotas
   user         Users, passwords and roles
+  directory    Logins through Active Directory, LDAP or OpenID Connect
 
 This program:
   openstack    A configuration for OpenStack's clients, and Keystone's directory
   login        Get a token and remember the city
+  logout       End the login, and forget its token
   context      Cities that scpctl knows
   completions  Completions for your shell
   manual       Manual pages of all commands
@@ -265,10 +267,18 @@ pub enum Command {
     Project(project::Command),
     #[command(subcommand, visible_alias = "users")]
     User(user::Command),
+    #[command(subcommand, visible_alias = "directories")]
+    Directory(crate::commands::directory::Command),
     Annotate(annotate::Args),
     #[command(subcommand)]
     Openstack(openstack::Command),
     Login(login::Args),
+    /// End the login, and forget its token
+    ///
+    /// Examples:
+    ///   scpctl logout
+    #[command(verbatim_doc_comment)]
+    Logout,
     #[command(subcommand, visible_alias = "contexts")]
     Context(context::Command),
     Completions(completions::Args),

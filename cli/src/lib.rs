@@ -151,6 +151,8 @@ async fn run(command: Command, app: &App) -> Result<()> {
         Command::Project(command) => project::run(&command, app).await,
         Command::User(command) => user::run(&command, app).await,
         Command::Login(args) => login::run(&args, app).await,
+        Command::Logout => login::log_out(app).await,
+        Command::Directory(command) => commands::directory::run(&command, app).await,
         Command::Context(command) => context::run(&command, app).await,
         Command::Completions(args) => completions::run(&args, app),
         Command::Manual(args) => manual::run(&args, app),

@@ -4,8 +4,9 @@ import { enrolling, resumeSession } from "./api/access";
 import { session } from "./api/client";
 import { openForm } from "./forms/model";
 import { chosenLanguage, language, loadLanguage } from "./i18n";
+import { route } from "./route";
 import { Enrolment } from "./shell/Enrolment";
-import { Login } from "./shell/Login";
+import { Login, LoginApproval } from "./shell/Login";
 import { theme } from "./shell/Preferences";
 import { Shell } from "./shell/Shell";
 import { useStore } from "./store";
@@ -13,7 +14,9 @@ import { useStore } from "./store";
 function Console() {
   const { code } = useStore(language);
   const user = useStore(enrolling);
+  const [page, challenge] = useStore(route);
   if (!useStore(session)) return <Login key={code} />;
+  if (!user && page === "approve-login") return <LoginApproval key={challenge} challenge={challenge ?? ""} />;
   return user ? <Enrolment key={code} user={user} /> : <Shell key={code} />;
 }
 

@@ -1,7 +1,9 @@
-//! `scpctl login`: gets a token and saves the city as a context.
+//! `scpctl login` gets a token and saves the city as a context; `scpctl logout` ends that token.
 
 use std::path::{Path, PathBuf};
 
+use data_encoding::HEXLOWER;
+use sha2::{Digest, Sha256};
 use scp_client::{
     client::{Client, collect},
     v1,
@@ -44,6 +46,9 @@ pub struct Args {
     /// The token's lifetime, for example 8h; 12h when absent, at most 90d
     #[arg(long, value_name = "TIME", value_parser = quantity::seconds)]
     lifetime: Option<u64>,
+    /// Approve the login in the console instead of typing a password; OpenID users need this
+    #[arg(long, visible_alias = "sso", conflicts_with_all = ["user", "password_file", "code", "lifetime"])]
+    browser: bool,
 }
 
 /// A chain of certificates is far smaller.
@@ -75,15 +80,10 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         context.nodes.insert(0, node);
     }
     let client = client(&context, wanted.as_deref())?.with_deadline(app.deadline());
-    let user =
-        args.user.clone().or(context.user.clone()).ok_or_else(|| {
-            CliError::usage("who logs in?").remedy("name the user: scpctl login --user NAME")
-        })?;
-    let password =
-        terminal::password(&format!("Password of {user}"), args.password_file.as_deref(), app.out)?;
-    let (code, lifetime_s) = (args.code.clone(), args.lifetime);
-    let token =
-        log_in(&client, v1::TokenRequestWithCode { user: user.clone(), password, code, lifetime_s }).await?;
+    let (user, token) = match args.browser {
+        true => through_console(&client, &context).await?,
+        false => with_password(args, app, &client, &context).await?,
+    };
     let client = client.with_token(&token.token);
     let status = client.status().await;
     if status.as_ref().is_err_and(|error| error.code() == "second_factor_required") {
@@ -120,6 +120,49 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     })
 }
 
+async fn with_password(args: &Args, app: &App, client: &Client, context: &Context) -> Result<(String, v1::Token)> {
+    let user =
+        args.user.clone().or(context.user.clone()).ok_or_else(|| {
+            CliError::usage("who logs in?").remedy("name the user: scpctl login --user NAME")
+        })?;
+    let password =
+        terminal::password(&format!("Password of {user}"), args.password_file.as_deref(), app.out)?;
+    let (code, lifetime_s) = (args.code.clone(), args.lifetime);
+    let token =
+        log_in(client, v1::TokenRequestWithCode { user: user.clone(), password, code, lifetime_s }).await?;
+    Ok((user, token))
+}
+
+async fn through_console(client: &Client, context: &Context) -> Result<(String, v1::Token)> {
+    let verifier = HEXLOWER.encode(&rand::random::<[u8; 32]>());
+    let console = client.login_methods().await?.providers.into_values().next();
+    let console = console.or_else(|| Some(format!("https://{}", context.nodes.first()?))).unwrap_or_default();
+    let challenge = HEXLOWER.encode(&Sha256::digest(&verifier));
+    eprint!("Open this page, and approve the login:\n\n  {console}/#/approve-login/{challenge}\n\nThen paste its code: ");
+    let mut code = String::new();
+    std::io::stdin().read_line(&mut code).map_err(|error| CliError::failed(error.to_string()))?;
+    let token = client.exchange_login(&v1::LoginExchange { code, verifier }).await;
+    let token = token.map_err(|error| CliError::from(error).remedy("start again, and paste the whole code: scpctl login --browser"))?;
+    Ok((client.clone().with_token(&token.token).whoami().await?.name, token))
+}
+
+/// The token stays in the context until the city has ended it, so that a failed logout can be repeated.
+pub async fn log_out(app: &App) -> Result<()> {
+    let mut store = app.store()?;
+    let found = store.find(app.global.context.as_deref())?;
+    let (name, mut context) = found.map(|(name, it)| (name.to_owned(), it.clone())).unwrap_or_default();
+    let Some(token) = context.token.take() else {
+        app.out.talk("You are not logged in.");
+        return Ok(());
+    };
+    let client = client(&context, Some(&name))?.with_deadline(app.deadline()).with_token(&token);
+    client.logout().await.or_else(|error| if error.code() == "token_refused" { Ok(()) } else { Err(error) })?;
+    context.token_expires_at = None;
+    store.update(&name, context)?;
+    app.out.talk(format!("Logged out of {name}."));
+    Ok(())
+}
+
 async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Result<v1::Token> {
     let mut answer = client.login_with_code(&request).await;
     if answer.as_ref().is_err_and(|error| error.code() == "totp_required") {
@@ -127,7 +170,7 @@ async fn log_in(client: &Client, mut request: v1::TokenRequestWithCode) -> Resul
         answer = client.login_with_code(&request).await;
     }
     answer.map_err(|error| match error.code() {
-        "totp_refused" => error.into(),
+        "totp_refused" | "forbidden" => error.into(),
         _ => refused(error.into(), &request.user),
     })
 }

@@ -12,6 +12,7 @@ mod create_addresses;
 pub mod data_rules;
 pub mod deletion;
 pub mod department;
+pub mod directory;
 pub mod encryption;
 pub mod erasure;
 pub mod events;

@@ -44,6 +44,15 @@ pub enum Command {
         /// A role in a project, for example library=member; may be repeated
         #[arg(long, value_name = "PROJECT=ROLE", value_parser = grant)]
         grant: Vec<v1::Grant>,
+        #[command(flatten)]
+        person: Person,
+    },
+    /// Set a user's full name or mail address
+    Set {
+        #[command(flatten)]
+        name: Name,
+        #[command(flatten)]
+        person: Person,
     },
     /// Set a password: your own, or as an administrator anybody's
     #[command(visible_alias = "passwd")]
@@ -102,6 +111,16 @@ pub struct Name {
     /// Name or id of the user
     #[arg(value_name = "USER")]
     name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Person {
+    /// The person's name, in any script
+    #[arg(long, value_name = "TEXT")]
+    full_name: Option<String>,
+    /// A mail address, with which the user can also log in
+    #[arg(long, value_name = "ADDRESS")]
+    email: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -176,10 +195,13 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&users, |users| rows(users))
         }
         Command::Show(Name { name }) => tell(app, &app.client().await?.get_user(name).await?).await,
-        Command::Create { name, password, city, grant } => {
+        Command::Set { name, person } => describe(app, &name.name, person).await,
+        Command::Create { name, password, city, grant, person } => {
             let order = v1::UserCreate {
                 id: Some(uuid::Uuid::now_v7().to_string()),
                 name: name.name.clone(),
+                full_name: person.full_name.clone().unwrap_or_default(),
+                email: person.email.clone().unwrap_or_default(),
                 password: new_password(&name.name, password, app.out)?,
                 city_roles: city.iter().map(|role| (*role).into()).collect(),
                 grants: grant.clone(),
@@ -224,6 +246,12 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             Ok(())
         }
     }
+}
+
+async fn describe(app: &App, name: &str, person: &Person) -> Result<()> {
+    let (full_name, email) = (person.full_name.clone(), person.email.clone());
+    let update = v1::UserUpdate { full_name, email, ..v1::UserUpdate::default() };
+    tell(app, &app.client().await?.update_user(name, &update).await?).await
 }
 
 async fn enable(app: &App, name: &str, enabled: bool) -> Result<()> {
@@ -346,8 +374,11 @@ fn show(it: &v1::User, projects: &[v1::Project]) -> String {
         ("totp", if it.has_totp { "yes" } else { "no" }.into()),
         ("created", it.created_at.to_string()),
     ];
+    let directory = it.directory.clone().unwrap_or_default();
+    let person = [("full name", it.full_name.clone()), ("email", it.email.clone()), ("directory", directory)];
+    let about = about.into_iter().chain(person.into_iter().filter(|(_, value)| !value.is_empty()));
     fields(
-        about.into_iter().chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
+        about.chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
     )
 }
 

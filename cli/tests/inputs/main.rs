@@ -281,6 +281,13 @@ fn the_console_has_its_certificate_and_logins_their_second_factor_on_every_serve
 }
 
 #[test]
+fn people_of_a_directory_log_in_until_they_leave() {
+    // Samba's databases, in the slow rows.
+    const DATA_MIB: u64 = 40;
+    table::play_with_data(&Options { count: 1, libvirt: false }, &["directories"], DATA_MIB);
+}
+
+#[test]
 fn a_tampered_audit_log_is_not_signed_and_partner_cities_countersign() {
     play(&Options { count: 3, libvirt: false }, &["audit"]);
 }

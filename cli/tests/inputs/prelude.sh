@@ -91,6 +91,7 @@ within() {
 . "$HERE/encryption.sh"
 . "$HERE/whereabouts.sh"
 . "$HERE/erasure.sh"
+. "$HERE/directories.sh"
 . "$HERE/hardware.sh"
 . "$HERE/importing.sh"
 . "$HERE/exit.sh"

@@ -35,6 +35,8 @@ played! {
     oversight: SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure;
     // Not simulated: a golden script plays these, and the theft demo on real servers.
     theft: SealSecrets ReplaceAuthority;
+    // Not simulated: a golden script plays it, and the table `directories` on real servers.
+    directories: ChangeLogins;
     // `crate::migration` plays it, with a finer model of guests than the cities have.
     migration: MigrateVm;
     // Not simulated: the table `audit` exchanges these between two real cities.

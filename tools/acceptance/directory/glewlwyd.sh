@@ -61,7 +61,7 @@ start() {
     call admin POST auth/ '{"username":"admin","password":"password"}'
     call admin POST mod/plugin/ "$(plugin)"
     call admin POST client/ "{\"client_id\":\"cloud\",\"confidential\":true,\"password\":\"$SERVICE\",\"redirect_uri\":[\"$2\"],
-        \"authorization_type\":[\"code\"],\"token_endpoint_auth_method\":[\"client_secret_basic\"],\"scope\":[],\"enabled\":true}"
+        \"authorization_type\":[\"code\",\"refresh_token\"],\"token_endpoint_auth_method\":[\"client_secret_basic\"],\"scope\":[],\"enabled\":true}"
     person joao 'João Simões' joão.simões@town.example '"it","clerks"'
     person maria 'Maria Costa' maria@town.example '"clerks"'
     person rui 'Rui Alves' rui@town.example ''

@@ -36,7 +36,9 @@ export async function logIn(login: Api["SessionCreate"]): Promise<void> {
 }
 
 export async function resumeSession(): Promise<void> {
-  if (!(Date.parse(sessionExpiry.get()) > Date.now())) return;
+  // An OpenID login returns with this query.
+  if (location.search === "?logged-in") history.replaceState(null, "", `/${location.hash}`);
+  else if (!(Date.parse(sessionExpiry.get()) > Date.now())) return;
   await enter(await get("/v1/session"));
 }
 

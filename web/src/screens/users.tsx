@@ -43,6 +43,8 @@ export const createUser = () =>
     title: t("Add a user"),
     fields: {
       name: nameField(),
+      full_name: { label: t("Full name"), optional: true },
+      email: { label: t("Mail address"), optional: true },
       password: newPasswordField(),
       project: orNone(anyProjectField()),
       role: roleField(),
@@ -52,12 +54,16 @@ export const createUser = () =>
       "user",
       "create",
       it.name,
+      option("--full-name", it.full_name),
+      option("--email", it.email),
       option("--grant", it.project && `${projectName(it.project)}=${it.role}`),
       option("--city", it.city),
     ],
-    async run({ name, password, project, role, city }) {
+    async run({ name, full_name, email, password, project, role, city }) {
       const user = await send<User>("POST", "/v1/users", {
         name,
+        full_name,
+        email,
         password,
         grants: project ? [{ project, role: role as Api["ProjectRole"] }] : [],
         city_roles: city ? [city as Api["CityRole"]] : [],

@@ -1,10 +1,11 @@
 // The login page. It asks for a code only when the API says that the user has TOTP.
-import { useState } from "preact/hooks";
-import { isLogoutPending, logIn } from "../api/access";
-import { type ApiError, asApiError } from "../api/client";
+import { useEffect, useState } from "preact/hooks";
+import { isLogoutPending, logIn, viewer } from "../api/access";
+import { type ApiError, asApiError, get, send } from "../api/client";
+import type { Api } from "../api/types";
 import { t } from "../i18n";
 import { useStore } from "../store";
-import { Problem } from "../ui/notices";
+import { Problem, Secret } from "../ui/notices";
 import { Labelled, PageHeader } from "../ui/parts";
 import { Brand, Preferences } from "./Preferences";
 
@@ -25,6 +26,51 @@ function Refusal({ error }: { error: ApiError }) {
 }
 
 const focus = (element: HTMLElement | null) => element?.focus();
+
+function Providers() {
+  const [methods, setMethods] = useState<Api["LoginMethods"]>();
+  useEffect(() => {
+    // Passwords work without this list.
+    get<Api["LoginMethods"]>("/v1/login-methods").then(setMethods, () => {});
+  }, []);
+  const route = encodeURIComponent(location.hash.slice(1));
+  return (
+    <>
+      {Object.entries(methods?.providers ?? {}).map(([name, origin]) => (
+        <a key={name} class="button" href={`${origin}/login/start?directory=${name}&then=${route}`}>
+          {t("Log in with {name}", { name })}
+        </a>
+      ))}
+    </>
+  );
+}
+
+/** The page of `scpctl login --browser`. */
+export function LoginApproval({ challenge }: { challenge: string }) {
+  const [approved, setApproved] = useState<Api["LoginCode"]>();
+  const [error, setError] = useState<ApiError>();
+  const approve = () =>
+    send<Api["LoginCode"]>("POST", "/v1/session/approve", { challenge }).then(setApproved, (thrown) =>
+      setError(asApiError(thrown)),
+    );
+  return (
+    <main class="login">
+      <Brand name="Storm Cloud Platform" />
+      <div class="card stack">
+        <PageHeader title={t("Log in on the command line as {name}", { name: viewer.get()?.me.name ?? "" })} />
+        <p>{t("Continue only if you started this login yourself. Never give the code to anybody.")}</p>
+        {error && !approved && <Problem error={error} />}
+        {approved ? (
+          <Secret label={t("Paste this code into your terminal")} value={approved.code} />
+        ) : (
+          <button type="button" class="primary" onClick={approve}>
+            {t("Approve")}
+          </button>
+        )}
+      </div>
+    </main>
+  );
+}
 
 export function Login() {
   const [error, setError] = useState<ApiError>();
@@ -76,6 +122,7 @@ export function Login() {
         <button type="submit" class="primary" aria-disabled={isBusy}>
           {t("Log in")}
         </button>
+        <Providers />
       </form>
       <Preferences />
       <a class="hint" href="/assets/licenses.txt">

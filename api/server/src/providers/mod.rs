@@ -98,7 +98,7 @@ impl Opened {
 
 pub(crate) fn find<'a>(state: &'a State, name: &str) -> Result<(&'a Name, &'a Provider), Problem> {
     let found = state.providers().find(|it| it.0.as_str() == name);
-    found.ok_or_else(|| Problem::not_found("directory", name).remedy("List them: scpctl directory list"))
+    found.ok_or_else(|| Problem::not_found("directory", name))
 }
 
 pub(crate) fn ldap_names(state: &State) -> Vec<String> {

@@ -33,7 +33,7 @@ use crate::{
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT},
 };
 
-const PENDING_COOKIE: &str = "__Host-scp-session-pending";
+const PENDING_COOKIE: &str = "__Host-scp-pending";
 /// The time that a person has at the provider.
 const PENDING_S: u32 = 900;
 

@@ -79,6 +79,15 @@ pub(super) async fn start_oidc(server: &Server, state: &State, provider: &str, r
     Ok(Redirect { url, pending })
 }
 
+/// Whether a refresh token can serve for all rechecks. Some providers accept it only once, or not from this client.
+async fn is_reusable(issuer: &Issuer, token: &str) -> bool {
+    let mut is_usable = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(' ');
+    for _ in 0..2 {
+        is_usable = is_usable && matches!(issuer.refresh(token).await, Ok(Refreshed::Accepted(_)));
+    }
+    is_usable
+}
+
 pub(super) async fn finish_oidc(
     server: &Server,
     state: &State,
@@ -90,11 +99,15 @@ pub(super) async fn finish_oidc(
 ) -> Result<Login, Refusal> {
     let code = oidc::code_of(query, pending).map_err(|_| Refusal::Denied)?;
     let provider = Opened::named(server, state, oidc::provider_of(pending)).map_err(refusal)?;
-    let work = async { Issuer::discover(server, &provider).await?.redeem(redirect_uri, &code, pending).await };
+    let work = async {
+        let issuer = Issuer::discover(server, &provider).await?;
+        let (account, token) = issuer.redeem(redirect_uri, &code, pending).await?;
+        let token = is_reusable(&issuer, &token).await.then_some(token);
+        Ok::<_, String>((account, token))
+    };
     let (account, token) = exchange(server, &provider, work).await?;
     tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
-    let fits = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(' ');
-    let (token, lifetime_ms) = if fits { (token.as_str(), LIFETIME_MS) } else { ("", UNCHECKED_LIFETIME_MS) };
+    let (token, lifetime_ms) = token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |it| (it, LIFETIME_MS));
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
     Ok(Login { person: person_of(&provider, account, token, groups), expires_at })
 }

@@ -53,7 +53,7 @@ names! { command_name, COMMANDS, Command:
     RecordAttempt CountersignAudit
     ChangeVault ReportVault ChangeTarget ReportTarget
     SetTwoPersonRule RequestApproval DecideApproval OpenEmergencyAccess EraseProject ConfirmFolderErasure
-    RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
+    RegisterImage FillImage ChangeImage RetireImage ChangeDirectory ChangeLogins
     MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection SetDormant
     CreateArchive DeleteArchive StepApp RunTask CancelTask ServeShare MoveRouterAddress EndSession SetTotp
     UseSecondFactor SealSecrets ReplaceAuthority StepDatabase ChangeOperation

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use scp_model::{
     Command, ProjectId, UserId,
     command::*,
+    directory::Blob,
+    provider::{ExternalAccount, MappedRole, Person, Provider},
     tenancy::{CityRole, ProjectRole},
 };
 
@@ -20,23 +22,51 @@ pub fn user(world: &mut World, line: &Line<'_>) -> Option<Command> {
             let mut create = create_user(world, line.subject(0), roles, grants);
             create.name = own_name(line);
             create.password_hash = text(line.setting("hash").unwrap_or("$argon2id$x"));
+            create.person = line.setting("email").map(person).unwrap_or_default();
             Command::CreateUser(create)
         }
         "update-user" => Command::UpdateUser(UpdateUser {
             id: UserId::from_u128(world.number("user", line.subject(0))),
             password_hash: line.setting("hash").map(text),
-            person: Default::default(),
+            person: line.setting("email").map(person),
             city_roles: line.setting("roles").map(city_roles),
             grants: grants(world, line.setting("grants").unwrap_or("")),
             enabled: line.setting("enabled").map(|enabled| enabled == "yes"),
             revoke_tokens: line.subjects.get(1) == Some(&"revoke"),
         }),
+        "provider" => Command::ChangeLogins(Box::new(logins(world, line))),
         "delete-user" => {
             let id = UserId::from_u128(world.number("user", line.subject(0)));
             Command::DeleteUser(DeleteUser { id })
         }
         _ => return None,
     })
+}
+
+fn person(email: &str) -> Person {
+    Person { full_name: String::new(), email: email.into() }
+}
+
+/// `provider set roles=admin` maps the group `it`. Also: `provider sync USER`, `provider leave USER`, `provider remove`.
+fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
+    let town = name("town");
+    let version = world.state.provider(&town).map_or(0, |it| it.version);
+    let mut user = || UserId::from_u128(world.number("user", line.subject(1)));
+    match line.subject(0) {
+        "set" => {
+            let roles = city_roles(line.setting("roles").unwrap_or("")).into_iter();
+            let roles = roles.map(|role| ("it".to_owned(), MappedRole::City(role))).collect();
+            let provider = Provider { roles, version, secret: Blob("secret".into()), ..Provider::default() };
+            ChangeLogins::SetProvider { name: town, provider }
+        }
+        "sync" => {
+            let (login, groups) = (line.subject(1).to_owned(), ["it".to_owned()].into());
+            let account = ExternalAccount { provider: town, subject: login.clone(), login, groups, has_left: false };
+            ChangeLogins::Sync { user: user(), name: name(line.subject(1)), account, person: person("a@b"), version }
+        }
+        "leave" => ChangeLogins::Leave { user: user(), version },
+        _ => ChangeLogins::RemoveProvider { name: town },
+    }
 }
 
 pub fn create_user(world: &mut World, user: &str, roles: &str, granted: &str) -> CreateUser {

@@ -48,7 +48,10 @@ impl<T: Translation + Default> Api<T> {
 
     /// On the leader, disables the LDAP users who have left, and updates the roles of the others.
     pub fn recheck_users(&self) -> futures::future::BoxFuture<'static, Result<(), String>> {
-        Box::pin(crate::providers::users::recheck_all(Server { shared: self.shared.clone(), door: Door::Local }))
+        Box::pin(crate::providers::users::recheck_all(Server {
+            shared: self.shared.clone(),
+            door: Door::Local,
+        }))
     }
 
     /// For the local socket: whoever can open it is the city's administrator.

@@ -69,8 +69,7 @@ pub(crate) fn cookie(headers: &HeaderMap) -> Option<&str> {
 pub(crate) fn named_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let value =
-        pairs.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    let value = pairs.find_map(|it| it.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="));
     str::from_utf8(value?).ok()
 }
 

@@ -58,7 +58,11 @@ pub(crate) struct Throttle {
 /// For passwords.
 impl Default for Throttle {
     fn default() -> Self {
-        Self { table: Mutex::default(), backoff: Backoff { first: WAIT_MIN, longest: WAIT_MAX }, forget: FORGET }
+        Self {
+            table: Mutex::default(),
+            backoff: Backoff { first: WAIT_MIN, longest: WAIT_MAX },
+            forget: FORGET,
+        }
     }
 }
 
@@ -91,7 +95,11 @@ impl Throttle {
     }
 
     pub(crate) fn for_codes() -> Self {
-        Self { table: Mutex::default(), backoff: Backoff { first: WAIT_MIN, longest: CODE_WAIT_MAX }, forget: CODE_FORGET }
+        Self {
+            table: Mutex::default(),
+            backoff: Backoff { first: WAIT_MIN, longest: CODE_WAIT_MAX },
+            forget: CODE_FORGET,
+        }
     }
 
     /// As [`Throttle::attempt`], but it counts nothing.

@@ -128,7 +128,9 @@ async fn the_document_has_every_route_and_every_route_asks_who_it_is() {
         let reply = city.ask(method.clone(), &target).send().await;
         if path == "/v1/login-methods" {
             assert_eq!(reply.status, StatusCode::OK);
-        } else if method == Method::POST && ["/v1/tokens", "/v1/tokens/exchange", "/v1/session"].contains(&path.as_str()) {
+        } else if method == Method::POST
+            && ["/v1/tokens", "/v1/tokens/exchange", "/v1/session"].contains(&path.as_str())
+        {
             reply.problem("media_type");
         } else {
             assert_eq!(reply.status, StatusCode::UNAUTHORIZED, "{method} {path}");

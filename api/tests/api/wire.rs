@@ -132,7 +132,8 @@ async fn the_whole_road_through_the_client() {
     let quota = admin.set_quota("culture/museum", &QuotaSet { vms: Some(2), ..QuotaSet::default() }).await;
     assert_eq!(quota.expect("a quota").quota.vms, 2);
     let user = UserCreate {
-full_name: String::new(), email: String::new(),
+        full_name: String::new(),
+        email: String::new(),
         id: None,
         name: "ana".into(),
         password: PASSWORD.into(),

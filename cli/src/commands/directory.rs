@@ -106,13 +106,21 @@ fn group_role(text: &str) -> std::result::Result<v1::GroupRole, String> {
     if group.to_lowercase().starts_with("cn=") {
         return Err("give the group's name instead of its DN".into());
     }
-    let (project, role) = role.split_once(':').map_or((None, role), |(project, role)| (Some(project.to_owned()), role));
+    let (project, role) =
+        role.split_once(':').map_or((None, role), |(project, role)| (Some(project.to_owned()), role));
     Ok(v1::GroupRole { group: group.to_owned(), project, role: role.to_lowercase() })
 }
 
 fn request(it: &Settings, app: &App) -> Result<v1::DirectorySettings> {
-    let needs_secret = !it.url.is_empty() || it.ca.is_some() || it.account.is_some() || it.password_file.is_some();
-    let secret = || terminal::password("Service account's password, or client secret", it.password_file.as_deref(), app.out);
+    let needs_secret =
+        !it.url.is_empty() || it.ca.is_some() || it.account.is_some() || it.password_file.is_some();
+    let secret = || {
+        terminal::password(
+            "Service account's password, or client secret",
+            it.password_file.as_deref(),
+            app.out,
+        )
+    };
     Ok(v1::DirectorySettings {
         urls: it.url.clone(),
         ca: it.ca.as_deref().map(|path| files::text(path, CA_FILE_BYTES_MAX)).transpose()?,
@@ -133,20 +141,31 @@ fn request(it: &Settings, app: &App) -> Result<v1::DirectorySettings> {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
     match command {
-        Command::Add(it) => app.out.data(&client.add_login_directory(&it.name, &request(it, app)?).await?, show),
-        Command::Set(it) => app.out.data(&client.change_login_directory(&it.name, &request(it, app)?).await?, show),
+        Command::Add(it) => {
+            app.out.data(&client.add_login_directory(&it.name, &request(it, app)?).await?, show)
+        }
+        Command::Set(it) => {
+            app.out.data(&client.change_login_directory(&it.name, &request(it, app)?).await?, show)
+        }
         Command::Show { name } => app.out.data(&client.login_directory(name).await?, show),
         Command::List => app.out.data(&client.login_directories().await?.items, |all| {
-            table(["NAME", "URLS", "USERS"], all.iter().map(|it| [it.name.clone(), it.urls.join(" "), it.users.to_string()]))
+            table(
+                ["NAME", "URLS", "USERS"],
+                all.iter().map(|it| [it.name.clone(), it.urls.join(" "), it.users.to_string()]),
+            )
         }),
         Command::Test { name, user } => {
-            let test = client.test_login_directory(name, &v1::DirectoryTestRequest { user: user.clone() }).await?;
+            let test =
+                client.test_login_directory(name, &v1::DirectoryTestRequest { user: user.clone() }).await?;
             app.out.data(&test, |test| fields(test.steps.iter().map(|step| ("ok", step.clone()))))?;
             let remedy = format!("see the settings: scpctl directory show {name}");
             test.failure.map_or(Ok(()), |failure| Err(CliError::failed(failure).remedy(remedy)))
         }
         Command::Remove { name, yes } => {
-            terminal::confirm(&format!("Remove the directory {name}, disable its users and delete their API tokens?"), *yes)?;
+            terminal::confirm(
+                &format!("Remove the directory {name}, disable its users and delete their API tokens?"),
+                *yes,
+            )?;
             client.remove_login_directory(name).await?;
             app.out.talk(format!("The directory {name} is removed."));
             Ok(())

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
 use scp_client::{
     client::{Client, collect},
     v1,
 };
+use sha2::{Digest, Sha256};
 
 use crate::{
     app::{App, address},
@@ -120,7 +120,12 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     })
 }
 
-async fn with_password(args: &Args, app: &App, client: &Client, context: &Context) -> Result<(String, v1::Token)> {
+async fn with_password(
+    args: &Args,
+    app: &App,
+    client: &Client,
+    context: &Context,
+) -> Result<(String, v1::Token)> {
     let user =
         args.user.clone().or(context.user.clone()).ok_or_else(|| {
             CliError::usage("who logs in?").remedy("name the user: scpctl login --user NAME")
@@ -138,11 +143,15 @@ async fn through_console(client: &Client, context: &Context) -> Result<(String, 
     let console = client.login_methods().await?.providers.into_values().next();
     let console = console.or_else(|| Some(format!("https://{}", context.nodes.first()?))).unwrap_or_default();
     let challenge = HEXLOWER.encode(&Sha256::digest(&verifier));
-    eprint!("Open this page, and approve the login:\n\n  {console}/#/approve-login/{challenge}\n\nThen paste its code: ");
+    eprint!(
+        "Open this page, and approve the login:\n\n  {console}/#/approve-login/{challenge}\n\nThen paste its code: "
+    );
     let mut code = String::new();
     std::io::stdin().read_line(&mut code).map_err(|error| CliError::failed(error.to_string()))?;
     let token = client.exchange_login(&v1::LoginExchange { code, verifier }).await;
-    let token = token.map_err(|error| CliError::from(error).remedy("start again, and paste the whole code: scpctl login --browser"))?;
+    let token = token.map_err(|error| {
+        CliError::from(error).remedy("start again, and paste the whole code: scpctl login --browser")
+    })?;
     Ok((client.clone().with_token(&token.token).whoami().await?.name, token))
 }
 
@@ -156,7 +165,10 @@ pub async fn log_out(app: &App) -> Result<()> {
         return Ok(());
     };
     let client = client(&context, Some(&name))?.with_deadline(app.deadline()).with_token(&token);
-    client.logout().await.or_else(|error| if error.code() == "token_refused" { Ok(()) } else { Err(error) })?;
+    client
+        .logout()
+        .await
+        .or_else(|error| if error.code() == "token_refused" { Ok(()) } else { Err(error) })?;
     context.token_expires_at = None;
     store.update(&name, context)?;
     app.out.talk(format!("Logged out of {name}."));

@@ -377,9 +377,7 @@ fn show(it: &v1::User, projects: &[v1::Project]) -> String {
     let directory = it.directory.clone().unwrap_or_default();
     let person = [("full name", it.full_name.clone()), ("email", it.email.clone()), ("directory", directory)];
     let about = about.into_iter().chain(person.into_iter().filter(|(_, value)| !value.is_empty()));
-    fields(
-        about.chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())),
-    )
+    fields(about.chain(label::row(&it.labels)).chain(super::annotate::rows(it.annotations.as_ref())))
 }
 
 #[cfg(test)]

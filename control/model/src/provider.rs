@@ -81,13 +81,27 @@ pub struct ExternalAccount {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeLogins {
-    SetProvider { name: Name, provider: Provider },
+    SetProvider {
+        name: Name,
+        provider: Provider,
+    },
     /// Also disables the provider's users.
-    RemoveProvider { name: Name },
+    RemoveProvider {
+        name: Name,
+    },
     /// Records what this version of a provider has reported. `name` applies only to a new user.
-    Sync { user: UserId, name: Name, account: ExternalAccount, person: Person, version: u64 },
+    Sync {
+        user: UserId,
+        name: Name,
+        account: ExternalAccount,
+        person: Person,
+        version: u64,
+    },
     /// The provider has disabled or deleted the account.
-    Leave { user: UserId, version: u64 },
+    Leave {
+        user: UserId,
+        version: u64,
+    },
 }
 
 impl ChangeLogins {

@@ -11,7 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ApiTokenId, CityId, Country, DepartmentId, Digest, JoinTokenId, KeypairId, Name, NodeId, ProjectId,
-    PublicKey, SessionId, Since, Timestamp, UserId, command::UsedCode, network::egress::Allowance, provider::{ExternalAccount, Person, Provider}, shared,
+    PublicKey, SessionId, Since, Timestamp, UserId,
+    command::UsedCode,
+    network::egress::Allowance,
+    provider::{ExternalAccount, Person, Provider},
+    shared,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -43,7 +43,10 @@ impl State {
     }
 
     /// The roles that an account's groups give. In each project the highest role applies.
-    pub fn mapped_roles(&self, account: &ExternalAccount) -> (BTreeSet<CityRole>, BTreeMap<ProjectId, ProjectRole>) {
+    pub fn mapped_roles(
+        &self,
+        account: &ExternalAccount,
+    ) -> (BTreeSet<CityRole>, BTreeMap<ProjectId, ProjectRole>) {
         let (mut city_roles, mut grants) = (BTreeSet::new(), BTreeMap::new());
         let mapping = self.provider(&account.provider).into_iter().flat_map(|it| &it.roles);
         for (_, role) in mapping.filter(|(group, _)| account.groups.contains(group)) {

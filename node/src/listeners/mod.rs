@@ -2,6 +2,6 @@
 
 pub mod cluster_access;
 pub(crate) mod cluster_errors;
+pub(crate) mod leavers;
 pub mod local;
 pub mod serve;
-pub(crate) mod leavers;

@@ -156,7 +156,6 @@ impl Member {
         core.start_service(finder.clone().service(start.config.mesh_address.ip()));
         start_city_services(&start, &core, &cluster, audit.clone());
         start_workload_services(&start.server, &core, &issuer, &api);
-        core.start_service(crate::listeners::leavers::Leavers(api.clone()));
         let local = api.router_local();
         Ok(Self { proposer, cluster, issuer, local, finder, core, mesh, server: start.server, audit })
     }
@@ -360,6 +359,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     let (shutdowns, stop) =
         (core.power.clone().run(proposer.clone(), server.engines.clone()), core.stopping());
     core.spawn(async move { stop.run_until_cancelled(shutdowns).await.unwrap_or_default() });
+    core.start_service(crate::listeners::leavers::Leavers(api.clone()));
     if let Some(networks) = &server.networks {
         core.start_service(networks.clone().service(proposer.clone(), fresh.clone()));
         core.start_service(NetworkProbes {

@@ -29,7 +29,8 @@ const PASSPHRASE: &str = "what stands on the envelope";
 /// A user of the city, a network, and a VM with an image and a volume.
 async fn fill(client: &Client, dir: &Path) {
     let user = v1::UserCreate {
-full_name: String::new(), email: String::new(),
+        full_name: String::new(),
+        email: String::new(),
         id: None,
         name: "maria".into(),
         password: PASSWORD.into(),

@@ -87,7 +87,8 @@ export const catalog: Catalog = {
   "Closing this form does not stop the request.": "Το κλείσιμο της φόρμας δεν διακόπτει το αίτημα.",
   "Code from your authenticator app, or a recovery code":
     "Κωδικός από την εφαρμογή ελέγχου ταυτότητας ή κωδικός ανάκτησης",
-  "Continue only if you started this login yourself. Never give the code to anybody.": "Συνεχίστε μόνο αν ξεκινήσατε εσείς αυτή τη σύνδεση. Μη δώσετε ποτέ τον κωδικό σε κανέναν.",
+  "Continue only if you started this login yourself. Never give the code to anybody.":
+    "Συνεχίστε μόνο αν ξεκινήσατε εσείς αυτή τη σύνδεση. Μη δώσετε ποτέ τον κωδικό σε κανέναν.",
   "Correct the marked fields.": "Διορθώστε τα επισημασμένα πεδία.",
   "Ctrl+Alt+Shift leaves the screen.": "Με Ctrl+Alt+Shift βγαίνετε από την οθόνη.",
   "Disk bus": "Δίαυλος δίσκων",

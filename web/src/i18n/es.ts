@@ -85,7 +85,8 @@ export const catalog: Catalog = {
   "Closing this form does not stop the request.": "Cerrar este formulario no detiene la solicitud.",
   "Code from your authenticator app, or a recovery code":
     "Código de su aplicación de autenticación, o un código de recuperación",
-  "Continue only if you started this login yourself. Never give the code to anybody.": "Continúe solo si usted ha solicitado este inicio de sesión. No dé nunca el código a nadie.",
+  "Continue only if you started this login yourself. Never give the code to anybody.":
+    "Continúe solo si usted ha solicitado este inicio de sesión. No dé nunca el código a nadie.",
   "Correct the marked fields.": "Corrija los campos marcados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Mayús sale de la pantalla.",
   "Disk bus": "Bus de los discos",

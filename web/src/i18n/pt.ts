@@ -85,7 +85,8 @@ export const catalog: Catalog = {
   "Closing this form does not stop the request.": "Fechar este formulário não interrompe o pedido.",
   "Code from your authenticator app, or a recovery code":
     "Código da aplicação de autenticação, ou um código de recuperação",
-  "Continue only if you started this login yourself. Never give the code to anybody.": "Continue apenas se este pedido de início de sessão for seu. Nunca dê o código a ninguém.",
+  "Continue only if you started this login yourself. Never give the code to anybody.":
+    "Continue apenas se este pedido de início de sessão for seu. Nunca dê o código a ninguém.",
   "Correct the marked fields.": "Corrija os campos assinalados.",
   "Ctrl+Alt+Shift leaves the screen.": "Ctrl+Alt+Shift sai do ecrã.",
   "Disk bus": "Barramento dos discos",

@@ -192,6 +192,10 @@ export const users = screenOf<User>({
     [t("Roles"), rolesOf],
     [t("Two-factor login"), totp],
   ],
-  facts: (it) => [[t("Two-factor login"), totp(it)]],
+  facts: (it) => [
+    [t("Full name"), it.full_name],
+    [t("Mail address"), it.email],
+    [t("Two-factor login"), totp(it)],
+  ],
   Summary: Roles,
 });

@@ -3,7 +3,10 @@
 use reqwest::Method;
 
 use super::{Client, Result, send::Call};
-use crate::v1::{DirectorySettings, DirectoryTest, DirectoryTestRequest, LoginDirectories, LoginDirectory, LoginExchange, LoginMethods, Token};
+use crate::v1::{
+    DirectorySettings, DirectoryTest, DirectoryTestRequest, LoginDirectories, LoginDirectory, LoginExchange,
+    LoginMethods, Token,
+};
 
 impl Client {
     pub async fn login_directories(&self) -> Result<LoginDirectories> {
@@ -14,11 +17,19 @@ impl Client {
         self.get(&["v1", "directories", name]).await
     }
 
-    pub async fn add_login_directory(&self, name: &str, settings: &DirectorySettings) -> Result<LoginDirectory> {
+    pub async fn add_login_directory(
+        &self,
+        name: &str,
+        settings: &DirectorySettings,
+    ) -> Result<LoginDirectory> {
         self.json(Call::new(Method::PUT, &["v1", "directories", name]).body(settings)).await
     }
 
-    pub async fn change_login_directory(&self, name: &str, settings: &DirectorySettings) -> Result<LoginDirectory> {
+    pub async fn change_login_directory(
+        &self,
+        name: &str,
+        settings: &DirectorySettings,
+    ) -> Result<LoginDirectory> {
         self.json(Call::new(Method::PATCH, &["v1", "directories", name]).body(settings)).await
     }
 
@@ -26,7 +37,11 @@ impl Client {
         self.delete(&["v1", "directories", name], None).await
     }
 
-    pub async fn test_login_directory(&self, name: &str, request: &DirectoryTestRequest) -> Result<DirectoryTest> {
+    pub async fn test_login_directory(
+        &self,
+        name: &str,
+        request: &DirectoryTestRequest,
+    ) -> Result<DirectoryTest> {
         self.create(&["v1", "directories", name, "test"], request).await
     }
 

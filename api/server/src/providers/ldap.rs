@@ -112,7 +112,11 @@ impl Connection {
     }
 
     /// Describes each successful step in `steps`.
-    pub(crate) async fn open_at(provider: &Opened, url: &str, steps: &mut Vec<String>) -> Result<Self, String> {
+    pub(crate) async fn open_at(
+        provider: &Opened,
+        url: &str,
+        steps: &mut Vec<String>,
+    ) -> Result<Self, String> {
         let settings = &provider.settings;
         let ldap = connect(url, &settings.ca).await?;
         steps.push(format!("connected to {url} with TLS"));
@@ -125,12 +129,15 @@ impl Connection {
         };
         let account = &settings.account;
         if !this.bind(account, &settings.secret.0).await? {
-            return Err(format!("{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"));
+            return Err(format!(
+                "{url} refuses the service account {account}. Check its password, and give its DN or NAME@DOMAIN"
+            ));
         }
         steps.push(format!("logged in as {account}"));
         let wanted = &["supportedCapabilities", "defaultNamingContext", "namingContexts"];
         if let Some(root) = search(&mut this.ldap, "", Scope::Base, ANY, wanted).await?.pop() {
-            this.is_active_directory = root.values(wanted[0]).contains(&ACTIVE_DIRECTORY_CAPABILITY.as_bytes());
+            this.is_active_directory =
+                root.values(wanted[0]).contains(&ACTIVE_DIRECTORY_CAPABILITY.as_bytes());
             for base in [&mut this.base, &mut this.group_base] {
                 if base.is_empty() {
                     *base = root.text(&wanted[1..]);
@@ -219,7 +226,9 @@ impl Connection {
             return Ok(None);
         }
         let flags = self.is_active_directory.then_some("userAccountControl");
-        if let Some(name) = flags.into_iter().chain([self.subject_attribute()]).find(|it| entry.values(it).is_empty()) {
+        if let Some(name) =
+            flags.into_iter().chain([self.subject_attribute()]).find(|it| entry.values(it).is_empty())
+        {
             return Err(format!("the service account cannot read {name} of {}", entry.dn()));
         }
         let groups = match self.is_active_directory {
@@ -243,11 +252,15 @@ impl Connection {
     async fn token_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
         let mut sids = Vec::new();
         for found in search(&mut self.ldap, entry.dn(), Scope::Base, ANY, &["tokenGroups"]).await? {
-            sids.extend(found.values("tokenGroups").iter().map(|sid| format!("(objectSid={})", escaped(sid))));
+            sids.extend(
+                found.values("tokenGroups").iter().map(|sid| format!("(objectSid={})", escaped(sid))),
+            );
         }
         if sids.is_empty() {
             let dn = entry.dn();
-            return Err(format!("the service account cannot read the groups of {dn}. Add it to the Windows Authorization Access Group"));
+            return Err(format!(
+                "the service account cannot read the groups of {dn}. Add it to the Windows Authorization Access Group"
+            ));
         }
         self.groups(&sids).await
     }
@@ -268,10 +281,18 @@ impl Connection {
 }
 
 /// `Ldap::search` omits referrals.
-async fn search(ldap: &mut Ldap, base: &str, scope: Scope, filter: &str, wanted: &[&str]) -> Result<Vec<Entry>, String> {
+async fn search(
+    ldap: &mut Ldap,
+    base: &str,
+    scope: Scope,
+    filter: &str,
+    wanted: &[&str],
+) -> Result<Vec<Entry>, String> {
     let wanted: Vec<String> = wanted.iter().map(|it| (*it).to_owned()).collect();
     let result = ldap.with_timeout(TIMEOUT).search::<String, _>(base, scope, filter, wanted).await;
-    let (entries, _) = result.and_then(|it| it.success()).map_err(|error| format!("the search in {base:?} failed: {error}"))?;
+    let (entries, _) = result
+        .and_then(|it| it.success())
+        .map_err(|error| format!("the search in {base:?} failed: {error}"))?;
     Ok(entries.into_iter().map(|it| Entry(SearchEntry::construct(it))).collect())
 }
 

@@ -56,7 +56,10 @@ impl Default for Limits {
 }
 
 /// Bounds the number and the duration of the exchanges that unauthenticated clients cause.
-pub(crate) async fn limited<T>(server: &Server, work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
+pub(crate) async fn limited<T>(
+    server: &Server,
+    work: impl Future<Output = Result<T, Problem>>,
+) -> Result<T, Problem> {
     let _permit = server.shared.providers.logins.try_acquire().map_err(|_| overloaded())?;
     let late = |_| Problem::new(Code::DirectoryUnavailable, "the directory did not answer in time");
     timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
@@ -72,7 +75,8 @@ impl Opened {
     pub(crate) fn new(server: &Server, name: &Name, stored: &Provider) -> Result<Self, Problem> {
         let mut settings = stored.clone();
         let cluster = &server.shared.cluster;
-        settings.secret.0 = secret::opened(&stored.secret.0, |it| cluster.open_secret(secret::key_of(None), it))?;
+        settings.secret.0 =
+            secret::opened(&stored.secret.0, |it| cluster.open_secret(secret::key_of(None), it))?;
         Ok(Self { name: name.clone(), settings })
     }
 
@@ -140,7 +144,12 @@ pub(crate) enum Claimant<'a> {
     Linked(&'a ExternalAccount),
 }
 
-async fn locate(server: &Server, state: &State, name: &str, who: Claimant<'_>) -> Result<Option<(Opened, Connection, Entry)>, Problem> {
+async fn locate(
+    server: &Server,
+    state: &State,
+    name: &str,
+    who: Claimant<'_>,
+) -> Result<Option<(Opened, Connection, Entry)>, Problem> {
     if matches!(who, Claimant::Linked(account) if account.provider.as_str() != name) {
         return Ok(None);
     }
@@ -182,7 +191,13 @@ pub(crate) async fn check_password(
     limited(server, work).await
 }
 
-async fn bind(server: &Server, provider: &Opened, mut connection: Connection, entry: &Entry, password: &str) -> Result<Account, Problem> {
+async fn bind(
+    server: &Server,
+    provider: &Opened,
+    mut connection: Connection,
+    entry: &Entry,
+    password: &str,
+) -> Result<Account, Problem> {
     let account = connection.account(entry, server.shared.cluster.now()).await;
     let account = account.map_err(|it| provider.unavailable(&it))?.ok_or_else(login_failed)?;
     // The directory counts failures for each account, under any of its names and from any address.

@@ -61,13 +61,14 @@ pub(crate) fn code_of(query: &str, pending: &str) -> Result<String, String> {
 }
 
 fn with_causes(error: &dyn Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
 /// A body that is not JSON is returned as null.
 async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
-    let failed = |error: reqwest::Error| format!("{}. Check the URL, --ca and the city's proxy", with_causes(&error));
+    let failed =
+        |error: reqwest::Error| format!("{}. Check the URL, --ca and the city's proxy", with_causes(&error));
     let mut response = request.send().await.map_err(failed)?;
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(failed)? {
@@ -95,15 +96,9 @@ fn groups_of(claims: &Value, claim: &str) -> BTreeSet<String> {
         "" => vec![&claims["groups"], &claims["roles"]],
         path => vec![claims.get(path).unwrap_or_else(|| path.split('.').fold(claims, |it, key| &it[key]))],
     };
-    let items = values.into_iter().flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
+    let items =
+        values.into_iter().flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
     items.filter_map(Value::as_str).map(super::folded).collect()
-}
-
-/// The result of a refresh.
-pub(crate) enum Refreshed {
-    Refused,
-    /// With the current groups, if the provider has sent a new ID token.
-    Accepted(Option<BTreeSet<String>>),
 }
 
 pub(crate) struct Issuer {
@@ -117,7 +112,8 @@ impl Issuer {
         let settings = provider.settings.clone();
         let issuer = settings.issuer().ok_or("it is not an OpenID provider")?.trim_end_matches('/');
         let builder = server.shared.options.http_client.ok_or("this server has no HTTP client")?;
-        let builder = builder(Some(settings.ca.as_str()).filter(|it| !it.is_empty())).map_err(|it| it.to_string())?;
+        let builder =
+            builder(Some(settings.ca.as_str()).filter(|it| !it.is_empty())).map_err(|it| it.to_string())?;
         let http = builder.https_only(true).redirect(Policy::none()).timeout(TIMEOUT).build();
         let http = http.map_err(|error| with_causes(&error))?;
         let url = format!("{issuer}/.well-known/openid-configuration");
@@ -125,7 +121,9 @@ impl Issuer {
         match text(&metadata, &["issuer"]).trim_end_matches('/') {
             "" => return Err(format!("{url} answers {status} without metadata. Give the issuer's URL")),
             named if named != issuer => {
-                return Err(format!("the provider's issuer is {named:?}. Give that URL; for Entra ID, with the tenant's id"));
+                return Err(format!(
+                    "the provider's issuer is {named:?}. Give that URL; for Entra ID, with the tenant's id"
+                ));
             }
             _ => {}
         }
@@ -142,7 +140,12 @@ impl Issuer {
     }
 
     /// Where the browser logs in. Optional scopes are requested only if the provider lists them.
-    pub(crate) fn login_url(&self, redirect_uri: &str, pending: &str, optional: &[&str]) -> Result<String, String> {
+    pub(crate) fn login_url(
+        &self,
+        redirect_uri: &str,
+        pending: &str,
+        optional: &[&str],
+    ) -> Result<String, String> {
         let mut scopes = vec!["openid", "profile", "email"];
         scopes.extend(optional.iter().copied().filter(|it| self.supports("scopes_supported", it)));
         let mut url = self.endpoint("authorization_endpoint")?;
@@ -160,7 +163,8 @@ impl Issuer {
 
     pub(crate) async fn keys(&self) -> Result<CoreJsonWebKeySet, String> {
         let (status, keys) = fetch(self.http.get(self.endpoint("jwks_uri")?)).await?;
-        serde_json::from_value(keys).map_err(|error| format!("the signing keys are unreadable ({status}): {error}"))
+        serde_json::from_value(keys)
+            .map_err(|error| format!("the signing keys are unreadable ({status}): {error}"))
     }
 
     fn token_request(&self, grant: &[(&str, &str)]) -> Result<RequestBuilder, String> {
@@ -184,9 +188,9 @@ impl Issuer {
         let error = super::printable(text(&body, &["error_description", "error"]));
         match (status.as_u16(), text(&body, &["error"])) {
             (200, "") if body.is_object() => Ok(Ok(body.clone())),
-            (401, _) | (_, "invalid_client" | "unauthorized_client") => {
-                Err(format!("the provider refuses the client: {error}. Check its id, and whether its secret has expired"))
-            }
+            (401, _) | (_, "invalid_client" | "unauthorized_client") => Err(format!(
+                "the provider refuses the client: {error}. Check its id, and whether its secret has expired"
+            )),
             (400 | 403, _) => Ok(Err(error)),
             _ => Err(format!("the token endpoint answers {status} {error}")),
         }
@@ -199,7 +203,12 @@ impl Issuer {
     }
 
     /// Returns the person, and the refresh token or an empty text.
-    pub(crate) async fn redeem(&self, redirect_uri: &str, code: &str, pending: &str) -> Result<(Account, String), String> {
+    pub(crate) async fn redeem(
+        &self,
+        redirect_uri: &str,
+        code: &str,
+        pending: &str,
+    ) -> Result<(Account, String), String> {
         let verifier = derived("verifier", pending);
         let grant = [
             ("grant_type", "authorization_code"),
@@ -207,7 +216,8 @@ impl Issuer {
             ("redirect_uri", redirect_uri),
             ("code_verifier", verifier.as_str()),
         ];
-        let tokens = self.tokens(&grant).await?.map_err(|error| format!("the provider refuses the code: {error}"))?;
+        let tokens =
+            self.tokens(&grant).await?.map_err(|error| format!("the provider refuses the code: {error}"))?;
         let keys = self.keys().await?;
         self.verify(text(&tokens, &["id_token"]), keys, pending)
             .map_err(|error| format!("the ID token is invalid: {}", with_causes(&*error)))?;
@@ -218,7 +228,8 @@ impl Issuer {
         }
         // Entra ID's `sub` changes with the client. Its issuer contains the tenant.
         let issuer = text(&claims, &["iss"]);
-        let id: &[&str] = if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
+        let id: &[&str] =
+            if issuer.starts_with("https://login.microsoftonline.com/") { &["oid", "sub"] } else { &["sub"] };
         let account = Account {
             subject: format!("{issuer}#{}", text(&claims, id)),
             login: super::printable(text(&claims, &["preferred_username", "upn", "email", "sub"])),
@@ -232,17 +243,18 @@ impl Issuer {
     fn verify(&self, token: &str, keys: CoreJsonWebKeySet, pending: &str) -> Result<(), Box<dyn Error>> {
         let issuer = IssuerUrl::new(text(&self.metadata, &["issuer"]).to_owned())?;
         let client = ClientId::new(self.settings.account.clone());
-        let verifier = CoreIdTokenVerifier::new_public_client(client, issuer, keys).set_allowed_algs(ALGORITHMS);
+        let verifier =
+            CoreIdTokenVerifier::new_public_client(client, issuer, keys).set_allowed_algs(ALGORITHMS);
         token.parse::<CoreIdToken>()?.claims(&verifier, &Nonce::new(derived("nonce", pending)))?;
         Ok(())
     }
 
-    /// A provider refuses the refresh token of a disabled person. TLS authenticates its response.
-    pub(crate) async fn refresh(&self, token: &str) -> Result<Refreshed, String> {
-        Ok(match self.tokens(&[("grant_type", "refresh_token"), ("refresh_token", token)]).await? {
-            Ok(tokens) => Refreshed::Accepted(claims_of(&tokens).map(|it| groups_of(&it, &self.settings.groups_claim))),
-            Err(_) => Refreshed::Refused,
-        })
+    /// The person's current groups, from a new ID token that TLS authenticates. None: the provider does not vouch for the person.
+    /// A new access token alone proves nothing: glewlwyd also issues one for a disabled person.
+    pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
+        let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
+        let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));
+        Ok(claims.map(|it| groups_of(&it, &self.settings.groups_claim)))
     }
 }
 

@@ -20,7 +20,8 @@ const STEM_BYTES_MAX: usize = 50;
 /// A free user name that resembles the login: `joão.simões@town.example` becomes `joao.simoes`.
 pub(crate) fn free_name(state: &State, login: &str) -> Name {
     let letters = login.split('@').next().unwrap_or_default().nfd();
-    let stem: String = letters.filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(STEM_BYTES_MAX).collect();
+    let stem: String =
+        letters.filter(|c| c.is_ascii_alphanumeric() || "-_.".contains(*c)).take(STEM_BYTES_MAX).collect();
     let stem = stem.trim_matches(['-', '_', '.']).to_ascii_lowercase();
     let stem = if stem.is_empty() { "user" } else { stem.as_str() };
     let (mut name, mut number) = (stem.to_owned(), 1);
@@ -39,7 +40,8 @@ async fn commit(cluster: &dyn Cluster, actor: Actor, change: ChangeLogins) -> Re
         Ok::<_, Problem>(cluster.read(Consistency::Linearizable).await?.state)
     };
     timeout(COMMIT_WITHIN, applied).await.map_err(|_| {
-        Problem::new(Code::NoQuorum, "a first login and changed roles need a quorum").remedy("Log in as a local user.")
+        Problem::new(Code::NoQuorum, "a first login and changed roles need a quorum")
+            .remedy("Log in as a local user.")
     })?
 }
 
@@ -76,7 +78,8 @@ pub(crate) async fn admit(
 ) -> Result<(Arc<State>, User), Problem> {
     let link = provider.link(account);
     let known = state.user_of_account(&link);
-    let has_role = state.mapped_roles(&link) != Default::default();
+    let (city_roles, grants) = state.mapped_roles(&link);
+    let has_role = !city_roles.is_empty() || !grants.is_empty();
     let id = known.map_or_else(|| UserId(Uuid::now_v7()), |user| user.id);
     let mut current = state.clone();
     if let Some(change) = update(state, provider, account, id).filter(|_| has_role || known.is_some()) {
@@ -89,12 +92,16 @@ pub(crate) async fn admit(
     }
     if !has_role {
         let name = &provider.name;
-        return Err(Problem::new(Code::Forbidden, format!("no group of {} has a role in this city", account.login))
-            .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
+        return Err(Problem::new(
+            Code::Forbidden,
+            format!("no group of {} has a role in this city", account.login),
+        )
+        .remedy(format!("An administrator can map one: scpctl directory set {name} --map GROUP=auditor")));
     }
     let user = current.tenancy.users.get(&id).filter(|user| user.enabled).cloned();
     let user = user.ok_or_else(|| {
-        Problem::new(Code::Forbidden, format!("{} is disabled in this city", account.login)).remedy("Ask an administrator.")
+        Problem::new(Code::Forbidden, format!("{} is disabled in this city", account.login))
+            .remedy("Ask an administrator.")
     })?;
     Ok((current, user))
 }

@@ -20,9 +20,9 @@ use crate::{
     call::{Answer, Call},
     invalid::Invalid,
     json_text,
+    providers::{self, Claimant},
     throttle::too_many,
     token::{self, CheckedLogin, Claims, Purpose},
-    providers::{self, Claimant},
     v1::{self, Problem, TOKEN_LIFETIME_S_DEFAULT, TOKEN_LIFETIME_S_MAX},
     view,
 };
@@ -65,13 +65,16 @@ pub(super) async fn authenticate(
     let named = state.find_user(&login.user).filter(|user| user.name.as_str() == login.user);
     let user = named.or_else(|| state.local_user_with_email(&providers::folded(&login.user)));
     if named.is_none_or(|user| user.external.is_some()) && !providers::ldap_names(&state).is_empty() {
-        match through_directory(server, &state, Claimant::Typed(&login.user), &login.password, address).await {
+        match through_directory(server, &state, Claimant::Typed(&login.user), &login.password, address).await
+        {
             Ok(Some((state, user))) => {
                 let login = conclude(server, &state, Some(&user), login, address, Ok(())).await?;
                 return Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose));
             }
             Err(problem) if user.is_none_or(|user| user.external.is_some()) => {
-                attempts::login(server, user, &login.user, address, Some(&problem)).await;
+                // With its own code, the audit log would report an unknown user.
+                let recorded = Problem::new(Code::Forbidden, problem.detail.clone());
+                attempts::login(server, user, &login.user, address, Some(&recorded)).await;
                 return Err(problem);
             }
             // It may be a local user's mail address, or the name that the city gave to a directory's user.
@@ -120,7 +123,14 @@ pub(super) async fn check_password_of(
     password: String,
 ) -> Result<(), Problem> {
     let Some(account) = &user.external else {
-        return check_password(server, user.name.as_str(), address, Some(user.password_hash.clone()), password).await;
+        return check_password(
+            server,
+            user.name.as_str(),
+            address,
+            Some(user.password_hash.clone()),
+            password,
+        )
+        .await;
     };
     let admitted = through_directory(server, state, Claimant::Linked(account), &password, address).await?;
     admitted.map(drop).ok_or_else(login_failed)
@@ -138,7 +148,9 @@ async fn conclude<'a>(
     let (codes, cluster) = (&server.shared.codes, &*server.shared.cluster);
     let enabled = first_factor.and_then(|()| user.filter(|user| user.enabled).ok_or_else(login_failed));
     let checked = match enabled {
-        Ok(user) => codes.check(cluster, state, user, login.code.as_deref(), address).await.map(|it| (user, it)),
+        Ok(user) => {
+            codes.check(cluster, state, user, login.code.as_deref(), address).await.map(|it| (user, it))
+        }
         Err(problem) => Err(problem),
     };
     attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
@@ -215,9 +227,8 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     };
     let (city_roles, grants) = view::grants(user);
     let expires_at = call.proof.token().and_then(|token| token.expires_at(&call.state)).map(Into::into);
-    let needs_second_factor = call.state.requires_totp_of(user)
-        && user.totp.is_none()
-        && call.identity.api_token().is_none();
+    let needs_second_factor =
+        call.state.requires_totp_of(user) && user.totp.is_none() && call.identity.api_token().is_none();
     let api_token = call.identity.api_token().and_then(|id| call.state.tenancy.api_tokens.get(&id));
     let api_token = api_token.map(|token| view::api_token(&call.state, token));
     let (id, name) = (Some(user.id.to_string()), user.name.to_string());

@@ -164,7 +164,12 @@ fn tenancy() -> OpenApiRouter<Server> {
         .routes(routes!(user::show, user::update, user::delete))
         .routes(routes!(user::set_password))
         .routes(routes!(provider::list_login_directories))
-        .routes(routes!(provider::show_login_directory, provider::add_login_directory, provider::change_login_directory, provider::remove_login_directory))
+        .routes(routes!(
+            provider::show_login_directory,
+            provider::add_login_directory,
+            provider::change_login_directory,
+            provider::remove_login_directory
+        ))
         .routes(routes!(provider::test_login_directory))
         .routes(routes!(directory::show_directory))
         .routes(routes!(totp::offer_totp, totp::enable_totp, totp::disable_totp))

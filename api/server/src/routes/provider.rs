@@ -17,7 +17,11 @@ use crate::{
     body::Body,
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
-    providers::{self, Opened, find, ldap::{self, Connection}, oidc::Issuer},
+    providers::{
+        self, Opened, find,
+        ldap::{self, Connection},
+        oidc::Issuer,
+    },
     v1::{self, Problem},
     view,
 };
@@ -42,7 +46,11 @@ fn mapped_role(call: &Call, it: &v1::GroupRole) -> Result<(String, MappedRole), 
         (Some(id), "reader") => MappedRole::Project(id, ProjectRole::Reader),
         (Some(id), "member") => MappedRole::Project(id, ProjectRole::Member),
         (Some(id), "manager") => MappedRole::Project(id, ProjectRole::Manager),
-        _ => return Err("a role is admin, operator or auditor; or with a project reader, member or manager".into()),
+        _ => {
+            return Err(
+                "a role is admin, operator or auditor; or with a project reader, member or manager".into()
+            );
+        }
     };
     let group = providers::folded(&it.group);
     if group.is_empty() || control_character(&group).is_some() {
@@ -64,7 +72,12 @@ fn shown(state: &State, name: &Name, it: &Provider) -> v1::LoginDirectory {
         groups_claim: it.groups_claim.clone(),
         redirect_uri: it.issuer().map(|_| redirect_uri(it)),
         has_second_factor: it.has_second_factor,
-        roles: it.roles.iter().filter(|it| exists(it.1)).map(|(group, role)| group_role(state, group, *role)).collect(),
+        roles: it
+            .roles
+            .iter()
+            .filter(|it| exists(it.1))
+            .map(|(group, role)| group_role(state, group, *role))
+            .collect(),
         users: state.users_of_provider(name).len() as u64,
     }
 }
@@ -102,7 +115,11 @@ pub(crate) async fn show_login_directory(call: Call, Path(name): Path<String>) -
     responses(
         (status = 200, body = v1::LoginDirectory),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn add_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectorySettings>) -> Answer {
+pub(crate) async fn add_login_directory(
+    call: Call,
+    Path(name): Path<String>,
+    Body(body): Body<v1::DirectorySettings>,
+) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     call.needs_level(Level::FOURTH)?;
     if find(&call.state, &name).is_ok() && call.repeated().is_none() {
@@ -118,7 +135,11 @@ pub(crate) async fn add_login_directory(call: Call, Path(name): Path<String>, Bo
     responses(
         (status = 200, body = v1::LoginDirectory),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn change_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectorySettings>) -> Answer {
+pub(crate) async fn change_login_directory(
+    call: Call,
+    Path(name): Path<String>,
+    Body(body): Body<v1::DirectorySettings>,
+) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     let before = find(&call.state, &name)?.1.clone();
     store(call, &name, before, body).await
@@ -154,14 +175,19 @@ fn merged(call: &Call, mut it: Provider, body: &v1::DirectorySettings, invalid: 
 }
 
 fn parsed(url: &str, schemes: &[&str]) -> Option<Url> {
-    let is_plain = |it: &Url| it.has_host() && it.username().is_empty() && it.password().is_none() && it.query().is_none();
-    Url::parse(url).ok().filter(|it| is_plain(it) && schemes.contains(&it.scheme()) && control_character(url).is_none())
+    let is_plain = |it: &Url| {
+        it.has_host() && it.username().is_empty() && it.password().is_none() && it.query().is_none()
+    };
+    Url::parse(url)
+        .ok()
+        .filter(|it| is_plain(it) && schemes.contains(&it.scheme()) && control_character(url).is_none())
 }
 
 fn validate(it: &mut Provider, invalid: &mut Invalid) {
     let is_oidc = it.issuer().is_some();
     let (schemes, limit) = if is_oidc { (&["https"][..], 1) } else { (&["ldaps", "ldap"][..], URLS_MAX) };
-    let fits = (1..=limit).contains(&it.urls.len()) && it.urls.iter().all(|url| parsed(url, schemes).is_some());
+    let fits =
+        (1..=limit).contains(&it.urls.len()) && it.urls.iter().all(|url| parsed(url, schemes).is_some());
     invalid.check(fits, "urls", "give up to three ldaps:// or ldap:// servers, or one https:// issuer");
     invalid.check(!it.account.is_empty(), "account", "is needed: the service account, or the client id");
     if !it.ca.is_empty() {
@@ -170,11 +196,19 @@ fn validate(it: &mut Provider, invalid: &mut Invalid) {
     }
     let filter = &it.user_filter;
     let is_filter = !is_oidc && filter.starts_with('(') && ldap3::parse_filter(filter).is_ok();
-    invalid.check(filter.is_empty() || is_filter, "user_filter", "is an LDAP filter in parentheses, for LDAP only");
+    invalid.check(
+        filter.is_empty() || is_filter,
+        "user_filter",
+        "is an LDAP filter in parentheses, for LDAP only",
+    );
     invalid.check(is_oidc || !it.has_second_factor, "has_second_factor", "applies only to OpenID providers");
     if is_oidc {
-        let url = parsed(&it.console_url, &["https"]).ok_or("is needed, for example https://cloud.town.example:8443");
-        it.console_url = invalid.take("console_url", url).map(|url| url.origin().ascii_serialization()).unwrap_or_default();
+        let url = parsed(&it.console_url, &["https"])
+            .ok_or("is needed, for example https://cloud.town.example:8443");
+        it.console_url = invalid
+            .take("console_url", url)
+            .map(|url| url.origin().ascii_serialization())
+            .unwrap_or_default();
     }
 }
 
@@ -197,7 +231,8 @@ async fn store(mut call: Call, text: &str, before: Provider, body: v1::Directory
     if !(body.skip_test || is_only_mapping) {
         let (opened, mut steps) = (Opened::new(&call.server, &name, &provider)?, Vec::new());
         test(&call, &opened, None, &mut steps).await.map_err(|failure| {
-            Problem::new(Code::DirectoryUnavailable, failure).remedy("Nothing was changed. Correct the settings, or add --skip-test.")
+            Problem::new(Code::DirectoryUnavailable, failure)
+                .remedy("Nothing was changed. Correct the settings, or add --skip-test.")
         })?;
     }
     if let Some(plain) = body.secret {
@@ -229,14 +264,23 @@ pub(crate) async fn remove_login_directory(mut call: Call, Path(name): Path<Stri
     responses(
         (status = 200, body = v1::DirectoryTest),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
-pub(crate) async fn test_login_directory(call: Call, Path(name): Path<String>, Body(body): Body<v1::DirectoryTestRequest>) -> Answer {
+pub(crate) async fn test_login_directory(
+    call: Call,
+    Path(name): Path<String>,
+    Body(body): Body<v1::DirectoryTestRequest>,
+) -> Answer {
     call.may(Action::UserManage, Scope::City)?;
     let (provider, mut steps) = (Opened::named(&call.server, &call.state, &name)?, Vec::new());
     let failure = test(&call, &provider, body.user.as_deref(), &mut steps).await.err();
     call.ok(&v1::DirectoryTest { steps, failure })
 }
 
-async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Vec<String>) -> Result<(), String> {
+async fn test(
+    call: &Call,
+    provider: &Opened,
+    user: Option<&str>,
+    steps: &mut Vec<String>,
+) -> Result<(), String> {
     if let Some(url) = provider.settings.issuer() {
         let issuer = Issuer::discover(&call.server, provider).await?;
         steps.push(format!("read the metadata of {url}"));
@@ -244,12 +288,15 @@ async fn test(call: &Call, provider: &Opened, user: Option<&str>, steps: &mut Ve
         steps.push("read the signing keys".into());
         issuer.check_client(&redirect_uri(&provider.settings)).await?;
         steps.push(format!("the token endpoint does not refuse the client {}", provider.settings.account));
-        return user.map_or(Ok(()), |_| Err("an OpenID provider describes people only when they log in".into()));
+        return user
+            .map_or(Ok(()), |_| Err("an OpenID provider describes people only when they log in".into()));
     }
     for url in &provider.settings.urls {
         let mut connection = Connection::open_at(provider, url, steps).await?;
         let Some(user) = user else { continue };
-        let missing = || format!("nobody, or more than one person, has the name {user:?}. Check --base and --user-filter");
+        let missing = || {
+            format!("nobody, or more than one person, has the name {user:?}. Check --base and --user-filter")
+        };
         let entry = connection.find(user).await?.ok_or_else(missing)?;
         steps.push(format!("found {}", entry.dn()));
         let account = connection.account(&entry, call.cluster().now()).await?;

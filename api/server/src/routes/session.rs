@@ -91,7 +91,8 @@ pub(crate) async fn delete_session(State(server): State<Server>, mut parts: Part
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn delete_token(mut call: Call) -> Answer {
     let end = call.proof.token().and_then(Credential::session).ok_or_else(|| {
-        Problem::new(Code::Forbidden, "the request has no login").remedy("To end an API token: scpctl token revoke NAME")
+        Problem::new(Code::Forbidden, "the request has no login")
+            .remedy("To end an API token: scpctl token revoke NAME")
     })?;
     call.commit(Command::EndSession(end)).await?;
     call.no_content()

@@ -26,7 +26,11 @@ use crate::{
     body::{self, Body},
     call::{Answer, Call},
     credential::Credential,
-    providers::{self, Opened, oidc::{self, Issuer}, users},
+    providers::{
+        self, Opened,
+        oidc::{self, Issuer},
+        users,
+    },
     session,
     token::{self, CheckedLogin, Claims, Purpose, TokenError},
     totp::Standing,
@@ -43,7 +47,8 @@ pub(super) fn redirect_uri(provider: &Provider) -> String {
 
 /// `Lax`, because the callback is a navigation from the provider's site.
 fn pending_cookie(pending: &str, lifetime_s: u32) -> HeaderValue {
-    let cookie = format!("{PENDING_COOKIE}={pending}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
+    let cookie =
+        format!("{PENDING_COOKIE}={pending}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
     cookie.try_into().expect("it is printable ASCII")
 }
 
@@ -117,7 +122,10 @@ async fn finish(server: &Server, query: &str, pending: &str, address: IpAddr) ->
     let provider = Opened::named(server, &state, oidc::provider_of(pending))?;
     let redeemed = async {
         let issuer = Issuer::discover(server, &provider).await.map_err(|it| provider.unavailable(&it))?;
-        issuer.redeem(&redirect_uri(&provider.settings), &code, pending).await.map_err(|it| provider.unavailable(&it))
+        issuer
+            .redeem(&redirect_uri(&provider.settings), &code, pending)
+            .await
+            .map_err(|it| provider.unavailable(&it))
     };
     let (account, _) = providers::limited(server, redeemed).await?;
     let (state, user) = users::admit(server, &state, &provider, &account, address).await?;
@@ -144,14 +152,21 @@ fn id_of(challenge: &[u8]) -> Option<Uuid> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval>) -> Answer {
     let claims = match call.proof.token() {
-        Some(Credential::Access(token)) if token.is_of_browser() && !token.claims.is_provisional() => token.claims,
-        Some(_) | None => return Err(Problem::new(Code::Forbidden, "only a session of the console can approve a login")),
+        Some(Credential::Access(token)) if token.is_of_browser() && !token.claims.is_provisional() => {
+            token.claims
+        }
+        Some(_) | None => {
+            return Err(Problem::new(Code::Forbidden, "only a session of the console can approve a login"));
+        }
     };
-    let id = HEXLOWER.decode(body.challenge.as_bytes()).ok().filter(|it| it.len() == 32).and_then(|it| id_of(&it));
+    let id =
+        HEXLOWER.decode(body.challenge.as_bytes()).ok().filter(|it| it.len() == 32).and_then(|it| id_of(&it));
     let id = id.ok_or_else(|| Problem::invalid_field("challenge", "is incomplete; open the whole link"))?;
     let user = call.state.tenancy.users.get(&claims.user);
     attempts::login(&call.server, user, "", Ipv4Addr::UNSPECIFIED.into(), None).await;
-    call.ok(&v1::LoginCode { code: token::reissue(call.cluster(), Claims { id, ..claims }, Purpose::Approval) })
+    call.ok(&v1::LoginCode {
+        code: token::reissue(call.cluster(), Claims { id, ..claims }, Purpose::Approval),
+    })
 }
 
 /// Exchange the code of an approved login for an access token.
@@ -160,7 +175,8 @@ pub(crate) async fn approve_login(call: Call, Body(body): Body<v1::LoginApproval
         (status = 201, body = v1::Token),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn exchange_login(State(server): State<Server>, request: Request) -> Answer {
-    let Body(v1::LoginExchange { code, verifier }) = Body::from_request(body::of_stranger(request), &server).await?;
+    let Body(v1::LoginExchange { code, verifier }) =
+        Body::from_request(body::of_stranger(request), &server).await?;
     let code = token::parse(code.trim(), Purpose::Approval)?;
     let state = freshest(&server).await?.state;
     let (cluster, claims) = (&*server.shared.cluster, code.claims);

@@ -7,8 +7,10 @@ use std::{
 
 use axum::extract::Path;
 use scp_model::{
-    Command, ProjectId, Subject, UserId, control_character, message, provider::Person,
+    Command, ProjectId, Subject, UserId,
     command::{CreateUser, DeleteUser, UpdateUser},
+    control_character, message,
+    provider::Person,
     tenancy::{CityRole, ProjectRole, User},
 };
 
@@ -20,8 +22,8 @@ use crate::{
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
     labels,
-    providers,
     page::{ByProject, Filter, NoPhase},
+    providers,
     v1::{self, PASSWORD_BYTES_MAX, Problem},
     view,
 };
@@ -84,8 +86,9 @@ pub(super) fn project_role(role: v1::ProjectRole) -> ProjectRole {
 fn person(invalid: &mut Invalid, full_name: &str, email: &str) -> Person {
     let (full_name, email) = (full_name.trim().to_owned(), providers::folded(email));
     invalid.check(control_character(&full_name).is_none(), "full_name", "must be one line");
-    let is_address = email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
-        && !email.contains(|c: char| c.is_whitespace() || c.is_control());
+    let is_address =
+        email.split_once('@').is_some_and(|(name, domain)| !name.is_empty() && !domain.is_empty())
+            && !email.contains(|c: char| c.is_whitespace() || c.is_control());
     invalid.check(email.is_empty() || is_address, "email", "is not a mail address");
     Person { full_name, email }
 }

@@ -13,7 +13,7 @@ use crate::{
     providers::{
         self, Account, Claimant, Opened,
         ldap::Connection,
-        oidc::{self, Issuer, Refreshed},
+        oidc::{self, Issuer},
     },
     v1::Problem,
 };
@@ -47,13 +47,20 @@ fn person_of(provider: &Opened, account: Account, refresh_token: &str, groups: &
     }
 }
 
-async fn exchange<T>(server: &Server, provider: &Opened, work: impl Future<Output = Result<T, String>>) -> Result<T, Refusal> {
+async fn exchange<T>(
+    server: &Server,
+    provider: &Opened,
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, Refusal> {
     let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
     providers::limited(server, logged).await.map_err(refusal)
 }
 
 pub(super) fn methods(state: &State) -> Methods {
-    Methods { has_password: !providers::ldap_names(state).is_empty(), providers: providers::oidc_names(state) }
+    Methods {
+        has_password: !providers::ldap_names(state).is_empty(),
+        providers: providers::oidc_names(state),
+    }
 }
 
 pub(super) async fn password(
@@ -71,10 +78,21 @@ pub(super) async fn password(
     Ok(Login { person: person_of(&provider, account, "", groups), expires_at })
 }
 
-pub(super) async fn start_oidc(server: &Server, state: &State, provider: &str, redirect_uri: &str) -> Result<Redirect, Refusal> {
+pub(super) async fn start_oidc(
+    server: &Server,
+    state: &State,
+    provider: &str,
+    redirect_uri: &str,
+) -> Result<Redirect, Refusal> {
     let provider = Opened::named(server, state, provider).map_err(refusal)?;
     let pending = oidc::new_pending(&provider.name);
-    let work = async { Issuer::discover(server, &provider).await?.login_url(redirect_uri, &pending, &["groups", "offline_access"]) };
+    let work = async {
+        Issuer::discover(server, &provider).await?.login_url(
+            redirect_uri,
+            &pending,
+            &["groups", "offline_access"],
+        )
+    };
     let url = exchange(server, &provider, work).await?;
     Ok(Redirect { url, pending })
 }
@@ -83,7 +101,7 @@ pub(super) async fn start_oidc(server: &Server, state: &State, provider: &str, r
 async fn is_reusable(issuer: &Issuer, token: &str) -> bool {
     let mut is_usable = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(' ');
     for _ in 0..2 {
-        is_usable = is_usable && matches!(issuer.refresh(token).await, Ok(Refreshed::Accepted(_)));
+        is_usable = is_usable && matches!(issuer.refresh(token).await, Ok(Some(_)));
     }
     is_usable
 }
@@ -112,7 +130,12 @@ pub(super) async fn finish_oidc(
     Ok(Login { person: person_of(&provider, account, token, groups), expires_at })
 }
 
-pub(super) async fn recheck(server: &Server, state: &State, person: &Person, groups: &BTreeSet<String>) -> Result<Person, Refusal> {
+pub(super) async fn recheck(
+    server: &Server,
+    state: &State,
+    person: &Person,
+    groups: &BTreeSet<String>,
+) -> Result<Person, Refusal> {
     let (name, rest) = person.subject.split_once(' ').ok_or(Refusal::Denied)?;
     let (token, subject) = rest.split_once(' ').ok_or(Refusal::Denied)?;
     let provider = Opened::named(server, state, name).map_err(refusal)?;
@@ -129,9 +152,6 @@ pub(super) async fn recheck(server: &Server, state: &State, person: &Person, gro
         return Ok(person.clone());
     }
     let work = async { Issuer::discover(server, &provider).await?.refresh(token).await };
-    match exchange(server, &provider, work).await? {
-        Refreshed::Refused => Err(Refusal::Denied),
-        Refreshed::Accepted(None) => Ok(person.clone()),
-        Refreshed::Accepted(Some(own)) => Ok(Person { groups: among(groups, &own), ..person.clone() }),
-    }
+    let own = exchange(server, &provider, work).await?.ok_or(Refusal::Denied)?;
+    Ok(Person { groups: among(groups, &own), ..person.clone() })
 }

@@ -16,9 +16,10 @@ pub(super) fn changes(state: &State, change: &ChangeLogins) -> Vec<String> {
     let (name, mut lines) = match change {
         ChangeLogins::SetProvider { name, provider } => (name, state.provider_settings(provider)),
         ChangeLogins::RemoveProvider { name } => (name, Vec::new()),
-        ChangeLogins::Sync { account, .. } => {
-            (&account.provider, vec![format!("login={}", account.login), format!("groups={:?}", account.groups)])
-        }
+        ChangeLogins::Sync { account, .. } => (
+            &account.provider,
+            vec![format!("login={}", account.login), format!("groups={:?}", account.groups)],
+        ),
         ChangeLogins::Leave { .. } => return Vec::new(),
     };
     lines.insert(0, format!("directory={name}"));

@@ -8,7 +8,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DepartmentId, KeypairId, Name, ProjectId, Since, UserId, provider::Person, shared,
+    DepartmentId, KeypairId, Name, ProjectId, Since, UserId,
+    provider::Person,
+    shared,
     tenancy::{CityRole, ProjectRole, Quota, QuotaChange},
 };
 

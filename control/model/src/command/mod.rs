@@ -30,10 +30,10 @@ pub use self::{
     egress::*, identity::*, image::*, keys::*, node::*, residency::*, resource::*, session::*, trash::*,
     vm_snapshot::*,
 };
-pub use crate::provider::ChangeLogins;
 pub use crate::backup_target::{ChangeTarget, ReportTarget};
 pub use crate::migration::MigrateVm;
 pub use crate::operation::ChangeOperation;
+pub use crate::provider::ChangeLogins;
 pub use crate::settings::SettingsChange;
 pub use crate::vault::{ChangeVault, ReportVault};
 use crate::{

@@ -60,7 +60,11 @@ fn users_of(state: &State, name: &Name) -> Vec<User> {
 
 fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Verdict {
     is_current(change.state, name, provider.version)?;
-    coded_bytes_within("roles", change.state.provider_settings(provider).join(", ").len(), SETTINGS_BYTES_MAX)?;
+    coded_bytes_within(
+        "roles",
+        change.state.provider_settings(provider).join(", ").len(),
+        SETTINGS_BYTES_MAX,
+    )?;
     coded_bytes_within("ca", provider.ca.len() + provider.secret.0.len(), RECORD_BYTES_MAX)?;
     if provider.version == 0 && change.state.providers().count() >= PROVIDERS_MAX {
         return Err(message::too_many_providers(PROVIDERS_MAX).limit_reached());
@@ -75,9 +79,19 @@ fn set_provider(change: &mut Change<'_>, name: &Name, provider: &Provider) -> Ve
     Ok(())
 }
 
-fn sync(change: &mut Change<'_>, id: UserId, name: &Name, account: &ExternalAccount, person: &Person) -> Verdict {
+fn sync(
+    change: &mut Change<'_>,
+    id: UserId,
+    name: &Name,
+    account: &ExternalAccount,
+    person: &Person,
+) -> Verdict {
     let texts = [&account.subject, &account.login, &person.full_name, &person.email];
-    coded_bytes_within("groups", account.groups.iter().chain(texts).map(String::len).sum(), RECORD_BYTES_MAX)?;
+    coded_bytes_within(
+        "groups",
+        account.groups.iter().chain(texts).map(String::len).sum(),
+        RECORD_BYTES_MAX,
+    )?;
     let (person, external) = (person.clone(), Some(account.clone()));
     match change.state.user_of_account(account).cloned() {
         Some(user) if user.id == id => {

@@ -1,9 +1,11 @@
 //! Users and their roles.
 
 use scp_model::{
-    EventKind, Level, Name, ProjectId, Rejection, Subject, UserId, message, provider::Person,
+    EventKind, Level, Name, ProjectId, Rejection, Subject, UserId,
     command::{CreateUser, DeleteUser, UpdateUser},
     directory::Target,
+    message,
+    provider::Person,
     tenancy::{CityRole, User},
 };
 
@@ -158,7 +160,8 @@ fn projects_are_known<'a>(state: &State, mut projects: impl Iterator<Item = &'a 
 
 /// A city without an enabled admin could never get one again. Only local users count, because a directory can be down.
 fn admin_remains(state: &State, user: &User, after: Option<&User>) -> Verdict {
-    let is_admin = |user: &User| user.external.is_none() && user.enabled && user.city_roles.contains(&CityRole::Admin);
+    let is_admin =
+        |user: &User| user.external.is_none() && user.enabled && user.city_roles.contains(&CityRole::Admin);
     let stays = after.is_some_and(is_admin);
     if !is_admin(user) || stays || state.admins().any(|admin| admin.id != user.id && is_admin(admin)) {
         return Ok(());

@@ -61,7 +61,9 @@ impl State {
             ChangeLogins::Sync { .. } | ChangeLogins::Leave { .. } => return Vec::new(),
         };
         let rules = self.tenancy.approvers.keys();
-        rules.filter_map(|rule| self.coded_need(*rule, Guarded::Grant, Subject::City, vec![what.clone()])).collect()
+        rules
+            .filter_map(|rule| self.coded_need(*rule, Guarded::Grant, Subject::City, vec![what.clone()]))
+            .collect()
     }
 
     fn promotion_needs(&self, actor: Actor, update: &UpdateUser) -> Vec<ApprovalNeed> {

@@ -61,8 +61,15 @@ fn logins(world: &mut World, line: &Line<'_>) -> ChangeLogins {
         }
         "sync" => {
             let (login, groups) = (line.subject(1).to_owned(), ["it".to_owned()].into());
-            let account = ExternalAccount { provider: town, subject: login.clone(), login, groups, has_left: false };
-            ChangeLogins::Sync { user: user(), name: name(line.subject(1)), account, person: person("a@b"), version }
+            let account =
+                ExternalAccount { provider: town, subject: login.clone(), login, groups, has_left: false };
+            ChangeLogins::Sync {
+                user: user(),
+                name: name(line.subject(1)),
+                account,
+                person: person("a@b"),
+                version,
+            }
         }
         "leave" => ChangeLogins::Leave { user: user(), version },
         _ => ChangeLogins::RemoveProvider { name: town },

@@ -177,3 +177,30 @@ async fn a_volume_over_a_private_image_is_counted_apart() {
     let notes = city.get("admin", "/v1/status").await.ok()["notes"].to_string();
     assert!(notes.contains("began as private images"), "{notes}");
 }
+
+#[tokio::test]
+async fn a_new_replica_is_not_shown_as_a_conversion() {
+    use scp_model::volume::ReplicaFormat::{Encrypted, Plain};
+    let (city, [first, second, _]) = encrypted().await;
+    let id = create(&city, "/v1/volumes", json!({ "name": "archive", "size_mib": 8 })).await;
+    let replica = |epoch, format| Replica {
+        epoch: Epoch(epoch),
+        disk: None,
+        is_in_sync: true,
+        since: city.cluster.snapshot().time,
+        defect: None,
+        accepted: None,
+        storage: ReplicaStorage { format, ..ReplicaStorage::default() },
+    };
+    for (contents, older, newer, shown) in [
+        (Contents::Untouched, None, None, "encrypted"),
+        (Contents::Equal, Some(Encrypted), None, "encrypted"),
+        (Contents::Equal, None, Some(Encrypted), "converting"),
+        (Contents::Equal, Some(Encrypted), Some(Plain), "converting"),
+    ] {
+        let replicas = [(first, replica(1, older)), (second, replica(2, newer))].into();
+        let status = VolumeStatus { replicas, contents, ..VolumeStatus::default() };
+        city.cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+        assert_eq!(city.get("member", "/v1/volumes/archive").await.ok()["encryption"], shown);
+    }
+}

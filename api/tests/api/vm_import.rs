@@ -49,12 +49,38 @@ async fn an_imported_vm_is_restored_from_the_trash() {
     city.image("disk").await;
     let imported = city.post("member", "/v1/vm-imports", order("payroll", 8)).await.ok();
     city.delete("member", "/v1/vms/payroll").await.ok();
+    let listed = city.get("member", "/v1/trash").await.ok();
+    assert_eq!(listed["items"][0]["volumes"][0]["name"], "payroll-disk2");
+    assert_eq!(listed["items"][1], Value::Null);
     city.post("member", "/v1/trash/payroll/restore", json!({})).await.ok();
     let restored = city.get("member", "/v1/vms/payroll").await.ok();
-    assert_eq!(
-        (&restored["id"], &restored["volumes"][0]),
-        (&imported["vm"]["id"], &imported["vm"]["volumes"][0])
-    );
+    assert_eq!((&restored["id"], &restored["volumes"]), (&imported["vm"]["id"], &imported["vm"]["volumes"]));
+
+    city.delete("member", "/v1/vms/payroll").await.ok();
+    city.delete("member", "/v1/trash/payroll").await.ok();
+    assert_eq!(city.get("member", "/v1/trash").await.ok()["items"], json!([]));
+    assert!(volumes(&city).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_restore_takes_all_remaining_disks_or_none() {
+    let city = City::risen().await;
+    let mut order = order("tax", 1);
+    order["disks"] = json!(vec![json!({ "size_mib": 8 }); 4]);
+    city.post("member", "/v1/vm-imports", order).await.ok();
+    city.delete("member", "/v1/vms/tax").await.ok();
+    city.post("member", "/v1/volumes", json!({ "name": "tax-disk2", "size_mib": 8 })).await.ok();
+    city.post("member", "/v1/trash/tax-disk3/restore", json!({})).await.ok();
+    city.delete("member", "/v1/trash/tax-disk4").await.ok();
+
+    city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 31 })).await.ok();
+    city.post("member", "/v1/trash/tax/restore", json!({})).await.problem("quota_exceeded");
+    assert_eq!(volumes(&city).await, ["tax-disk2", "tax-disk3"]);
+    city.put("admin", "/v1/projects/default/quota", json!({ "disk_mib": 32 })).await.ok();
+    city.post("member", "/v1/trash/tax/restore", json!({})).await.ok();
+    let vm = city.get("member", "/v1/vms/tax").await.ok();
+    let names: Vec<_> = vm["volumes"].as_array().expect("a list").iter().map(|it| &it["name"]).collect();
+    assert_eq!(json!(names), json!(["tax", "tax-disk2-2", "tax-disk3"]));
 }
 
 #[tokio::test]

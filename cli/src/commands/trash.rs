@@ -96,6 +96,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             for entry in entries {
                 found.push(find(app, entry, kind).await?);
             }
+            // Purging a VM purges its disks, which may be named too.
+            found.sort_by_key(|entry| !entry.volumes.is_empty());
             purge(app, &found, *yes).await
         }
         Command::Retention { retention } => {
@@ -169,6 +171,9 @@ async fn restore(app: &App, entry: &TrashEntry, name: Option<String>) -> Result<
             let mut vm = client.get_vm(id, None).await?;
             let forwarded = vm.forwards.iter().map(|forward| &forward.address);
             warn_of_addresses(vm.addresses.iter().chain(&vm.floating_ip).chain(forwarded).collect());
+            for lost in entry.volumes.iter().filter(|it| vm.volumes.iter().all(|now| now.id != it.id)) {
+                app.out.talk(format!("warning: its former volume {} is deleted or in other use.", lost.name));
+            }
             if app.global.wait {
                 let goal =
                     if vm.power == v1::Power::Running { wait::Goal::Running } else { wait::Goal::Stopped };

@@ -99,10 +99,7 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     let cd = machine.cd.as_ref().filter(|_| order.hardware.cdrom.is_none());
     let cd = cd.map(|file| package.medium(file)).transpose()?;
     let mut request = request(order, &machine, app)?;
-    for name in &machine.omitted_disks {
-        app.out
-            .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
-    }
+    warn(&machine, app);
     if order.dry_run {
         return app.out.data(&machine, describe);
     }
@@ -147,6 +144,26 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
             .expect("a VM that reached its phase is there");
     }
     app.out.data(&vm, show)
+}
+
+/// Differences from the original that the user should know of before the upload.
+fn warn(machine: &Machine, app: &App) {
+    for name in &machine.omitted_disks {
+        app.out
+            .talk(format!("warning: {name:?} is not imported: it is no hard disk with data in this export"));
+    }
+    for (at, _) in machine.cards.iter().enumerate().filter(|it| it.1.is_unplugged) {
+        app.out.talk(format!(
+            "warning: card {} was unplugged, and will be connected; to isolate it, give it a --network of its own",
+            at + 1
+        ));
+    }
+    if machine.lacks_ahci_driver {
+        app.out.talk(
+            "warning: Windows before Vista has no AHCI (SATA) driver of its own, and there is no IDE here. Before the export, \
+             install a driver for Intel ICH9 AHCI, or one for --disk-bus virtio",
+        );
+    }
 }
 
 async fn submit(order: &Import, request: &v1::VmImport, app: &App) -> Result<v1::VmImported> {

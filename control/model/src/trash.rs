@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ImageId, Kind, Name, ResourceId, ResourceKey, Subject, Timestamp, VmId,
+    ImageId, Kind, Name, ResourceId, ResourceKey, Since, Subject, Timestamp, VmId,
     hardware::FirmwareStores,
     resource::{Of, Resource, Spec},
     vm::VmSpec,
@@ -49,6 +49,17 @@ pub struct DeletedVm {
     /// Floating IPs that outlived it, each with the port that it led to.
     pub floating_ips: Vec<(ResourceId, ResourceId)>,
     pub stores: FirmwareStores,
+    /// Its further volumes, in the guest's order.
+    #[serde(default, with = "Since::<4>")]
+    pub disks: Vec<FormerDisk>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerDisk {
+    pub id: ResourceId,
+    pub name: Name,
+    /// The volume entered the trash with the VM. It has its own mark, so an early purge takes only one disk.
+    pub is_deleted_with_vm: bool,
 }
 
 /// A resource that was created for a VM, and deleted with it.

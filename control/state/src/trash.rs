@@ -43,6 +43,19 @@ impl State {
             || matches!(volume, Subject::Resource(key) if self.resources.get(&key).is_some_and(|it| it.is_purged()))
     }
 
+    /// The further volumes that entered the trash with the VM of `entry`, and have not left it since.
+    pub fn trashed_with(&self, entry: &Resource) -> Vec<&Resource> {
+        let deletion = |it: &Resource| (it.project, it.trashed.as_ref().map(|trashed| trashed.deleted_at));
+        let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
+        disks
+            .filter(|disk| disk.is_deleted_with_vm)
+            .filter_map(|disk| {
+                self.trashed(Subject::Resource(ResourceKey { kind: Kind::Volume, id: disk.id }))
+            })
+            .filter(|volume| deletion(volume) == deletion(entry))
+            .collect()
+    }
+
     /// The spec of a VM that exists or is in the trash.
     pub(crate) fn vm_spec(&self, id: VmId) -> Option<&VmSpec> {
         let deleted = || Some(&self.trashed(Subject::Vm(id))?.deleted_vm()?.spec);

@@ -80,6 +80,9 @@ pub fn adapt(statement: &mut Statement, database: Option<&str>, report: &mut Rep
     ]) {
         convert_storage(statement, report);
     }
+    if statement.equals("SET sql_mode = ?") {
+        allow_engine_substitution(statement, report);
+    }
     // The header of mysqldump, which also turns off other checks: rows that the old server held are accepted as they are.
     if statement.equals("SET @ OLD_SQL_MODE = @ @ SQL_MODE , SQL_MODE = 'NO_AUTO_VALUE_ON_ZERO'") {
         let mode = "'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', check_constraint_checks = 0";
@@ -153,6 +156,17 @@ fn nearest_collation(mysql: &str) -> Option<String> {
     let language = LANGUAGES.iter().find(|(code, _)| Some(*code) == language.strip_suffix('_'));
     let language = language.map(|(_, name)| format!("{name}_")).unwrap_or_default();
     Some(format!("utf8mb4_uca1400_{language}nopad_{}", sensitivity.trim_end_matches("_ks")))
+}
+
+/// A routine keeps the mode that the dump sets for it. With this one, it would fail when it creates a MEMORY table.
+fn allow_engine_substitution(statement: &mut Statement, report: &mut Report) {
+    let modes = statement.name(3);
+    let (removed, kept): (Vec<&str>, Vec<&str>) =
+        modes.split(',').partition(|mode| mode.eq_ignore_ascii_case("NO_ENGINE_SUBSTITUTION"));
+    if !removed.is_empty() && !modes.contains(['\'', '\\']) {
+        statement.replace(3, format!("'{}'", kept.join(",")));
+        report.note("left out the mode NO_ENGINE_SUBSTITUTION");
+    }
 }
 
 fn convert_storage(statement: &mut Statement, report: &mut Report) {

@@ -166,6 +166,14 @@ fn mysql_statements_that_need_the_old_server_are_adapted() {
                 "/*!50003 CREATE*/ /*!50017 DEFINER=`a`@`%`*/ /*!50003 TRIGGER t */;",
                 "/*!50003 CREATE*/ /*!50017 */ /*!50003 TRIGGER t */;",
             ),
+            (
+                "/*!50003 SET sql_mode = 'NO_ZERO_DATE,NO_ENGINE_SUBSTITUTION' */;",
+                "/*!50003 SET sql_mode = 'NO_ZERO_DATE' */;",
+            ),
+            (
+                "CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY;",
+                "CREATE TEMPORARY TABLE t (a int) ENGINE=InnoDB;",
+            ),
             ("CREATE DEFINER = root@127.0.0.1 FUNCTION f();", "CREATE FUNCTION f();"),
             (
                 "CREATE TABLE t (a text COLLATE utf8mb4_0900_bin) COLLATE=utf8mb4_es_0900_ai_ci;",

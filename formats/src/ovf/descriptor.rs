@@ -1,6 +1,6 @@
 //! The VM that an OVF descriptor describes, with the extensions of VMware (`vmw:`) and VirtualBox (`vbox:`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use scp_client::v1::{
     ExportedCard as Card, ExportedDisk as Disk, ExportedFile as File, ExportedVm, Firmware, GuestClock,
@@ -23,6 +23,41 @@ const LOGICAL_DISK: &str = "31";
 /// A VM has a few dozen devices. The limit bounds the work that a descriptor can cause.
 pub const DEVICES_MAX: usize = 256;
 
+/// Longer names of a product's class or instance are ignored: each of its properties would repeat them.
+const QUALIFIER_BYTES_MAX: usize = 256;
+/// How VMware's and VirtualBox's names continue after "win" or "Windows". VMware calls Server 2003 `winNet`.
+const BEFORE_VISTA: [&str; 10] = ["31", "95", "98", "me", "nt", "2000", "xp", "net", "2003", "server2003"];
+
+/// The items that describe one device. An item of the selected configuration precedes the general one, whose fields it overrides.
+struct Device<'a>(Vec<&'a Element>);
+
+impl<'a> Device<'a> {
+    fn field(&self, name: &str) -> Option<&'a str> {
+        self.0.iter().copied().find_map(|item| item.field(name))
+    }
+
+    /// Handwritten descriptors repeat an id for different devices.
+    fn includes(&self, item: &Element) -> bool {
+        let is_same = |name: &str| self.field(name) == item.field(name);
+        let is_override = item.attribute("configuration").is_some()
+            || self.0.iter().any(|it| it.attribute("configuration").is_some());
+        item.field("InstanceID").is_some()
+            && is_same("InstanceID")
+            && is_same("ResourceType")
+            && (is_override || ["HostResource", "AddressOnParent", "Connection"].into_iter().all(is_same))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Guest {
+    WindowsBeforeVista,
+    Windows,
+    Other,
+}
+
+/// The properties whose values are numbers, by their qualified keys.
+type Properties = BTreeMap<String, u64>;
+
 /// The text of a descriptor or a manifest. XML may be in UTF-16.
 pub fn text(bytes: &[u8]) -> String {
     scp_client::input::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
@@ -38,17 +73,20 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
     if items.len().max(envelope.within("DiskSection", "Disk").count()) > DEVICES_MAX {
         return Err(format!("it has more than {DEVICES_MAX} devices"));
     }
-    let of = |kinds: &[&str]| -> Vec<&Element> {
-        let is_wanted = |item: &&Element| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
-        items.iter().copied().filter(is_wanted).collect()
+    let devices = devices(items);
+    let of = |kinds: &[&str]| {
+        let is_wanted = |item: &&Device<'_>| item.field("ResourceType").is_some_and(|it| kinds.contains(&it));
+        devices.iter().filter(is_wanted).collect::<Vec<_>>()
     };
     let vbox = system.child("Machine").and_then(|machine| machine.child("Hardware"));
     let drives = of(&[CD, DVD]);
-    let cd = drives.iter().find_map(|drive| drive.field("HostResource")?.split_once("/file/"));
+    let cd = drives.iter().find_map(|drive| medium(&envelope, drive));
     let is_on = |key| setting(section, key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let vbox_type = |name| vbox?.child(name)?.attribute("type");
     let firmware = setting(section, "firmware").or(vbox_type("Firmware")).map(firmware);
-    let mut disks = disks(&envelope, system, &of(&[DISK, LOGICAL_DISK]))?;
+    let (hard_drives, mut properties) = (of(&[DISK, LOGICAL_DISK]), Properties::new());
+    add_properties(&envelope, configuration, &mut properties);
+    let mut disks = disks(&envelope, system, &hard_drives, &properties)?;
     // Without a CD to install from, a blank disk cannot be the boot disk.
     if let Some(first) = disks.iter().position(|disk| disk.file.is_some()).filter(|_| cd.is_none()) {
         disks[..=first].rotate_right(1);
@@ -60,15 +98,16 @@ pub fn read(text: &str, configuration: Option<&str>) -> Result<ExportedVm, Strin
         firmware,
         secure_boot: firmware == Some(Firmware::Uefi)
             && (is_on("bootOptions.efiSecureBootEnabled") || is_on("uefi.secureBoot.enabled")),
-        tpm: items.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
+        tpm: devices.iter().any(|item| item.field("ResourceSubType") == Some("vmware.vtpm"))
             || vbox_type("TrustedPlatformModule").is_some_and(|kind| kind != "None"),
         clock: clock(system, vbox),
+        lacks_ahci_driver: guest(system) == Guest::WindowsBeforeVista,
         disks,
         cd_drive: !drives.is_empty(),
-        cd: cd.map(|(_, id)| file(&envelope, id)).transpose()?,
+        cd: cd.map(|id| file(&envelope, id)).transpose()?,
         cards: cards(&of(&[ETHERNET]), vbox)?,
         has_properties: system.within("ProductSection", "Property").next().is_some(),
-        omitted_disks: omitted_disks(&envelope, &of(&[DISK, LOGICAL_DISK])),
+        omitted_disks: omitted_disks(&envelope, &devices, &hard_drives, cd),
         configurations: configurations(&envelope)
             .filter_map(|it| Some(it.attribute("id")?.to_owned()))
             .collect(),
@@ -87,9 +126,13 @@ fn configurations(envelope: &Element) -> impl Iterator<Item = &Element> {
     envelope.within("DeploymentOptionSection", "Configuration")
 }
 
+/// Collections can be nested.
+fn systems(parent: &Element) -> Vec<&Element> {
+    parent.all("VirtualSystem").chain(parent.all("VirtualSystemCollection").flat_map(systems)).collect()
+}
+
 fn system(envelope: &Element) -> Result<&Element, String> {
-    let in_collection = envelope.within("VirtualSystemCollection", "VirtualSystem");
-    match envelope.all("VirtualSystem").chain(in_collection).collect::<Vec<_>>()[..] {
+    match systems(envelope)[..] {
         [system] => Ok(system),
         [] => Err("it has no VirtualSystem of OVF 1 or 2".into()),
         ref several => Err(format!("it describes {} VMs; export each one separately", several.len())),
@@ -111,12 +154,59 @@ fn configuration<'a>(envelope: &'a Element, wanted: Option<&'a str>) -> Result<O
 /// The devices of a configuration. Items with a bound are the limits of a range, not values.
 fn items<'a>(section: &'a Element, configuration: Option<&str>) -> Vec<&'a Element> {
     let applies = |item: &&Element| {
-        let is_selected = |ids: &str| ids.split_whitespace().any(|id| Some(id) == configuration);
         ["Item", "StorageItem", "EthernetPortItem"].contains(&item.name.as_str())
             && item.attribute("bound").is_none_or(|bound| bound == "normal")
-            && item.attribute("configuration").is_none_or(is_selected)
+            && applies_to(item, configuration)
     };
     section.children.iter().filter(applies).collect()
+}
+
+fn applies_to(element: &Element, configuration: Option<&str>) -> bool {
+    element
+        .attribute("configuration")
+        .is_none_or(|ids| ids.split_whitespace().any(|id| Some(id) == configuration))
+}
+
+fn devices(items: Vec<&Element>) -> Vec<Device<'_>> {
+    let mut devices: Vec<Device<'_>> = Vec::new();
+    for item in items {
+        match devices.iter().position(|device| device.includes(item)) {
+            Some(at) => {
+                devices[at].0.insert(0, item);
+                devices[at].0.sort_by_key(|it| it.attribute("configuration").is_none());
+            }
+            None => devices.push(Device(vec![item])),
+        }
+    }
+    devices
+}
+
+/// Reads from the outside in, because a property can refer to one of the enclosing collection.
+fn add_properties(parent: &Element, configuration: Option<&str>, properties: &mut Properties) {
+    for product in parent.all("ProductSection") {
+        let [class, instance] = ["class", "instance"]
+            .map(|name| product.attribute(name).filter(|it| (1..=QUALIFIER_BYTES_MAX).contains(&it.len())));
+        for property in product.all("Property") {
+            let selected = property.all("Value").filter(|it| applies_to(it, configuration)).last();
+            let text = selected.unwrap_or(property).attribute("value").unwrap_or_default();
+            if let Some(value) = number(text, properties) {
+                let key: Vec<&str> =
+                    [class, property.attribute("key"), instance].into_iter().flatten().collect();
+                properties.insert(key.join("."), value);
+            }
+        }
+    }
+    for child in parent.all("VirtualSystemCollection").chain(parent.all("VirtualSystem")) {
+        add_properties(child, configuration, properties);
+    }
+}
+
+/// Digits, or `${KEY}`.
+fn number(text: &str, properties: &Properties) -> Option<u64> {
+    match text.strip_prefix("${") {
+        Some(rest) => properties.get(rest.strip_suffix('}')?).copied(),
+        None => text.parse().ok(),
+    }
 }
 
 /// VMware's `Config` and `ExtraConfig`.
@@ -128,25 +218,40 @@ fn firmware(name: &str) -> Firmware {
     if name.to_ascii_lowercase().contains("efi") { Firmware::Uefi } else { Firmware::Bios }
 }
 
+fn guest(system: &Element) -> Guest {
+    let Some(os) = system.child("OperatingSystemSection") else { return Guest::Other };
+    let names = [os.attribute("osType"), os.field("OSType"), os.field("Description")];
+    for name in names.into_iter().flatten() {
+        let name = name.to_ascii_lowercase().replace(' ', "");
+        if let Some(version) = name.split_once("windows").map(|it| it.1).or(name.strip_prefix("win")) {
+            let is_old = BEFORE_VISTA.into_iter().any(|old| version.starts_with(old));
+            return if is_old { Guest::WindowsBeforeVista } else { Guest::Windows };
+        }
+    }
+    // The values of `CIM_OperatingSystem.OSType`. A name is more reliable.
+    let id = os.attribute("id").filter(|_| names.iter().all(Option::is_none));
+    match id.and_then(|id| id.parse::<u16>().ok()) {
+        Some(15..=18 | 58 | 63 | 67 | 69..=72 | 75) => Guest::WindowsBeforeVista,
+        Some(73 | 74 | 76 | 77 | 103 | 105 | 113..=116) => Guest::Windows,
+        _ => Guest::Other,
+    }
+}
+
 fn clock(system: &Element, vbox: Option<&Element>) -> GuestClock {
-    let os = system.child("OperatingSystemSection");
-    let names =
-        os.into_iter().flat_map(|os| [os.attribute("osType"), os.field("OSType"), os.field("Description")]);
-    let mut names = names.flatten().map(str::to_ascii_lowercase);
     let is_local = match vbox.and_then(|hardware| hardware.child("RTC")?.attribute("localOrUTC")) {
         Some(stated) => stated == "local",
-        None => names.any(|name| name.starts_with("win") || name.contains("windows")),
+        None => guest(system) != Guest::Other,
     };
     if is_local { GuestClock::Local } else { GuestClock::Utc }
 }
 
-fn quantity(item: &Element) -> Result<u64, String> {
+fn quantity(item: &Device<'_>) -> Result<u64, String> {
     let text = item.field("VirtualQuantity").unwrap_or_default();
     let number = text.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| format!("{text:?} is not a number of processors or a memory size"))
 }
 
-fn memory_mib(item: &Element) -> Result<u64, String> {
+fn memory_mib(item: &Device<'_>) -> Result<u64, String> {
     mib(quantity(item)?, item.field("AllocationUnits").unwrap_or("MegaBytes"))
 }
 
@@ -182,18 +287,24 @@ fn file(envelope: &Element, id: &str) -> Result<File, String> {
 }
 
 /// In the order of the `DiskSection`, which is that of the other hypervisor, unless VMware names a boot disk.
-fn disks(envelope: &Element, system: &Element, items: &[&Element]) -> Result<Vec<Disk>, String> {
+/// Drives that name the same disk each get their own.
+fn disks(
+    envelope: &Element,
+    system: &Element,
+    items: &[&Device<'_>],
+    properties: &Properties,
+) -> Result<Vec<Disk>, String> {
     let listed: Vec<&Element> = envelope.within("DiskSection", "Disk").collect();
     let boot = system.all("BootOrderSection").find(|it| it.attribute("type") == Some("disk"));
     let boot = boot.and_then(|it| it.attribute("instanceId"));
-    let (mut disks, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut disks = Vec::new();
     for item in items {
-        let Some(resource) = item.field("HostResource").filter(|it| seen.insert(*it)) else { continue };
+        let Some(resource) = item.field("HostResource") else { continue };
         let id = resource.rsplit('/').next().unwrap_or(resource);
         let position = listed.iter().position(|disk| disk.attribute("diskId") == Some(id));
         let disk = match position {
             _ if resource.contains("/file/") => Disk { size_mib: 0, file: Some(file(envelope, id)?) },
-            Some(position) => disk(envelope, listed[position], id)?,
+            Some(position) => disk(envelope, listed[position], id, properties)?,
             None => return Err(format!("it uses the disk {id}, which is not in its DiskSection")),
         };
         let is_boot = boot.is_some() && item.field("InstanceID") == boot;
@@ -206,20 +317,34 @@ fn disks(envelope: &Element, system: &Element, items: &[&Element]) -> Result<Vec
     Ok(disks.into_iter().map(|disk| disk.1).collect())
 }
 
-/// Drives without a disk in the export, and disks with data that are in no drive, such as VMware's NVDIMMs.
-fn omitted_disks(envelope: &Element, drives: &[&Element]) -> Vec<String> {
-    let empty = drives.iter().filter(|drive| drive.field("HostResource").is_none());
-    let empty = empty.map(|drive| drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
-    let used: Vec<_> = drives.iter().filter_map(|it| it.field("HostResource")?.rsplit('/').next()).collect();
-    let unused = envelope.within("DiskSection", "Disk").filter_map(|disk| {
-        let (id, file_id) = (disk.attribute("diskId")?, disk.attribute("fileRef")?);
-        let is_used = used.contains(&id) || used.contains(&file_id);
-        file(envelope, file_id).ok().filter(|_| !is_used).map(|file| file.name)
-    });
-    empty.chain(unused).collect()
+/// The id of the file in a drive. VirtualBox lists the images of CDs in the `DiskSection`.
+fn medium<'a>(envelope: &'a Element, drive: &Device<'a>) -> Option<&'a str> {
+    let resource = drive.field("HostResource")?;
+    let id = resource.rsplit('/').next()?;
+    if resource.contains("/file/") {
+        return Some(id);
+    }
+    let disk = envelope.within("DiskSection", "Disk").find(|disk| disk.attribute("diskId") == Some(id))?;
+    disk.attribute("fileRef").filter(|id| !id.is_empty())
 }
 
-fn disk(envelope: &Element, disk: &Element, id: &str) -> Result<Disk, String> {
+/// Hard drives without a disk in the export, and media that the VM does not get: NVDIMMs, floppies and further CDs.
+fn omitted_disks<'a>(
+    envelope: &'a Element,
+    devices: &[Device<'a>],
+    drives: &[&Device<'a>],
+    cd: Option<&'a str>,
+) -> Vec<String> {
+    let empty = drives.iter().filter(|drive| drive.field("HostResource").is_none());
+    let empty = empty.map(|drive| drive.field("ElementName").unwrap_or("a drive without a name").to_owned());
+    let mut seen: BTreeSet<&str> = drives.iter().filter_map(|it| medium(envelope, it)).chain(cd).collect();
+    let listed = envelope.within("DiskSection", "Disk").filter_map(|disk| disk.attribute("fileRef"));
+    let unused =
+        listed.chain(devices.iter().filter_map(|it| medium(envelope, it))).filter(|id| seen.insert(*id));
+    empty.chain(unused.filter_map(|id| Some(file(envelope, id).ok()?.name))).collect()
+}
+
+fn disk(envelope: &Element, disk: &Element, id: &str, properties: &Properties) -> Result<Disk, String> {
     if disk.attribute("parentRef").is_some_and(|parent| !parent.is_empty()) {
         return Err(format!(
             "disk {id} holds only the changes to a parent disk; export the VM without snapshots"
@@ -227,27 +352,31 @@ fn disk(envelope: &Element, disk: &Element, id: &str) -> Result<Disk, String> {
     }
     let file =
         disk.attribute("fileRef").filter(|id| !id.is_empty()).map(|id| file(envelope, id)).transpose()?;
-    let size_mib = match disk.attribute("capacity").and_then(|text| text.parse().ok()) {
+    let capacity = disk.attribute("capacity").unwrap_or_default();
+    let size_mib = match number(capacity, properties) {
         Some(amount) => mib(amount, disk.attribute("capacityAllocationUnits").unwrap_or("byte"))?,
         None if file.is_some() => 0,
-        None => return Err(format!("the blank disk {id} has no number as its capacity")),
+        None => {
+            return Err(format!("the blank disk {id} has the capacity {capacity:?}; write a number there"));
+        }
     };
     Ok(Disk { size_mib, file })
 }
 
 /// VirtualBox has the addresses in its own section, with an item for each enabled adapter.
-fn cards(items: &[&Element], vbox: Option<&Element>) -> Result<Vec<Card>, String> {
+fn cards(items: &[&Device<'_>], vbox: Option<&Element>) -> Result<Vec<Card>, String> {
     let adapters = vbox.into_iter().flat_map(|hardware| hardware.within("Network", "Adapter"));
     let mut adapters = adapters.filter(|adapter| adapter.attribute("enabled") == Some("true"));
-    let mut seen = BTreeSet::new();
-    let mut items: Vec<_> =
-        items.iter().filter(|it| it.field("InstanceID").is_none_or(|id| seen.insert(id))).collect();
+    let mut items = items.to_vec();
     items.sort_by_key(|item| item.field("AddressOnParent").and_then(|slot| slot.parse::<u64>().ok()));
-    let card = |item: &&Element| {
-        let of_vbox = adapters.next().and_then(|adapter| adapter.attribute("MACAddress"));
+    let card = |item: &Device<'_>| {
+        let adapter = adapters.next();
+        let is_unplugged = matches!(item.field("AutomaticAllocation"), Some("false" | "0"))
+            || adapter.is_some_and(|it| it.attribute("cable") == Some("false"));
+        let of_vbox = adapter.and_then(|adapter| adapter.attribute("MACAddress"));
         let address = item.field("Address").or(of_vbox).filter(|text| !text.is_empty());
         let network = item.field("Connection").unwrap_or_default().to_owned();
-        Ok(Card { network, mac: address.map(mac).transpose()? })
+        Ok(Card { network, mac: address.map(mac).transpose()?, is_unplugged })
     };
     items.into_iter().map(card).collect()
 }

@@ -3,6 +3,7 @@
 mod advisor;
 mod archives;
 mod configuration;
+mod descriptors;
 mod detection;
 mod later;
 mod plans;

@@ -676,6 +676,10 @@ export const catalog: Catalog = {
     "Η διεύθυνση αποδεσμεύεται και μπορεί να δοθεί σε άλλο έργο.",
   "The advisor found nothing to change.": "Η ανάλυση δεν βρήκε κάτι που να χρειάζεται αλλαγή.",
   "The advisor's findings": "Ευρήματα της ανάλυσης",
+  "An unplugged network card of the export will be connected.":
+    "Μια αποσυνδεδεμένη κάρτα δικτύου της εξαγωγής θα συνδεθεί.",
+  "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
+    "Τα Windows πριν από τα Vista δεν έχουν πρόγραμμα οδήγησης AHCI (SATA). Εγκαταστήστε ένα πριν από την εξαγωγή.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "Οι ιδιότητες OVF της εικονικής συσκευής δεν της μεταβιβάζονται. Ρυθμίστε την από την οθόνη της.",
   "The boot disk is blank, and the export has no CD.": "Ο δίσκος εκκίνησης είναι κενός και η εξαγωγή δεν έχει CD.",

@@ -599,6 +599,8 @@ export const messages = [
   "The address is released, and another project may get it.",
   "The advisor found nothing to change.",
   "The advisor's findings",
+  "An unplugged network card of the export will be connected.",
+  "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.",
   "The boot disk is blank, and the export has no CD.",
   "The boot disk may not boot:",

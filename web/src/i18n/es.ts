@@ -672,6 +672,10 @@ export const catalog: Catalog = {
   "The address is released, and another project may get it.": "La dirección se libera y otro proyecto puede recibirla.",
   "The advisor found nothing to change.": "El asesor no encontró nada que cambiar.",
   "The advisor's findings": "Hallazgos del asesor",
+  "An unplugged network card of the export will be connected.":
+    "Se conectará una tarjeta de red que está desconectada en la exportación.",
+  "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
+    "Windows anterior a Vista no incluye un controlador AHCI (SATA). Instale uno antes de exportar.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "Las propiedades OVF del appliance no se le transmiten. Configúrelo en su pantalla.",
   "The boot disk is blank, and the export has no CD.": "El disco de arranque está vacío y la exportación no tiene CD.",

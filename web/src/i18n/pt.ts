@@ -672,6 +672,10 @@ export const catalog: Catalog = {
     "O endereço é libertado e pode ser atribuído a outro projeto.",
   "The advisor found nothing to change.": "A análise não encontrou nada a alterar.",
   "The advisor's findings": "Conclusões da análise",
+  "An unplugged network card of the export will be connected.":
+    "Uma placa de rede desligada na exportação ficará ligada.",
+  "Windows before Vista has no AHCI (SATA) driver of its own. Install one before the export.":
+    "O Windows anterior ao Vista não inclui um controlador AHCI (SATA). Instale um antes de exportar.",
   "The appliance's OVF properties are not passed to it. Configure it on its screen.":
     "As propriedades OVF da appliance não lhe são passadas. Configure-a no seu ecrã.",
   "The boot disk is blank, and the export has no CD.": "O disco de arranque está vazio e a exportação não tem CD.",

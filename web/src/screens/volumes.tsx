@@ -34,7 +34,9 @@ const SHARES: Place = { path: "volumes", route: "shares", noun: "share" };
 const inSync = (volume: Volume) => volume.replicas.filter((it) => it.up && it.in_sync).length;
 
 function volumePhase(volume: Volume): string {
-  if (volume.replicas.length === 0) return "pending";
+  // The replicas of a new volume are placed one at a time, and have a format once their servers have created them.
+  const isNew = volume.replicas.every((it) => it.up && !it.format);
+  if (isNew && inSync(volume) < volume.wanted_replicas) return "pending";
   if (inSync(volume) === 0) return "unavailable";
   return inSync(volume) < volume.wanted_replicas ? "degraded" : "ready";
 }

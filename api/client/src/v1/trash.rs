@@ -14,8 +14,11 @@ pub struct TrashEntry {
     pub kind: String,
     pub name: String,
     pub project: Reference,
-    /// Of its disk.
+    /// Of its disks in the trash.
     pub size_mib: u64,
+    /// The further volumes that a VM had. A restore attaches those that were neither purged nor put to another use.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<Reference>,
     /// Those that it had, floating IPs first. They are not reserved.
     pub addresses: Vec<String>,
     pub deleted_at: Time,

@@ -48,6 +48,9 @@ pub struct ExportedVm {
     pub secure_boot: bool,
     pub tpm: bool,
     pub clock: GuestClock,
+    /// The guest is Windows before Vista, which boots from SATA only with an added driver.
+    #[serde(default)]
+    pub lacks_ahci_driver: bool,
     /// The boot disk is first.
     pub disks: Vec<ExportedDisk>,
     pub cd_drive: bool,
@@ -85,6 +88,9 @@ pub struct ExportedCard {
     /// The network's name in the other hypervisor.
     pub network: String,
     pub mac: Option<String>,
+    /// The card was disconnected in the other hypervisor. An import connects it.
+    #[serde(default)]
+    pub is_unplugged: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,5 +1,7 @@
 //! The trash, and protection against deletion.
 
+use std::collections::BTreeSet;
+
 use axum::extract::Path;
 use scp_model::{
     Command, Kind, Level, ProjectId, Subject,
@@ -103,20 +105,26 @@ fn addresses(spec: &Spec) -> (Option<String>, Vec<String>) {
     (outside.map(|it| it.to_string()), inside.into_iter().flatten().map(ToString::to_string).collect())
 }
 
+fn size_mib(entry: &Resource) -> u64 {
+    match &entry.spec {
+        Spec::Volume(volume) => volume.size_mib,
+        Spec::Database(database) => database.resources.disk_mib,
+        _ => 0,
+    }
+}
+
 fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     let (trashed, subject) = (entry.trashed.as_ref()?, entry.trash_subject());
     let parts = entry.deleted_vm().into_iter().flat_map(|vm| &vm.parts).map(|part| &part.spec);
     let (outside, inside): (Vec<_>, Vec<_>) = parts.chain([&entry.spec]).map(addresses).unzip();
+    let disks = entry.deleted_vm().into_iter().flat_map(|vm| &vm.disks);
     Some(v1::TrashEntry {
         id: subject.id(),
         kind: subject.kind().into(),
         name: entry.trash_name().to_string(),
         project: project_reference(state, entry.project?),
-        size_mib: match &entry.spec {
-            Spec::Volume(volume) => volume.size_mib,
-            Spec::Database(database) => database.resources.disk_mib,
-            _ => 0,
-        },
+        size_mib: size_mib(entry) + state.trashed_with(entry).into_iter().map(size_mib).sum::<u64>(),
+        volumes: disks.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() }).collect(),
         addresses: outside.into_iter().flatten().chain(inside.into_iter().flatten()).collect(),
         deleted_at: trashed.deleted_at.into(),
         expires_at: trashed.expires_at.into(),
@@ -130,10 +138,12 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>) -> Answer {
     let filter: Filter<String, NoPhase> = Filter::new(&call, &query, ByProject::Yes)?;
-    let kept = call
-        .state
-        .trash()
-        .filter(|it| filter.keeps(it.trash_subject(), it.trash_name(), it.project) && call.sees_entry(it));
+    let disks_of_vms: BTreeSet<_> =
+        call.state.trash().flat_map(|it| call.state.trashed_with(it)).map(Resource::key).collect();
+    let kept =
+        call.state.trash().filter(|it| !disks_of_vms.contains(&it.key())).filter(|it| {
+            filter.keeps(it.trash_subject(), it.trash_name(), it.project) && call.sees_entry(it)
+        });
     // With the kind, because two kinds may have the same id.
     let key = |subject: Subject| format!("{}/{}", subject.id(), subject.kind());
     let mut entries: Vec<(String, &Resource)> = kept.map(|it| (key(it.trash_subject()), it)).collect();

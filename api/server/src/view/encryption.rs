@@ -8,7 +8,7 @@ use scp_model::{
     database::{Database, Encryption},
     image::Visibility,
     resource::Of,
-    volume::{Flattening, ReplicaFormat, Volume},
+    volume::{Contents, Flattening, Mark, Replica, ReplicaFormat, Volume, VolumeStatus},
 };
 use scp_state::State;
 
@@ -23,15 +23,26 @@ use crate::{
 };
 
 pub(crate) fn of_volume(state: &State, id: ResourceId, volume: &Volume) -> EncryptionState {
-    let mut replicas = state.storage.volumes.get(&id).into_iter().flat_map(|status| status.replicas.values());
     match volume.is_encrypted {
         false => EncryptionState::Unencrypted,
         true if volume.flattening == Flattening::InProgress => EncryptionState::Converting,
-        true if replicas.all(|it| it.storage.format == Some(ReplicaFormat::Encrypted)) => {
+        true if state.storage.volumes.get(&id).is_none_or(has_only_encrypted_replicas) => {
             EncryptionState::Encrypted
         }
         true => EncryptionState::Converting,
     }
+}
+
+/// A replica that has not reported its format may date from release 0.2. It is new, and thus created encrypted, if the volume
+/// has no data yet or an older replica is encrypted: conversions start only while all replicas are up.
+fn has_only_encrypted_replicas(status: &VolumeStatus) -> bool {
+    let is_encrypted = |it: &Replica| it.storage.format == Some(ReplicaFormat::Encrypted);
+    let is_empty = status.contents == Contents::Untouched
+        || (status.opened_as == Some(Contents::Untouched) && status.mark == Mark::EMPTY);
+    status.replicas.values().all(|replica| match replica.storage.format {
+        Some(_) => is_encrypted(replica),
+        None => is_empty || status.replicas.values().any(|it| it.epoch < replica.epoch && is_encrypted(it)),
+    })
 }
 
 pub(crate) fn of_database(state: &State, id: ResourceId, database: &Database) -> EncryptionState {

@@ -22,9 +22,13 @@ impl Effect for RestoreFromTrash {
         let subject = self.subject;
         let mut entry = change.state.trashed(subject).ok_or(Rejection::NotFound { subject })?.clone();
         let name = self.name.clone().unwrap_or_else(|| entry.trash_name().clone());
+        let volumes: Vec<Resource> = change.state.trashed_with(&entry).into_iter().cloned().collect();
         let vm = entry.trashed.take().and_then(|trashed| trashed.vm);
         change.whole(|change| match vm {
-            Some(vm) => change.restore_vm(entry, &vm, &name),
+            Some(vm) => {
+                change.restore_vm(entry, &vm, &name)?;
+                change.restore_disks(&vm, volumes)
+            }
             None => change.restore_resource(Resource { name, ..entry }),
         })?;
         change.trash_event(subject, TrashEvent::Restored);
@@ -107,6 +111,34 @@ impl Change<'_> {
             }
         }
         self.connect_if_alone(id);
+        Ok(())
+    }
+
+    /// Gives a restored VM its further disks in their former order. `volumes` are those of them that are in the trash.
+    fn restore_disks(&mut self, vm: &DeletedVm, volumes: Vec<Resource>) -> Verdict {
+        // Entries of release 0.3 record no disks, and must be restored as that release does it.
+        if vm.disks.is_empty() {
+            return Ok(());
+        }
+        let (id, project) = (vm.id, vm.spec.project);
+        for mut entry in volumes {
+            if let Spec::Volume(volume) = &mut entry.spec {
+                volume.vm = Some(id);
+            }
+            let subject = entry.trash_subject();
+            let name = self.free_name(Kind::Volume, project, &entry.name, entry.id);
+            self.restore_resource(Resource { name, made_for: Some(id), trashed: None, ..entry })?;
+            self.trash_event(subject, TrashEvent::Restored);
+        }
+        // A volume may have been restored separately.
+        for disk in vm.disks.iter().filter(|disk| disk.is_deleted_with_vm) {
+            self.reattach(project, ResourceKey { kind: Kind::Volume, id: disk.id }, |spec| {
+                attached_to(id, spec)
+            });
+        }
+        let restored = self.state.compute.vms.get_mut(&id).expect("the VM was restored");
+        restored.control.disk_slots = vm.disks.iter().map(|disk| Some(disk.id)).collect();
+        self.close_disk_slots(id);
         Ok(())
     }
 

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 
 use scp_model::{
-    EventKind, Kind, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit, VmId,
+    EventKind, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Subject, Unit, VmId,
     command::{MoveToTrash, PurgeFromTrash, SetDormant, SetProtection, SetTrashRetention},
     database::{Database, MemberHealth, MemberPhase},
     resource::{Resource, Spec},
-    trash::{DeletedVm, PurgeReason, RETENTION_S_MAX, TrashEvent, Trashed, VmPart},
+    trash::{DeletedVm, FormerDisk, PurgeReason, RETENTION_S_MAX, TrashEvent, Trashed, VmPart},
 };
 
 use super::{
@@ -63,7 +63,11 @@ impl Effect for PurgeFromTrash {
         if self.basis.is_some_and(|basis| basis != entry.generation) {
             return Err(stale("it was restored and deleted again"));
         }
-        change.purge(entry.key(), self.reason);
+        let mut keys = vec![entry.key()];
+        if self.reason == PurgeReason::Requested {
+            keys.extend(change.state.trashed_with(entry).into_iter().map(Resource::key));
+        }
+        keys.into_iter().for_each(|key| change.purge(key, self.reason));
         Ok(())
     }
 }
@@ -144,6 +148,17 @@ impl State {
         if is_protected { Err(Rejection::Protected { subject }) } else { Ok(()) }
     }
 
+    fn former_disks(&self, vm: VmId) -> Vec<FormerDisk> {
+        let ids = self.disk_slots(vm).into_iter().flatten();
+        ids.filter_map(|id| self.resources.get(&ResourceKey { kind: Kind::Volume, id }))
+            .map(|it| FormerDisk {
+                id: it.id,
+                name: it.name.clone(),
+                is_deleted_with_vm: it.made_for == Some(vm),
+            })
+            .collect()
+    }
+
     /// Which node lacks what for the engines of a dormant database; none: they can start.
     pub fn obstacle_to_waking(&self, id: ResourceId) -> Option<String> {
         let awake = self.without_shared_vcpus(self.spec_of::<Database>(id)?.resources, 1);
@@ -170,8 +185,9 @@ impl Change<'_> {
     }
 
     /// Keeps the root volume of a VM that is about to go, with all that a restore needs.
-    /// Other volumes that are deleted with it become entries of their own.
+    /// Other volumes that are deleted with it get marks of their own: see [`State::trashed_with`].
     pub(super) fn trash_vm(&mut self, id: VmId) {
+        let disks = if self.state.level >= Level::FOURTH { self.state.former_disks(id) } else { Vec::new() };
         let mut others = self.made_for(id);
         others.retain(|key| key.kind == Kind::Volume && key.id != super::root_volume_id(id));
         others.into_iter().for_each(|key| self.trash_resource(key, None));
@@ -200,6 +216,7 @@ impl Change<'_> {
             parts: parts.collect(),
             attached: devices.filter(|it| it.made_for != Some(id)).map(Resource::key).collect(),
             floating_ips: floating_ips.collect(),
+            disks,
         };
         self.trash_resource(ResourceKey { kind: Kind::Volume, id: root }, Some(deleted));
     }

@@ -5,6 +5,7 @@ mod login;
 mod replies;
 mod state;
 mod statements;
+mod temporary;
 
 use std::{
     io,
@@ -213,6 +214,9 @@ impl Protocol for Session {
         let mut body = packet[5..].to_vec();
         if let Some(schema) = self.bound_schema.as_ref().filter(|_| packet.len() < HEAD_BYTES) {
             bound::redirect(schema, &mut command, &mut body);
+        }
+        if matches!(command, QUERY | PREPARE) && packet.len() < HEAD_BYTES {
+            temporary::use_innodb(&mut body);
         }
         self.command(command, &mut body)?;
         let after = before + 5 + body.len() - packet.len();

@@ -1,0 +1,86 @@
+//! Temporary tables that name another storage engine.
+//!
+//! `enforce_storage_engine` also applies to temporary tables. It substitutes InnoDB, but fails with error 1290 if `sql_mode`
+//! includes `NO_ENGINE_SUBSTITUTION`, as that of most frameworks does. The proxy therefore makes the substitution itself.
+
+use std::sync::LazyLock;
+
+use regex::bytes::Regex;
+
+use crate::session::pattern;
+
+static TEMPORARY: LazyLock<Regex> = LazyLock::new(|| pattern("temporary"));
+/// Comments, quoted texts, words and the symbols that matter here. The contents of `/*! */` are code.
+static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
+    pattern(concat!(
+        r"/\*(?-i:M)?!\d*|(?s:/\*.*?\*/)|#.*|--[\x00-\x09\x0b-\x20].*",
+        r#"|'[^']*'|"[^"]*"|`[^`]*`|[\w$\x80-\xff]+|[();.]"#
+    ))
+});
+static SUBSTITUTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"^['"`]?(memory|heap|myisam|aria)['"`]?$"#));
+
+/// Changes the options of each `CREATE TEMPORARY TABLE`, also in the body of a routine. Strings and comments stay as they are.
+pub(super) fn use_innodb(text: &mut Vec<u8>) {
+    if !TEMPORARY.is_match(text) {
+        return;
+    }
+    let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
+    let (mut edited, mut copied) = (Vec::<u8>::new(), 0);
+    let mut previous: &[u8] = &[];
+    // The number of open parentheses; none outside the definition of a temporary table.
+    let mut depth: Option<usize> = None;
+    for found in TOKENS.find_iter(text) {
+        let token = found.as_bytes();
+        match token {
+            [b'/' | b'#' | b'-', ..] => continue,
+            // Whether the string ends here depends on the session's mode and character set, so the rest may be data.
+            [.., b'\\', b'\'' | b'"'] => break,
+            [b'('] => depth = depth.map(|open| open + 1),
+            [b')'] => depth = depth.and_then(|open| open.checked_sub(1)),
+            _ if is(token, ";") || is(token, "select") => depth = None,
+            _ if is(previous, "temporary") && is(token, "table") => depth = Some(0),
+            _ => {}
+        }
+        let replacement = match depth {
+            Some(0) if is(previous, "engine") && SUBSTITUTED.is_match(token) => Some("InnoDB"),
+            Some(0) if is(previous, "row_format") && is(token, "fixed") => Some("DYNAMIC"),
+            _ => None,
+        };
+        if let Some(replacement) = replacement {
+            edited.extend_from_slice(&text[copied..found.start()]);
+            // Without its quotes, the name could merge with an adjacent word.
+            let quote = &token[..usize::from(!token[0].is_ascii_alphabetic())];
+            edited.extend([quote, replacement.as_bytes(), quote].concat());
+            copied = found.end();
+        }
+        previous = token;
+    }
+    if copied > 0 {
+        edited.extend_from_slice(&text[copied..]);
+        *text = edited;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_the_engine_of_a_temporary_table_changes() {
+        // `%` marks the names that change.
+        let rows = [
+            "CREATE TEMPORARY TABLE t (a char(1) DEFAULT ')', CHECK (engine = memory)) ENGINE=%",
+            "create /*!32302 temporary */ table t /* it's */ engine'%' select engine memory from cars",
+            "CREATE PROCEDURE p() BEGIN -- it's\nCREATE TEMPORARY TABLE é (a int) ENGINE = %; SET engine = heap; END",
+            "CREATE TABLE temporary (a int) ENGINE=MEMORY",
+            "INSERT INTO posts VALUES ('a''; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
+            r"INSERT INTO posts VALUES ('a\'; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
+            r"INSERT INTO posts VALUES ('a\', '; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
+        ];
+        for row in rows {
+            for engine in ["MEMORY", "heap"] {
+                let mut text = row.replace('%', engine).into_bytes();
+                super::use_innodb(&mut text);
+                assert_eq!(String::from_utf8_lossy(&text), row.replace('%', "InnoDB"));
+            }
+        }
+    }
+}

@@ -31,7 +31,7 @@ pub struct Trashed {
     /// The VM that booted from this volume.
     pub vm: Option<DeletedVm>,
     /// The volume has left the trash. Its replicas stay until its last snapshot is deleted.
-    #[serde(default, with = "crate::Since::<4>")]
+    #[serde(default, with = "Since::<4>")]
     pub is_purged: bool,
 }
 

@@ -16,7 +16,11 @@ use scp_client::v1::HistoryRange;
 use scp_codec::CodecError;
 use scp_model::{
     DiskId, Name, NodeId, ResourceId, VmId,
-    app::order::{LogFilter, LogLine},
+    app::{
+        InstanceKey,
+        order::{LogFilter, LogLine},
+        service::ServiceFact,
+    },
     command::ReplaceAuthority,
     database::Activity,
     disk::{Device, DiskSource},
@@ -193,5 +197,7 @@ requests! {
         [246] GetBackupPassword { target: Name } -> Result<String, String>;
         /// What the node is doing in a target.
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
+        /// The services of an instance on the node.
+        [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;
     }
 }

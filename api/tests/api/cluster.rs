@@ -352,6 +352,7 @@ impl Nodes for TestCluster {
                     it.targets.iter().map(*self.probes.lock().expect("no panic")).collect();
                 it.reply(&outcomes.ok_or(ClusterError::Internal { why: "unknown request".into() })?)
             }
+            NodeRequest::GetAppServices(it) => it.reply(&Vec::new()),
             NodeRequest::GetAppLog(it) => it.reply(&Vec::new()),
             // The chain is the name that it is valid for.
             NodeRequest::InspectCertificate(it) => {

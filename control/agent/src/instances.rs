@@ -93,6 +93,7 @@ impl Round<'_> {
 fn clipped(run: InstanceRun) -> InstanceRun {
     match run {
         InstanceRun::Unhealthy(why) => InstanceRun::Unhealthy(report::message(why)),
+        InstanceRun::Degraded(why) => InstanceRun::Degraded(report::message(why)),
         InstanceRun::Failed { why, exit_code } => {
             InstanceRun::Failed { why: report::message(why), exit_code }
         }
@@ -135,6 +136,12 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     let persistence = template.persistence.clone().filter(|_| has_services);
     // The live release merges back after a failed one, and must start whatever that has left.
     let merge = persistence.as_ref().map(|it| if is_live { Conflicts::Keep } else { it.conflicts });
+    let service = match instance.job {
+        Job::Task(number) => {
+            app.status.tasks.get(&number)?.service.clone().or_else(|| template.program.default_service())
+        }
+        Job::Web(_) | Job::Build | Job::Release | Job::Stage => None,
+    };
     Some(EnsureInstance {
         key,
         name: app.resource.name.clone(),
@@ -145,7 +152,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         root: instance.root().or(release.root).as_ref().and_then(digest),
         program: template.program.clone(),
         env: environment::of(state, app, template, instance, &routes),
-        memory_mib: instance.takes.memory_mib,
+        memory_mib: if instance.is_web() { template.memory_mib } else { instance.takes.memory_mib },
         vcpus: template.vcpus,
         databases: if has_services { template.databases.clone() } else { Default::default() },
         mounts: if has_services { template.mounts.clone() } else { Vec::new() },
@@ -153,6 +160,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
         card: card(state, app, instance),
         waits_for_services: is_live && template.has_services(),
         persistence,
+        service,
         merge: merge.filter(|_| !matches!(instance.job, Job::Task(_))),
         is_isolated: state.proof_of(Subject::Resource(app.resource.key())).is_some(),
     })

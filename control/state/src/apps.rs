@@ -29,7 +29,9 @@ pub const BUILD_MEMORY_MIB: u64 = 1024;
 pub fn takes_of_instance(template: &Template, job: Job) -> Resources {
     let memory_mib = match job {
         Job::Build => template.memory_mib.max(BUILD_MEMORY_MIB),
-        Job::Web(_) | Job::Release | Job::Task(_) => template.memory_mib,
+        Job::Web(_) => template.total_memory_mib(),
+        Job::Release => template.memory_mib,
+        Job::Task(_) => template.memory_limits_mib().max().unwrap_or(template.memory_mib),
         // It runs no tenant's program, and must fit beside the instance that it replaces.
         Job::Stage => 0,
     };

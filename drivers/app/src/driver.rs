@@ -23,6 +23,7 @@ use scp_model::{
     app::{
         InstanceKey,
         order::{EnsureInstance, InstanceFact, InstanceRun, LogLine},
+        service::ServiceFact,
     },
 };
 use scp_sandbox::IDS;
@@ -202,6 +203,12 @@ impl Instances {
     /// The newest `limit` lines after `since_us`, oldest first.
     pub fn logs(&self, app: ResourceId, since_us: u64, limit: usize) -> Vec<LogLine> {
         logs::read(&self.config.logs.join(app.to_string()), since_us, limit)
+    }
+
+    /// Empty unless the instance runs services.
+    pub fn services(&self, key: InstanceKey) -> Vec<ServiceFact> {
+        let paths = self.config.instance(key);
+        process::find(&paths.pid()).and_then(|_| read_json(&paths.service_facts()).ok()?).unwrap_or_default()
     }
 
     /// Connects to the terminal of a `Work::Terminal`, which takes one connection. Closing it ends the command; shutting

@@ -193,6 +193,10 @@ impl Paths {
         self.run.join("state")
     }
 
+    pub(crate) fn service_facts(&self) -> PathBuf {
+        self.run.join("services.json")
+    }
+
     pub(crate) fn heartbeat(&self) -> PathBuf {
         self.run.join("heartbeat")
     }

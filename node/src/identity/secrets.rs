@@ -243,7 +243,10 @@ fn has_sealed(op: &Op) -> bool {
         Op::Migrate(op) => {
             matches!(&**op, MigrationOp::Receive { order, .. } if secret::is_sealed(&order.seed.user_data))
         }
-        Op::EnsureInstance(order) => order.env.values().any(|value| value.contains(PREFIX)),
+        Op::EnsureInstance(order) => {
+            let passwords = order.databases.values().map(|it| &it.password);
+            order.env.values().chain(passwords).any(|value| value.contains(PREFIX))
+        }
         _ => false,
     }
 }

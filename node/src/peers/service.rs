@@ -323,6 +323,10 @@ impl Parts {
             .map_err(failed)
     }
 
+    fn app_services(&self, key: scp_model::app::InstanceKey) -> Vec<scp_model::app::service::ServiceFact> {
+        self.engines.apps.as_ref().map(|apps| apps.services(key)).unwrap_or_default()
+    }
+
     async fn app_log(
         &self,
         request: &scp_cluster::requests::GetAppLog,
@@ -360,6 +364,7 @@ impl Parts {
             NodeRequest::GetDatabaseActivity(it) => {
                 it.reply(&self.databases()?.activity(it.database).await.map_err(not_found)?)
             }
+            NodeRequest::GetAppServices(it) => it.reply(&self.app_services(it.key)),
             NodeRequest::GetAppLog(it) => it.reply(&self.app_log(&it).await),
             NodeRequest::GetMailQueue(it) => it.reply(&self.mail_queue().await?),
             NodeRequest::TestOutbound(it) => it.reply(&crate::outbound::test(&it).await),

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use scp_model::app::{HealthCheck, HealthKind, Program, Runtime, serving::Serving};
+use scp_model::app::{HealthCheck, HealthKind, Program, Runtime, service::Service, serving::Serving};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{AppOrigin, AppOriginSet, Reference, StaffOnly, Time};
+use super::{
+    AppOrigin, AppOriginSet, AppService, AppServiceStatus, Reference, StaffOnly, Time,
+    app_service::service_name,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
@@ -57,13 +60,16 @@ pub struct App {
     pub stated: BTreeMap<String, String>,
     /// The names of its variables. Members of the project read the values at `/v1/apps/{name}/env`.
     pub env: Vec<String>,
-    /// Of each instance.
+    /// Of each instance; with services, of each one that has no limit of its own.
     pub memory_mib: u64,
     pub vcpus: u64,
     pub min_instances: u8,
     pub max_instances: u8,
     pub wanted_instances: u8,
     pub instances: Vec<AppInstance>,
+    /// Its containers, or its web process and workers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<AppServiceStatus>,
     pub databases: Vec<AppDatabase>,
     pub mounts: Vec<AppMount>,
     /// The share with everything that a persistent application writes. Absent: only its mounts outlast an instance.
@@ -88,7 +94,7 @@ pub enum AppPhase {
     Deploying,
     /// All instances of the live release are healthy.
     Running,
-    /// Some are.
+    /// Some are, or a service does not work.
     Degraded,
     /// None is.
     Unavailable,
@@ -136,6 +142,12 @@ pub struct AppProgram {
     pub health_timeout_s: Option<u32>,
     /// The paths at which local files were laid over the package.
     pub overlays: Vec<String>,
+    /// They need a persistent application with one instance.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, AppService>,
+    /// The host names at which services with images reach the bound databases.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub database_hosts: Vec<String>,
 }
 
 impl From<&Program> for AppProgram {
@@ -161,6 +173,8 @@ impl From<&Program> for AppProgram {
                 HealthKind::Process => Some("process".into()),
             },
             health_timeout_s: Some(it.health.timeout_s),
+            services: it.services.into_iter().map(|(name, it)| (name.to_string(), it.into())).collect(),
+            database_hosts: it.database_hosts.iter().map(ToString::to_string).collect(),
             overlays: it.overlays.into_iter().collect(),
         }
     }
@@ -183,8 +197,15 @@ impl TryFrom<&AppProgram> for Program {
             }
             Some(_) => return Err("the health check is a path such as /health, port, or process".into()),
         };
+        let mut services = BTreeMap::new();
+        for (name, service) in it.services {
+            let service = Service::try_from(service).map_err(|why| format!("service {name}: {why}"))?;
+            services.insert(service_name(&name)?, service);
+        }
         Ok(Self {
             runtime,
+            services,
+            database_hosts: it.database_hosts.iter().map(|it| service_name(it)).collect::<Result<_, _>>()?,
             root: it.root.map(scp_model::Name::new).transpose().map_err(|error| error.to_string())?,
             needs_build: it.needs_build || it.build_command.is_some(),
             build_command: it.build_command,
@@ -251,7 +272,7 @@ pub struct AppInstance {
     pub epoch: u64,
     pub release: u64,
     pub node: Reference,
-    /// `starting`, `healthy`, `unhealthy`, `failed`, `draining`, `running` (a build or task), or `unreachable` (its node is down).
+    /// `starting`, `healthy`, `degraded`, `unhealthy`, `failed`, `draining`, `running` (a build or task), or `unreachable` (its node is down).
     pub phase: String,
     /// Of a healthy one: `low`, `normal` or `high`.
     pub load: Option<String>,
@@ -374,9 +395,12 @@ pub struct AppChange {
     /// Further Debian packages of its runtime. Replaces all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<Vec<String>>,
-    /// `null` removes a variable.
+    /// `null` removes a variable. One that is named `SERVICE/NAME` reaches only that service.
     pub env: BTreeMap<String, Option<String>>,
     pub memory_mib: Option<u64>,
+    /// New memory limits of single services.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub service_memory_mib: BTreeMap<String, u64>,
     pub vcpus: Option<u64>,
     pub bind: Vec<AppBind>,
     /// Ids or names of databases.
@@ -429,6 +453,9 @@ pub struct AppTaskCreate {
     /// It waits for a connection to `/v1/apps/{name}/tasks/{task}/terminal`.
     #[serde(default)]
     pub terminal: bool,
+    /// The service whose image, variables and mounts it gets; by default the one with the route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]

@@ -9,6 +9,7 @@
 pub mod alert;
 pub mod annotation;
 pub mod app;
+pub mod app_service;
 pub mod approval;
 pub mod audit;
 pub mod backup;
@@ -73,14 +74,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 pub use self::{
-    alert::*, annotation::*, app::*, approval::*, audit::*, backup::*, backup_files::*, backup_target::*,
-    batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*, encryption::*,
-    erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*, join_approval::*,
-    keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*, package::*,
-    problem::*, processing::*, project_export::*, provider::*, recovery::*, residency::*, resource::*,
-    restore::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*, tenancy::*,
-    time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*, vault::*, vm::*,
-    vm_control::*, vm_import::*, vm_snapshot::*,
+    alert::*, annotation::*, app::*, app_service::*, approval::*, audit::*, backup::*, backup_files::*,
+    backup_target::*, batch::*, capacity::*, catalog::*, database::*, directory::*, disk::*, egress::*,
+    encryption::*, erasure::*, event::*, flavor::*, hardware::*, history::*, image::*, iscsi::*,
+    join_approval::*, keypair::*, message::*, network::*, node::*, operation::*, outbound::*, overcommit::*,
+    package::*, problem::*, processing::*, project_export::*, provider::*, recovery::*, residency::*,
+    resource::*, restore::*, router::*, service::*, session::*, settings::*, shutdown::*, status::*,
+    tenancy::*, time::Time, token::*, trace::*, trash::*, treaty::*, tunnels::*, upload::*, user::*,
+    vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
 /// Page length when none is asked for.

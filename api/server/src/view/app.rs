@@ -94,6 +94,7 @@ pub(crate) fn app(state: &State, record: AppRecord<'_>) -> v1::App {
         max_instances: spec.scale.max,
         wanted_instances: if spec.power == Power::Running { status.wanted } else { 0 },
         instances: status.instances.iter().map(|(epoch, it)| instance(state, *epoch, it)).collect(),
+        services: super::app_services(record, &[]),
         databases: databases.collect(),
         mounts: mounts.collect(),
         persistent_share: template
@@ -167,8 +168,17 @@ pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Opti
         (Power::Running, None) if status.live.is_none() => (v1::AppPhase::Failed, failed),
         (Power::Running, None) if healthy == 0 => (v1::AppPhase::Unavailable, trouble),
         (Power::Running, None) if healthy < usize::from(status.wanted) => (v1::AppPhase::Degraded, trouble),
+        (Power::Running, None) if degraded(app).is_some() => (v1::AppPhase::Degraded, degraded(app)),
         (Power::Running, None) => (v1::AppPhase::Running, failed),
     }
+}
+
+/// Why a service does not work, although the application serves requests.
+pub(super) fn degraded(app: AppRecord<'_>) -> Option<String> {
+    app.status.web_of(app.status.live?).find_map(|(_, it)| match &it.run {
+        InstanceRun::Degraded(why) => Some(why.clone()),
+        _ => None,
+    })
 }
 
 /// Why an instance is unhealthy, if one is.
@@ -188,6 +198,7 @@ fn instance(state: &State, epoch: Epoch, instance: &Instance) -> v1::AppInstance
         InstanceRun::Healthy(Load::Low) => ("healthy", Some("low"), None),
         InstanceRun::Healthy(Load::Normal) => ("healthy", Some("normal"), None),
         InstanceRun::Healthy(Load::High) => ("healthy", Some("high"), None),
+        InstanceRun::Degraded(why) => ("degraded", None, Some(why.clone())),
         InstanceRun::Unhealthy(why) => ("unhealthy", None, Some(why.clone())),
         InstanceRun::Failed { why, .. } => ("failed", None, Some(why.clone())),
     };

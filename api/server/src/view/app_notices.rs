@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     Names,
-    app::{healthy, standing, unhealthy},
+    app::{degraded, healthy, standing, unhealthy},
     node_reference,
     warnings::{WARNINGS_EACH, Warnings},
 };
@@ -85,6 +85,14 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
         .filter(|app| is_lasting(state, *app))
         .take(WARNINGS_EACH)
         .for_each(|app| warn_of_app(state, app, names, out));
+    for (resource, why) in
+        running().filter_map(|app| Some((app.resource, degraded(app)?))).take(WARNINGS_EACH)
+    {
+        let name = names.of(&resource.name, resource.id);
+        let remedy = format!("See its services: scpctl app show {name}");
+        let message = scp_model::message::app_service_down(name, names.words(&why));
+        out.add_coded("app_degraded", &message, &remedy).about(resource.id);
+    }
     warn_of_shares(state, names, out);
     for (resource, certificate) in state.each::<Certificate>() {
         let (host, failure) = (names.words(&certificate.host), certificate.failure.as_ref());

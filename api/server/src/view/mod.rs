@@ -3,6 +3,7 @@
 mod access;
 mod app;
 mod app_notices;
+mod app_service;
 pub(crate) mod approvals;
 pub(crate) mod audit;
 mod audit_changes;
@@ -51,6 +52,7 @@ use scp_state::State;
 pub use self::{app::router_addresses, storage::device, tenancy::grants};
 pub(crate) use self::{
     app::{app, app_settings, app_settings_at, staff_only, task},
+    app_service::{app_services, instance_of_services},
     drain::drain_preview,
     event::event,
     federation::countries_in,

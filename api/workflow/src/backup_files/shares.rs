@@ -46,7 +46,8 @@ impl Shares {
                 share: persistence.share,
                 directory,
             };
-            image_share = (template.program.runtime == Runtime::Oci).then_some(persistence.share);
+            let is_image = template.program.runtime == Runtime::Oci && !template.program.is_composed();
+            image_share = is_image.then_some(persistence.share);
             let own = ["/", HOME_DIR].into_iter().chain(image_share.is_none().then_some(CODE_DIR));
             mounts.extend(own.map(|path| mount(path, directory_of(path))));
             let inherited =

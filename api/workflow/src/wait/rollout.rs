@@ -43,7 +43,7 @@ fn serving(it: &v1::App) -> impl Iterator<Item = &v1::AppInstance> {
 }
 
 pub fn healthy(it: &v1::App) -> usize {
-    serving(it).filter(|instance| instance.phase == "healthy").count()
+    serving(it).filter(|instance| matches!(instance.phase.as_str(), "healthy" | "degraded")).count()
 }
 
 pub fn instance(it: &v1::AppInstance) -> String {

@@ -58,6 +58,9 @@ pub enum Command {
         /// Only lines whose source begins with this: web, web.0, build, release, task, cron or router
         #[arg(long)]
         source: Option<String>,
+        /// Only lines of this service
+        #[arg(long, conflicts_with = "source")]
+        service: Option<String>,
     },
     /// Print its URL, and open it in a browser if there is a display
     Open(Named),
@@ -115,7 +118,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Push(args) => push::run(args, app).await,
         Command::Analyse(args) => analyse::run(args, app),
         Command::Any(verb) => run_verb::<v1::App>(verb, app).await,
-        Command::Logs { args, source } => logs::run(v1::App::PATH, args, source.clone(), app).await,
+        Command::Logs { args, source, service: None } => {
+            logs::run(v1::App::PATH, args, source.clone(), app).await
+        }
+        Command::Logs { args, service: Some(service), .. } => logs::of_service(args, service, app).await,
         Command::Explain { name } => explain::copies::<v1::App>(name, app).await,
         Command::Protection(command) => super::protect::<v1::App>(command, app).await,
         Command::Open(Named { name }) => open(name, app).await,

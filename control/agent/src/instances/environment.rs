@@ -55,8 +55,13 @@ pub(super) fn of(
         set("DB_USER", binding.user.to_string());
         set("DB_PASSWORD", binding.password.clone());
     }
+    let is_composed = template.program.is_composed();
+    // Vendors' images give their own meaning to names such as PORT and DB_HOST.
+    env.retain(|name, _| !is_composed || name.starts_with("SCP_"));
     env.extend(template.env.clone());
-    env.insert("PORT".into(), PORT.to_string());
+    if !is_composed {
+        env.insert("PORT".into(), PORT.to_string());
+    }
     env
 }
 

@@ -34,6 +34,7 @@ pub fn run_task(city: &mut City, command: &str) {
         id,
         command: command.into(),
         is_terminal: false,
+        service: None,
     })));
 }
 

@@ -11,6 +11,7 @@
 //! | [`persistence`] | the files of a persistent application |
 //! | [`publication`] | a release in the catalog, and the origin of an installed one |
 //! | [`pull`] | an image that a build fetches from a registry |
+//! | [`service`] | the containers or workers within one instance |
 //! | [`serving`] | which of its files are not served |
 //! | [`settings`] | what an administrator sets once for the city |
 
@@ -19,6 +20,7 @@ pub mod order;
 pub mod persistence;
 pub mod publication;
 pub mod pull;
+pub mod service;
 pub mod serving;
 pub mod settings;
 pub mod status;
@@ -265,6 +267,11 @@ pub struct Program {
     /// Further Debian packages of its root.
     #[serde(default, with = "Since::<4>")]
     pub packages: BTreeSet<String>,
+    #[serde(default, with = "Since::<4>")]
+    pub services: BTreeMap<Name, service::Service>,
+    /// The host names at which services with images reach the bound databases.
+    #[serde(default, with = "Since::<4>")]
+    pub database_hosts: BTreeSet<Name>,
 }
 
 impl Program {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Binding, InstanceKey, Mount, Program,
     persistence::{Conflicts, FileAccess, Persistence},
+    service::Service,
     settings::Registries,
 };
 use crate::{
@@ -32,6 +33,7 @@ pub struct EnsureInstance {
     pub program: Program,
     /// Complete, except for what the runtime adds.
     pub env: BTreeMap<String, String>,
+    /// Of each sandbox, unless its service has a limit.
     pub memory_mib: u64,
     pub vcpus: u64,
     /// At most one for each engine.
@@ -52,9 +54,17 @@ pub struct EnsureInstance {
     /// It is a test restore, and reaches neither the mail relay nor the router.
     #[serde(default)]
     pub is_isolated: bool,
+    /// The service whose image, variables and mounts it uses.
+    #[serde(default)]
+    pub service: Option<Name>,
 }
 
 impl EnsureInstance {
+    /// None: it runs the application's own program.
+    pub fn own_service(&self) -> Option<&Service> {
+        self.program.services.get(self.service.as_ref()?)
+    }
+
     /// The share whose file system it uses directly, on the share's server.
     pub fn local_share(&self) -> Option<ResourceId> {
         self.persistence.as_ref().filter(|it| it.access == FileAccess::Local).map(|it| it.share)
@@ -114,6 +124,8 @@ pub enum InstanceRun {
         why: String,
         exit_code: Option<i32>,
     },
+    /// A web instance that gets requests although one of its services does not work, and why.
+    Degraded(String),
 }
 
 /// How much of its processor time an instance has used lately.

@@ -144,8 +144,9 @@ impl Instance {
         self.archives.get(1).copied()
     }
 
+    /// Whether it can serve requests.
     pub fn is_healthy(&self) -> bool {
-        matches!(self.run, InstanceRun::Healthy(_))
+        matches!(self.run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
     }
 
     /// Whether a report would change it. A failure is final, and a build reports its result instead of its success.
@@ -154,7 +155,10 @@ impl Instance {
         let fits = match run {
             InstanceRun::Succeeded => matches!(self.job, Job::Release | Job::Task(_) | Job::Stage),
             InstanceRun::Failed { .. } => true,
-            InstanceRun::Starting | InstanceRun::Healthy(_) | InstanceRun::Unhealthy(_) => self.is_web(),
+            InstanceRun::Starting
+            | InstanceRun::Healthy(_)
+            | InstanceRun::Unhealthy(_)
+            | InstanceRun::Degraded(_) => self.is_web(),
         };
         fits && !is_final && self.run != *run
     }
@@ -204,6 +208,8 @@ pub struct Task {
     /// Of its instance, once it has had one.
     pub epoch: Option<Epoch>,
     pub created_at: Timestamp,
+    #[serde(default, with = "Since::<4>")]
+    pub service: Option<Name>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

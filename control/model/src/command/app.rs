@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Timestamp,
+    Epoch, ImageId, Name, NodeId, ProjectId, ResourceId, Since, Timestamp,
     app::status::Job,
     image::{ImageContent, Visibility},
 };
@@ -73,6 +73,9 @@ pub struct RunTask {
     pub id: ResourceId,
     pub command: String,
     pub is_terminal: bool,
+    /// None: the [default](crate::app::Program::default_service).
+    #[serde(default, with = "Since::<4>")]
+    pub service: Option<Name>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

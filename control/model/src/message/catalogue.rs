@@ -145,6 +145,18 @@ catalogue! {
     not_a_share() = "is a volume that is not a share";
     share_taken(app) = "holds the files of app {app}";
     too_many_shared_directories(limit) = "shared directories: at most {limit}";
+    too_many_services(limit) = "services of one application: at most {limit}";
+    services_need_one_instance() = "need a persistent application with one instance";
+    service_cannot_start(service) = "the dependencies of service {service} are circular, or name an unknown service";
+    service_named_like_database(service) = "service {service} has the host name of a managed database";
+    not_with_services() = "does not apply to an application that consists of images; set it for one of its services";
+    one_routed_service() = "exactly one needs an http_port, or none if the health check is process";
+    not_a_worker(service) = "worker {service} needs a command and a name other than web; images and their settings need the runtime oci";
+    service_setting_invalid(service, setting) = "service {service} has no valid {setting}";
+    service_needs_variable(service, variable) = "a command of service {service} needs the variable {variable}";
+    service_mount_invalid(service, path) = "service {service} cannot mount {path}: the source must stay within the package or a volume, and the target must be an absolute path outside /proc, /sys and /dev";
+    no_such_service(app, service) = "the live release of {app} has no service {service}: scpctl app show {app}";
+    app_service_down(app, why) = "app {app} is degraded: {why}";
 
     // Runtimes.
     node_lacks_runtime(node, runtime) = "node {node} has no {runtime} until the city has built that runtime";

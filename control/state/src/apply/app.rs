@@ -14,6 +14,7 @@ use scp_model::{
         status::{AppEvent, AppStatus, Release, ReleasePhase, Task, TaskPhase},
     },
     command::{CancelTask, RunTask},
+    message,
     network::spec::Port,
     resource::Spec,
 };
@@ -41,9 +42,22 @@ impl Effect for RunTask {
         if status.live.is_none() {
             return Err(invalid("app", format!("{name} has no live release yet: scpctl app show {name}")));
         }
+        let live = status.live.and_then(|live| status.releases.get(&live));
+        if let Some((service, live)) = self.service.as_ref().zip(live)
+            && !live.template.program.all_services().contains_key(service)
+        {
+            return Err(message::no_such_service(&name, service).invalid("service"));
+        }
         let active = status.tasks.values().filter(|task| !task.has_ended()).count();
         room_for("running tasks of one application", active, TASKS_ACTIVE_MAX)?;
-        change.add_task(self.app, Some(self.id), None, self.command.clone(), self.is_terminal);
+        change.add_task(
+            self.app,
+            Some(self.id),
+            None,
+            self.command.clone(),
+            self.is_terminal,
+            self.service.clone(),
+        );
         Ok(())
     }
 }
@@ -115,7 +129,7 @@ impl Change<'_> {
             return;
         }
         let is_same_code = |it: &&Release| {
-            it.template.package == template.package && it.template.program == template.program
+            it.template.package == template.package && it.template.program.builds_like(&template.program)
         };
         let built = status.releases.values().filter(is_same_code).find_map(|release| release.code);
         let code = if template.program.needs_build { built } else { Some(template.package) };
@@ -174,12 +188,14 @@ impl Change<'_> {
         cron: Option<Name>,
         command: String,
         is_terminal: bool,
+        service: Option<Name>,
     ) {
         let (phase, created_at) = (TaskPhase::Pending, self.now());
         let tasks = &mut self.app_status(app).tasks;
         let number = tasks.keys().next_back().map_or(1, |last| last + 1);
         let is_cron = cron.is_some();
-        tasks.insert(number, Task { id, cron, command, is_terminal, phase, epoch: None, created_at });
+        tasks
+            .insert(number, Task { id, cron, command, is_terminal, phase, epoch: None, created_at, service });
         let ended: Vec<u64> =
             tasks.iter().filter(|(_, task)| task.has_ended()).map(|(number, _)| *number).collect();
         ended.iter().rev().skip(TASKS_KEPT).for_each(|number| drop(tasks.remove(number)));

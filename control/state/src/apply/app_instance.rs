@@ -184,6 +184,9 @@ impl Change<'_> {
                 }
                 self.set_run(key, InstanceRun::Unhealthy(why));
             }
+            (InstanceRun::Degraded(why), Job::Web(_)) => {
+                self.set_run(key, InstanceRun::Degraded(clipped(why, MESSAGE_BYTES_MAX)));
+            }
             (run @ (InstanceRun::Healthy(_) | InstanceRun::Starting), Job::Web(_)) => {
                 self.set_run(key, run.clone())
             }
@@ -195,7 +198,9 @@ impl Change<'_> {
         let now = self.now();
         let status = Arc::make_mut(self.state.apps.statuses.get_mut(&key.app).expect(KNOWN));
         let instance = status.instances.get_mut(&key.epoch).expect(KNOWN);
-        if instance.run == InstanceRun::Starting && matches!(run, InstanceRun::Healthy(_)) {
+        if instance.run == InstanceRun::Starting
+            && matches!(run, InstanceRun::Healthy(_) | InstanceRun::Degraded(_))
+        {
             status.failures = None;
         }
         // Another cause does not shorten the time for which it has been unhealthy.

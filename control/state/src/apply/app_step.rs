@@ -156,6 +156,6 @@ fn run_cron(change: &mut Change<'_>, step: &StepApp, job: &Name, due: Timestamp)
     let command = app.spec.cron.get(job).filter(|_| !is_busy).map(|job| job.command.clone());
     change.app_status(step.app).cron_handled.insert(job.clone(), due);
     if let Some(command) = command {
-        change.add_task(step.app, None, Some(job.clone()), command, false);
+        change.add_task(step.app, None, Some(job.clone()), command, false, None);
     }
 }

@@ -68,7 +68,7 @@ pub(super) fn app(state: &State, draft: &Draft<'_>, mut asked: App) -> Result<Ap
 /// What a project's quota counts. The further instances of a rollout, builds and tasks do not count.
 pub(super) fn takes(app: &App) -> Resources {
     Resources {
-        memory_mib: app.template.memory_mib.saturating_mul(app.scale.max.into()),
+        memory_mib: app.template.total_memory_mib().saturating_mul(app.scale.max.into()),
         ..Resources::default()
     }
 }
@@ -147,6 +147,7 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
     }
     template_fits(state.level, asked)?;
     let is_variable = |name: &str| {
+        let name = name.split_once('/').filter(|it| asked.program.has_service(it.0)).map_or(name, |it| it.1);
         name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
     };
@@ -158,6 +159,7 @@ fn template(state: &State, project: Option<ProjectId>, asked: &Template) -> Resu
         ));
     }
     program(state, &asked.program)?;
+    super::app_service::services(asked)?;
     for (engine, binding) in &asked.databases {
         let database = state.spec_of::<Database>(binding.database);
         if database.is_none_or(|database| database.engine != *engine) {

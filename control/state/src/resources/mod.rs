@@ -3,6 +3,7 @@
 mod addresses;
 mod alert;
 mod app;
+mod app_service;
 mod app_settings;
 mod backup;
 mod bridged;

@@ -148,6 +148,7 @@ impl Node {
             persistence: None,
             merge: None,
             is_isolated: false,
+            service: None,
         };
         App { order, inputs: Inputs { code: file, mtu: 1400, ..Inputs::default() } }
     }

@@ -10,6 +10,7 @@ use scp_model::{
     app::{
         InstanceKey,
         order::{EnsureInstance, InstanceFact, InstanceRun},
+        service::ServiceFact,
     },
 };
 use tokio::{sync::mpsc, time::Instant};
@@ -73,6 +74,10 @@ impl Applications {
             return Err(io::Error::other(error));
         }
         Ok(fact)
+    }
+
+    pub(crate) fn services(&self, key: InstanceKey) -> Vec<ServiceFact> {
+        self.instances.services(key)
     }
 
     async fn store_build(&self, key: InstanceKey) -> io::Result<Fact> {

@@ -7,6 +7,7 @@ pub(super) mod deploy;
 pub(super) mod package;
 pub(crate) mod revert;
 mod rollback;
+mod services;
 pub(super) mod settings;
 pub(super) mod stage;
 
@@ -49,6 +50,9 @@ impl Served for App {
     async fn complete(call: &Call, resource: &Resource, view: &mut Self::View) {
         if let Some(app) = call.state.app(resource.id) {
             view.warnings.extend(exposure::of_app(call, app).await);
+            if !view.services.is_empty() {
+                view.services = view::app_services(app, &services::facts(call, app).await);
+            }
         }
     }
 
@@ -144,14 +148,16 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
             None if keeps_default => before.default_root,
             None => default_root(look.state, program.runtime),
         };
-        let Program { serving, stated, packages, .. } = before;
+        let Program { serving, stated, packages, services, .. } = before;
         template.program = Program { serving, stated, default_root, packages, ..program };
+        services::inherit(template, &services);
     }
+    services::resize(template, body, invalid);
     change_root(&mut template.program, body, invalid);
     // An image that release 0.3 has deployed keeps its user until the next package.
     let is_new = template.package != old_package && look.state.level >= Level::FOURTH;
     // Older servers cannot pull. The field has such a release refused until all are upgraded.
-    let is_new = is_new || template.program.is_pulled();
+    let is_new = is_new || template.program.is_pulled() || template.program.is_composed();
     template.program.honours_image = template.program.runtime == Runtime::Oci && (honoured_image || is_new);
     change_serving(look.state, &mut template.program, body, invalid);
     for (name, value) in &body.env {

@@ -45,6 +45,9 @@ pub enum Command {
         /// Processors of each instance
         #[arg(long, value_name = "COUNT", group = "size")]
         vcpus: Option<u64>,
+        /// Change only the memory of this service
+        #[arg(long, requires = "memory", conflicts_with_all = ["instances", "vcpus"])]
+        service: Option<String>,
     },
     /// Return to the package, settings and variables of an earlier release; data stays as it is, except with --with-data
     Rollback {
@@ -134,7 +137,14 @@ pub struct Mount {
 pub async fn run(command: &Command, app: &App) -> Result<()> {
     let none = AppChange::default();
     let (name, change) = match command {
-        Command::Scale { name, instances, memory, vcpus } => {
+        Command::Scale { name, memory, service: Some(service), .. } => (
+            name,
+            AppChange {
+                service_memory_mib: memory.iter().map(|mib| (service.clone(), *mib)).collect(),
+                ..none
+            },
+        ),
+        Command::Scale { name, instances, memory, vcpus, service: None } => {
             let (min_instances, max_instances) = bounds(*instances);
             (name, AppChange { min_instances, max_instances, memory_mib: *memory, vcpus: *vcpus, ..none })
         }

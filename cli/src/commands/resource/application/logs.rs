@@ -6,7 +6,7 @@ pub use scp_workflow::logs::{LINES_MAX, POLL, Tail, brief, text, warn_of_missing
 
 use crate::{
     app::App,
-    error::{Exit, Result},
+    error::{CliError, Exit, Result},
     output::clean,
 };
 
@@ -26,6 +26,15 @@ pub struct Args {
 fn full(line: &AppLogLine) -> String {
     let time = Time::from(Timestamp(line.time_us / 1000));
     format!("{time} [{} {}] {}", clean(&line.source), clean(&line.node), text(line))
+}
+
+pub async fn of_service(args: &Args, service: &str, app: &App) -> Result<()> {
+    let found = super::find(&args.name, app).await?;
+    let Some(service) = found.spec.services.iter().find(|it| it.name == service) else {
+        let error = CliError::usage(format!("{} has no service {service}", found.name));
+        return Err(error.remedy(format!("see its services: scpctl app show {}", found.name)));
+    };
+    run("apps", args, Some(service.log_source.clone()), app).await
 }
 
 pub async fn run(collection: &'static str, args: &Args, source: Option<String>, app: &App) -> Result<()> {

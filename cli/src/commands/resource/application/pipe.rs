@@ -45,8 +45,10 @@ impl<'a> Pipe<'a> {
              printf {end}; tail -n 10 /tmp/errors; \
              [ $status = 0 ] || {{ exec 3<&0; cat <&3 >/dev/null & sleep 1; }}; exit $status"
         );
-        let number =
-            client.run_task(owner, None, &v1::AppTaskCreate { command, terminal: true }).await?.number;
+        let number = client
+            .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, service: None })
+            .await?
+            .number;
         // It is refused until the node has started the sandbox.
         let attach = || async move {
             match client.task_terminal(owner, None, number).await {

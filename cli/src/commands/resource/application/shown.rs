@@ -11,6 +11,14 @@ fn database(it: &v1::AppDatabase) -> String {
     format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
 }
 
+fn service(it: &v1::AppServiceStatus) -> String {
+    let used = it.memory_used_mib.map(|used| format!("{} of ", mib(used))).unwrap_or_default();
+    let mut parts = vec![format!("{}: {}", it.name, it.phase), format!("{used}{}", mib(it.memory_mib))];
+    parts.extend((it.restarts > 0).then(|| format!("restarts: {}", it.restarts)));
+    parts.extend(it.message.iter().chain(&it.image).cloned());
+    parts.join(", ")
+}
+
 fn origin(it: &v1::AppOrigin) -> String {
     format!("release {} of {}:{}, signed by that city", it.release, it.city, it.name)
 }
@@ -75,9 +83,13 @@ impl Shown for v1::App {
                 self.serving.as_ref().map(|it| it.allowed.join(", ")).unwrap_or_default(),
             ),
             ("health check", program.health_check.clone().unwrap_or_else(|| "automatic".into())),
-            ("each instance", format!("{}, {} vCPU", mib(self.memory_mib), self.vcpus)),
+            (
+                if self.services.is_empty() { "each instance" } else { "service default" },
+                format!("{}, {} vCPU", mib(self.memory_mib), self.vcpus),
+            ),
             ("healthy", format!("{healthy}{range}")),
             ("instances", lines(self.instances.iter().map(instance))),
+            ("services", lines(self.services.iter().map(service))),
             ("databases", lines(self.databases.iter().map(database))),
             (
                 "files",

@@ -55,6 +55,9 @@ pub enum Command {
 pub struct Run {
     /// Name or id of the application
     name: String,
+    /// Use the image, variables and volumes of this service [default: the one with the route]
+    #[arg(long)]
+    service: Option<String>,
     /// Give the command a terminal, so that it can read what you type
     #[arg(long, short)]
     tty: bool,
@@ -162,7 +165,9 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
     let (owner, terminal) = (find(&args.name, app).await?, args.tty || args.command.is_empty());
     let command = if terminal { with_terminal(&script(&args.command)) } else { script(&args.command) };
     let mut signals = Signals::new()?;
-    let task = client.run_task(&owner.id, None, &AppTaskCreate { command, terminal }).await?;
+    let task = client
+        .run_task(&owner.id, None, &AppTaskCreate { command, terminal, service: args.service.clone() })
+        .await?;
     let (name, number) = (&owner.name, task.number);
     if args.detach {
         app.out.talk(format!("Its output: scpctl app logs {name} --source task.{number}"));

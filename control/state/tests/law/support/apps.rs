@@ -44,6 +44,7 @@ pub fn command(world: &mut World, line: &Line<'_>) -> Option<Command> {
             id: ResourceId::from_u128(world.number("task", line.subject(1))),
             command: text(line.setting("command").unwrap_or("true")),
             is_terminal: false,
+            service: line.setting("service").map(name),
         })),
         "cancel-task" => {
             let app = id(world, Kind::App, line.subject(0));
@@ -187,7 +188,10 @@ fn site(line: &Line<'_>) -> Site {
 
 /// `package=v1 build=yes migrate=yes env=A:b min=1 max=3 database=db share=files persistent=files cron=nightly stopped=yes`.
 pub fn app(world: &mut World, line: &Line<'_>) -> App {
+    let worker =
+        scp_model::app::service::Service { command: Some(vec!["work".into()]), ..Default::default() };
     let program = Program {
+        services: line.setting("worker").map(|it| (name(it), worker)).into_iter().collect(),
         runtime: line.setting("runtime").and_then(Runtime::from_word).unwrap_or(Program::default().runtime),
         root: line.setting("root").map(name),
         needs_build: line.setting("build").is_some(),

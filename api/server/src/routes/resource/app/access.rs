@@ -134,7 +134,9 @@ pub(crate) async fn run_task(
 ) -> Answer {
     let (app, id) =
         (managed(&call, Kind::App, &name, query.project.as_deref())?.id, ResourceId(call.made_id()));
-    let task = RunTask { app, id, command: body.command, is_terminal: body.terminal };
+    let service = body.service.map(scp_model::Name::new).transpose();
+    let service = service.map_err(|error| Problem::invalid_field("service", error.to_string()))?;
+    let task = RunTask { app, id, command: body.command, is_terminal: body.terminal, service };
     call.commit(Command::RunTask(Box::new(task))).await?;
     let tasks = call.state.app(app).into_iter().flat_map(|app| &app.status.tasks);
     let made =

@@ -1,0 +1,204 @@
+//! The services of an application: the containers of a Compose file, or the workers of a Procfile.
+
+use std::collections::BTreeMap;
+
+use scp_model::{
+    Name,
+    app::service::{ARGUMENT_PREFIX, MountSource, Service, ServiceCheck, ServiceMount, StartCondition},
+    sandbox::RestartPolicy,
+};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+const CONDITIONS: [(&str, StartCondition); 3] = [
+    ("service_started", StartCondition::Started),
+    ("service_healthy", StartCondition::Healthy),
+    ("service_completed_successfully", StartCondition::Completed),
+];
+const POLICIES: [(&str, RestartPolicy); 3] = [
+    ("always", RestartPolicy::Always),
+    ("on-failure", RestartPolicy::OnFailure),
+    ("no", RestartPolicy::Never),
+];
+
+/// A service. Its variables are those of the application that are named `SERVICE/NAME`. The project's readers see these
+/// settings, so keep secrets in variables: an argument such as `SCP_ARGUMENT_1` stands for the service's variable of that name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppService {
+    /// `REGISTRY/NAME:TAG`, with the runtime `oci`. Absent: a worker, which runs `command` with the application's code.
+    pub image: Option<String>,
+    /// Also discards the image's command.
+    pub entrypoint: Option<Vec<String>>,
+    pub command: Option<Vec<String>>,
+    /// `USER` or `USER:GROUP`.
+    pub user: Option<String>,
+    pub working_dir: Option<String>,
+    /// The port that gets the application's requests. At most one service has it.
+    pub http_port: Option<u16>,
+    /// Further host names.
+    pub aliases: Vec<String>,
+    /// Other services, each with `service_started`, `service_healthy` or `service_completed_successfully`.
+    pub depends_on: BTreeMap<String, String>,
+    pub healthcheck: AppServiceCheck,
+    /// `always`, `no`, or by default `on-failure`.
+    pub restart: Option<String>,
+    /// By their absolute paths in the sandbox.
+    pub mounts: BTreeMap<String, AppServiceMount>,
+    pub read_only: bool,
+    pub init: bool,
+    pub stop_signal: Option<String>,
+    /// At most 30; 10 when absent.
+    pub stop_grace_s: Option<u32>,
+    /// Absent: the service's present limit, or else the application's `memory_mib`.
+    pub memory_mib: Option<u64>,
+}
+
+/// Overrides an image's `HEALTHCHECK`, except where it is empty or 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppServiceCheck {
+    /// Starts with `CMD`, `CMD-SHELL` or `NONE`.
+    pub test: Vec<String>,
+    pub interval_ms: u32,
+    pub timeout_ms: u32,
+    pub start_period_ms: u32,
+    pub retries: u32,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AppServiceMount {
+    /// `volume`, `package` or `tmpfs`.
+    pub kind: String,
+    /// `VOLUME` or `VOLUME/SUBPATH`, and empty for an anonymous volume; or a path relative to the package.
+    pub source: String,
+    pub read_only: bool,
+    /// A new volume does not get this image's files.
+    pub no_copy: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AppServiceStatus {
+    pub name: String,
+    /// `waiting`, `starting`, `running`, `unhealthy`, `restarting`, `completed`, `failed`, `stopped`, or `unknown` (its node
+    /// has not reported it).
+    pub phase: String,
+    pub message: Option<String>,
+    /// Since its instance started.
+    pub restarts: u32,
+    /// With its digest, once the node has reported it.
+    pub image: Option<String>,
+    pub memory_mib: u64,
+    pub memory_used_mib: Option<u64>,
+    /// The `source` of its lines in the application's log.
+    pub log_source: String,
+}
+
+impl AppService {
+    /// Moves the arguments of its commands, which may hold passwords, to variables. Returns those, for the application's `env`.
+    pub fn conceal_arguments(&mut self, service: &str) -> BTreeMap<String, String> {
+        let mut variables = BTreeMap::new();
+        let commands = self.entrypoint.iter_mut().chain(&mut self.command).flatten();
+        for (index, argument) in commands.chain(self.healthcheck.test.iter_mut().skip(1)).enumerate() {
+            let name = format!("{ARGUMENT_PREFIX}{index}");
+            variables.insert(format!("{service}/{name}"), std::mem::replace(argument, name));
+        }
+        variables
+    }
+}
+
+fn word_of<T: PartialEq>(words: &[(&str, T)], value: &T) -> String {
+    words.iter().find(|it| it.1 == *value).map_or("", |it| it.0).to_owned()
+}
+
+fn value_of<T: Copy>(words: &[(&str, T)], word: &str) -> Result<T, String> {
+    let all = || words.iter().map(|it| it.0).collect::<Vec<_>>().join(", ");
+    words
+        .iter()
+        .find(|it| it.0 == word)
+        .map(|it| it.1)
+        .ok_or_else(|| format!("{word:?} is not one of {}", all()))
+}
+
+pub(super) fn service_name(text: &str) -> Result<Name, String> {
+    Name::new(text).map_err(|error| format!("{text:?}: {error}"))
+}
+
+impl From<ServiceMount> for AppServiceMount {
+    fn from(it: ServiceMount) -> Self {
+        let (kind, source, no_copy) = match it.source {
+            MountSource::Volume { name, is_seeded } => ("volume", name, !is_seeded),
+            MountSource::Package(path) => ("package", path, false),
+            MountSource::Tmpfs => ("tmpfs", String::new(), false),
+        };
+        Self { kind: kind.into(), source, read_only: it.is_read_only, no_copy }
+    }
+}
+
+impl From<Service> for AppService {
+    fn from(it: Service) -> Self {
+        let ServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = it.check;
+        Self {
+            image: it.image,
+            entrypoint: it.entrypoint,
+            command: it.command,
+            user: it.user,
+            working_dir: it.working_dir,
+            http_port: it.http_port,
+            aliases: it.aliases.iter().map(ToString::to_string).collect(),
+            depends_on: it
+                .depends_on
+                .iter()
+                .map(|(on, it)| (on.to_string(), word_of(&CONDITIONS, it)))
+                .collect(),
+            healthcheck: AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries },
+            restart: Some(word_of(&POLICIES, &it.restart)),
+            mounts: it.mounts.into_iter().map(|(path, it)| (path, it.into())).collect(),
+            read_only: it.is_read_only,
+            init: it.has_init,
+            stop_signal: it.stop_signal,
+            stop_grace_s: it.stop_grace_s,
+            memory_mib: it.memory_mib,
+        }
+    }
+}
+
+impl TryFrom<AppService> for Service {
+    type Error = String;
+
+    fn try_from(it: AppService) -> Result<Self, String> {
+        let AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries } = it.healthcheck;
+        let (mut depends_on, mut mounts) = (BTreeMap::new(), BTreeMap::new());
+        for (name, condition) in &it.depends_on {
+            depends_on.insert(service_name(name)?, value_of(&CONDITIONS, condition)?);
+        }
+        for (path, mount) in it.mounts {
+            let source = match mount.kind.as_str() {
+                "volume" => MountSource::Volume { name: mount.source, is_seeded: !mount.no_copy },
+                "package" => MountSource::Package(mount.source),
+                "tmpfs" => MountSource::Tmpfs,
+                other => return Err(format!("{other:?} is not one of volume, package, tmpfs")),
+            };
+            mounts.insert(path, ServiceMount { source, is_read_only: mount.read_only });
+        }
+        Ok(Self {
+            image: it.image,
+            entrypoint: it.entrypoint,
+            command: it.command,
+            user: it.user,
+            working_dir: it.working_dir,
+            http_port: it.http_port,
+            aliases: it.aliases.iter().map(|it| service_name(it)).collect::<Result<_, _>>()?,
+            depends_on,
+            check: ServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries },
+            restart: it.restart.map(|word| value_of(&POLICIES, &word)).transpose()?.unwrap_or_default(),
+            mounts,
+            is_read_only: it.read_only,
+            has_init: it.init,
+            stop_signal: it.stop_signal,
+            stop_grace_s: it.stop_grace_s,
+            memory_mib: it.memory_mib,
+        })
+    }
+}

@@ -1,0 +1,217 @@
+//! The services of a persistent application: the containers of a Compose file, or the workers of a Procfile.
+//!
+//! All run within the application's one instance, each in a sandbox. A [`Service`] holds no secret: its variables are those of
+//! the application whose names are `SERVICE/NAME`. See [the decision](../../../../docs/decisions/0070-services-share-one-instance.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Program, Runtime, Template};
+use crate::{Name, sandbox::RestartPolicy};
+
+pub const SERVICES_MAX: usize = 24;
+/// Docker's default.
+pub const STOP_GRACE_S: u32 = 10;
+/// An instance that takes a minute to end counts as hung.
+pub const STOP_GRACE_S_MAX: u32 = 30;
+/// The name of the application's own process beside its workers.
+pub const WEB: &str = "web";
+/// An argument that starts like this names a variable of its service, and stands for that variable's value.
+pub const ARGUMENT_PREFIX: &str = "SCP_ARGUMENT_";
+/// Where terminals and backups show the named volumes.
+pub const VOLUMES_DIR: &str = "/volumes";
+
+/// Optional settings default to the image's.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// `REGISTRY/NAME:TAG`. None: a worker, which runs `command` with the application's code and runtime.
+    pub image: Option<String>,
+    /// Also discards the image's command.
+    pub entrypoint: Option<Vec<String>>,
+    pub command: Option<Vec<String>>,
+    pub user: Option<String>,
+    pub working_dir: Option<String>,
+    /// The port that gets the application's requests. At most one service has it.
+    pub http_port: Option<u16>,
+    /// Further host names.
+    pub aliases: BTreeSet<Name>,
+    pub depends_on: BTreeMap<Name, StartCondition>,
+    pub check: ServiceCheck,
+    pub restart: RestartPolicy,
+    /// By their absolute paths in the sandbox.
+    pub mounts: BTreeMap<String, ServiceMount>,
+    pub is_read_only: bool,
+    /// PID 1 is a program that forwards signals and reaps orphans.
+    pub has_init: bool,
+    pub stop_signal: Option<String>,
+    pub stop_grace_s: Option<u32>,
+    /// None: [`Template::memory_mib`].
+    pub memory_mib: Option<u64>,
+}
+
+/// What a service awaits of another before its first start in an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartCondition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// Overrides an image's `HEALTHCHECK`, except where it is empty or 0.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceCheck {
+    /// Starts with `CMD`, `CMD-SHELL` or `NONE`.
+    pub test: Vec<String>,
+    pub interval_ms: u32,
+    pub timeout_ms: u32,
+    pub start_period_ms: u32,
+    pub retries: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceMount {
+    pub source: MountSource,
+    pub is_read_only: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MountSource {
+    /// Shared by all services that name it. An empty name: the service's own. A seeded one starts with the image's files.
+    Volume {
+        name: String,
+        is_seeded: bool,
+    },
+    /// A file or directory of the merged package; empty: all of it.
+    Package(String),
+    Tmpfs,
+}
+
+/// A service as its node sees it now. The state does not store it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceFact {
+    pub name: Name,
+    pub phase: ServicePhase,
+    pub message: Option<String>,
+    /// Within this instance.
+    pub restarts: u32,
+    /// With its digest.
+    pub image: Option<String>,
+    pub memory_used_mib: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServicePhase {
+    /// For the services that it depends on.
+    Waiting,
+    Starting,
+    Running,
+    Unhealthy,
+    Restarting,
+    Completed,
+    /// It has failed, and its policy forbids a restart.
+    Failed,
+}
+
+impl ServicePhase {
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Waiting => "waiting",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Unhealthy => "unhealthy",
+            Self::Restarting => "restarting",
+            Self::Completed => "completed",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+/// The source of a service's lines in the log.
+pub fn log_source(service: &str) -> String {
+    format!("{service}.0")
+}
+
+/// The variables that a service sees: those of the whole application, overridden by its own.
+pub fn variables(all: &BTreeMap<String, String>, service: Option<&Name>) -> BTreeMap<String, String> {
+    let mut seen = all.clone();
+    seen.retain(|name, _| !name.contains('/'));
+    seen.extend(all.iter().filter_map(|(name, value)| {
+        let name = name.strip_prefix(service?.as_str())?.strip_prefix('/')?;
+        Some((name.to_owned(), value.clone()))
+    }));
+    seen
+}
+
+/// Each service after those that it depends on. It omits services whose dependencies are circular or unknown.
+pub fn start_order(services: &BTreeMap<Name, Service>) -> Vec<&Name> {
+    let mut order: Vec<&Name> = Vec::new();
+    for _ in 0..services.len() {
+        for (name, service) in services {
+            if !order.contains(&name) && service.depends_on.keys().all(|it| order.contains(&it)) {
+                order.push(name);
+            }
+        }
+    }
+    order
+}
+
+impl Program {
+    /// Whether it consists of services with images, and has no process of its own.
+    pub fn is_composed(&self) -> bool {
+        self.runtime == Runtime::Oci && !self.services.is_empty()
+    }
+
+    pub fn has_service(&self, name: &str) -> bool {
+        self.services.keys().any(|it| it.as_str() == name)
+    }
+
+    /// The service without which the application is unavailable.
+    pub fn routed_service(&self) -> Option<Name> {
+        match self.is_composed() {
+            true => self.services.iter().find(|(_, it)| it.http_port.is_some()).map(|(name, _)| name.clone()),
+            false => Name::new(WEB).ok().filter(|_| !self.services.is_empty()),
+        }
+    }
+
+    /// The service whose image runs a task that names none.
+    pub fn default_service(&self) -> Option<Name> {
+        self.routed_service().or_else(|| self.services.keys().next().cloned()).filter(|_| self.is_composed())
+    }
+
+    /// Its services, including [`WEB`] beside workers. That one starts first, because it seeds the shared directories.
+    pub fn all_services(&self) -> BTreeMap<Name, Service> {
+        let mut all = self.services.clone();
+        if let Some(web) = self.routed_service().filter(|_| !self.is_composed()) {
+            for worker in all.values_mut() {
+                worker.depends_on.insert(web.clone(), StartCondition::Started);
+            }
+            all.insert(web, Service { restart: RestartPolicy::Always, ..Service::default() });
+        }
+        all
+    }
+
+    /// The distinct images of its services.
+    pub fn images(&self) -> BTreeSet<&str> {
+        self.services.values().filter_map(|it| it.image.as_deref()).collect()
+    }
+
+    /// Whether one build serves both. A new memory limit must not pull newer images.
+    pub fn builds_like(&self, other: &Self) -> bool {
+        let rest = |it: &Self| Self { services: BTreeMap::new(), ..it.clone() };
+        self.images() == other.images() && rest(self) == rest(other)
+    }
+}
+
+impl Template {
+    /// The memory limit of each sandbox of a web instance.
+    pub fn memory_limits_mib(&self) -> impl Iterator<Item = u64> {
+        let own = (!self.program.is_composed()).then_some(self.memory_mib);
+        self.program.services.values().map(|it| it.memory_mib.unwrap_or(self.memory_mib)).chain(own)
+    }
+
+    /// What a web instance takes of its node and of the quota.
+    pub fn total_memory_mib(&self) -> u64 {
+        self.memory_limits_mib().fold(0, u64::saturating_add)
+    }
+}

@@ -3,6 +3,7 @@ import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { basename, dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
+import { catalogs } from "./catalogs.mjs";
 
 const here = dirname(fileURLToPath(import.meta.url));
 
@@ -16,6 +17,7 @@ export async function bundle(directory) {
     entryNames: "[name]-[hash]",
     chunkNames: "[name]-[hash]",
     loader: { ".svg": "copy" },
+    plugins: [catalogs],
     bundle: true,
     splitting: true,
     minify: true,

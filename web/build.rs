@@ -8,7 +8,7 @@ use std::{
 
 const LOCK: &str = "package-lock.json";
 /// All that the bundle is built from.
-const SOURCES: [&str; 6] = [".npmrc", "package.json", LOCK, "build.mjs", "embed.mjs", "src"];
+const SOURCES: [&str; 7] = [".npmrc", "package.json", LOCK, "build.mjs", "catalogs.mjs", "embed.mjs", "src"];
 
 fn main() -> ExitCode {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));

@@ -1,14 +1,16 @@
 // A development server: `node dev.mjs https://localhost:PORT`, with the console's URL that `cargo xtask demo --keep` prints.
 // It bundles the console for each page load, serves it on the loopback with the node's own content security policy, and
 // forwards everything else to the node.
+import { rmSync } from "node:fs";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { request } from "node:https";
 import { tmpdir } from "node:os";
-import { extname, join } from "node:path";
+import { basename, extname, join } from "node:path";
 import { bundle } from "./build.mjs";
 
-const node = new URL(process.argv[2]);
+let node;
+let bundling;
 const directory = join(tmpdir(), `scp-console-${process.pid}`);
 const TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
 
@@ -19,7 +21,7 @@ function forward(incoming) {
 }
 
 async function page(incoming, outgoing) {
-  await bundle(directory);
+  if (bundling !== "once") await bundle(directory);
   const original = await new Promise((resolve, reject) =>
     forward(incoming).on("response", resolve).on("error", reject).end(),
   );
@@ -30,7 +32,7 @@ async function page(incoming, outgoing) {
 }
 
 async function serve(incoming, outgoing) {
-  if (incoming.url === "/") return page(incoming, outgoing);
+  if (incoming.url.split("?")[0] === "/") return page(incoming, outgoing);
   if (/^\/assets\/[\w.-]+$/.test(incoming.url)) {
     const body = await readFile(join(directory, incoming.url));
     return outgoing.writeHead(200, { "content-type": TYPES[extname(incoming.url)] }).end(body);
@@ -55,7 +57,16 @@ function upgrade(incoming, client) {
   call.end();
 }
 
-const server = createServer((incoming, outgoing) =>
-  serve(incoming, outgoing).catch((error) => outgoing.writeHead(500).end(String(error))),
-);
-server.on("upgrade", upgrade).listen(0, "127.0.0.1", () => console.log(`http://localhost:${server.address().port}/`));
+/** Returns the server's URL. `when` is "once" or "each load". */
+export async function develop(url, when) {
+  [node, bundling] = [new URL(url), when];
+  process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
+  await bundle(directory);
+  const server = createServer((incoming, outgoing) =>
+    serve(incoming, outgoing).catch((error) => outgoing.writeHead(500).end(String(error))),
+  );
+  await new Promise((resolve) => server.on("upgrade", upgrade).listen(0, "127.0.0.1", resolve));
+  return `http://localhost:${server.address().port}/`;
+}
+
+if (basename(process.argv[1] ?? "") === "dev.mjs") console.log(await develop(process.argv[2], "each load"));

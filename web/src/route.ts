@@ -20,3 +20,6 @@ export function go(...segments: string[]): void {
   location.hash = href(...segments);
   route.set(segments);
 }
+
+/** `page` is a path below docs/ without `.md`, and optionally an anchor: `operating/backups/restore`. */
+export const manualHref = (page: string) => href("manual", ...page.split(/[/#]/));

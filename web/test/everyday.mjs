@@ -12,15 +12,6 @@ const ACTIONS = [
   ["vms", "counter", "", "Protect from deletion", {}, (it) => it.protected],
   ["volumes", "archive", "", "Resize", { "Size (GiB)": "0.25" }, (it) => it.size_mib === 256],
   ["volumes", "archive", "", "Attach to a VM", { VM: "counter" }, (it) => it.vm?.name === "counter"],
-  ["apps", "guestbook", "Routes", "Add a route", { "Host name": "www.example.org" }, (it) => it.routes.length === 2],
-  [
-    "apps",
-    "guestbook",
-    "Variables",
-    "Set a variable",
-    { Name: "MOTTO", Value: "it's $5" },
-    (it) => it.env.includes("MOTTO"),
-  ],
   ["apps", "guestbook", "", "Scale", { "Most instances": "3" }, (it) => it.max_instances === 3],
   ["databases", "records", "", "Resize", { "Disk (GiB)": "1.5" }, (it) => it.storage_mib === 1536],
   ["networks", "inner", "", "Disconnect from the router", {}, (it) => !it.router],
@@ -32,7 +23,6 @@ const ACTIONS = [
     { "Allowed incoming traffic": "icmp" },
     (it) => it.rules.length === 2,
   ],
-  ["projects", "library", "", "Change the quota", { VMs: "7" }, (it) => it.quota.vms === 7],
   [
     "projects",
     "library",
@@ -55,13 +45,6 @@ export async function everyday(admin) {
       check(await scpctl(`${NOUNS[list] ?? list.slice(0, -1)} show ${name}`)),
     );
   }
-  await admin.go("#/images");
-  await admin.press("Upload an image");
-  await admin.dialog.getByLabel("File").setInputFiles((await shell("realpath guest.qcow2")).trim());
-  await admin.dialog.getByLabel("Name").fill("uploaded");
-  await admin.dialog.locator("[type=submit]").click();
-  await admin.main.getByRole("heading", { name: "uploaded", exact: true }).waitFor();
-  await admin.submit("Delete");
 }
 
 /** The server receives the next POST, and the page gets no answer. */

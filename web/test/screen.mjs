@@ -51,7 +51,7 @@ export async function operate(visitor, vm, command) {
   await until("the screen is blue", async () => (await blueShare(visitor)) > 0.8);
 }
 
-export async function useScreen(admin) {
+export async function operateScreen(admin) {
   await openScreen(admin, "counter");
   await operate(admin, "counter", "uname -a");
   await admin.inspect("vms-screen-in-use");

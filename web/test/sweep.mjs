@@ -5,7 +5,7 @@ import { crawl } from "./crawl.mjs";
 import { openObject } from "./journey.mjs";
 import { DESKTOP, PHONE, Visitor } from "./visitor.mjs";
 
-const VARIANTS = {
+export const VARIANTS = {
   "light-desktop-en": { colorScheme: "light", viewport: DESKTOP, locale: "en-GB", forms: true },
   "dark-desktop-pt": { colorScheme: "dark", viewport: DESKTOP, locale: "pt-PT" },
   "light-phone-es": { colorScheme: "light", viewport: PHONE, locale: "es-ES" },
@@ -108,21 +108,20 @@ export async function signTreaty(admin) {
   await until("the cities reach each other", () => scpctl("--city valladolid status").catch(() => false));
 }
 
-export async function sweep(browser) {
-  for (const [name, { forms, ...options }] of Object.entries(VARIANTS)) {
-    const visitor = await Visitor.open(browser, name, options);
-    await visitor.step(`every screen: ${name}`, async () => {
-      await visitor.page.goto(settings.url);
-      await visitor.inspect("login");
-      await visitor.logIn();
-      assert.equal((await visitor.page.locator("html").getAttribute("lang")).slice(0, 2), options.locale.slice(0, 2));
-      await crawl(visitor, { forms });
-      if (options.viewport !== PHONE) return;
-      await visitor.page.locator(".menu-button").click();
-      await visitor.inspect("menu");
-    });
-    await visitor.close();
-  }
+export async function sweep(browser, name) {
+  const { forms, ...options } = VARIANTS[name];
+  const visitor = await Visitor.open(browser, name, options);
+  await visitor.step(`every screen: ${name}`, async () => {
+    await visitor.page.goto(settings.url);
+    await visitor.inspect("login");
+    await visitor.logIn();
+    assert.equal((await visitor.page.locator("html").getAttribute("lang")).slice(0, 2), options.locale.slice(0, 2));
+    await crawl(visitor, { forms });
+    if (options.viewport !== PHONE) return;
+    await visitor.page.locator(".menu-button").click();
+    await visitor.inspect("menu");
+  });
+  await visitor.close();
 }
 
 /** All bytes that an empty cache receives up to the finished overview, headers and API responses too, with the largest catalog. */

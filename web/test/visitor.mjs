@@ -5,7 +5,14 @@ import axe from "axe-core";
 import { log, SOON_MS, settings } from "./city.mjs";
 
 /** What all visitors found. */
-export const findings = { screens: new Set(), violations: [], errors: [], commands: new Set() };
+export const findings = {
+  screens: new Set(),
+  violations: [],
+  errors: [],
+  commands: new Set(),
+  failures: [],
+  figures: {},
+};
 
 const WCAG = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"];
 export const DESKTOP = { width: 1280, height: 860 };
@@ -23,7 +30,7 @@ export class Visitor {
   }
 
   constructor(name, page) {
-    Object.assign(this, { name, page, main: page.getByRole("main"), dialog: page.getByRole("dialog") });
+    Object.assign(this, { name, page, main: page.getByRole("main"), dialog: page.locator("dialog[open], .form-page") });
     page.on("pageerror", (error) => findings.errors.push(`${name}: ${error.stack}`));
     page.on("dialog", (dialog) => findings.errors.push(`${name}: a script opened a dialog: ${dialog.message()}`));
     page.on("console", (message) => {
@@ -54,7 +61,7 @@ export class Visitor {
   async logIn(user = settings.user, password = settings.password) {
     await this.page.goto(settings.url);
     await this.typeLogin(user, password);
-    await this.page.locator(".hero").waitFor();
+    await this.page.locator(".shell h1").waitFor();
     return this;
   }
 
@@ -80,30 +87,55 @@ export class Visitor {
   tab = (name) => this.main.getByRole("navigation").getByRole("link", { name, exact: true }).click();
   badge = (text) => this.main.locator(".title .badge", { hasText: text }).waitFor();
 
-  /** Clicks a button of the page, which may be in the menu. */
-  async press(name) {
-    const button = this.main.getByRole("button", { name, exact: true, includeHidden: true }).first();
+  row = (name) => this.main.getByRole("row").filter({ has: this.page.getByText(name, { exact: true }) });
+
+  /** Clicks a button of the page or of a row, which may be in the menu. */
+  async press(name, within = this.main) {
+    // A row's menu has its buttons only while it is open.
+    if (within !== this.main) {
+      await within.waitFor();
+      for (const menu of await within.locator(".row-menu:not([open]) summary").all()) await menu.click();
+    }
+    const button = within.getByRole("button", { name, exact: true, includeHidden: true }).first();
     await button.waitFor({ state: "attached" });
-    if (!(await button.isVisible())) await this.main.locator(".menu summary").click();
+    if (!(await button.isVisible())) await button.locator("xpath=ancestor::details[1]/summary").click();
     await button.click();
   }
 
-  /** Opens a form, fills it in by its labels, and submits it. Returns the command that it showed. */
-  async submit(name, values = {}) {
-    await this.press(name);
-    await this.settle();
+  /** By labels. A value is a text, a boolean, a file (a path, or name, mimeType and buffer), or a list of rows of values. */
+  async fill(values, within = this.dialog) {
     for (const [label, value] of Object.entries(values)) {
-      const field = this.dialog.getByLabel(label, { exact: true });
-      if (!(await field.isVisible())) await this.dialog.locator(".more summary").click();
-      if (value === true) await field.check();
-      else if (value.buffer) await field.setInputFiles(value);
-      else if (await field.evaluate((it) => it.tagName === "SELECT")) await field.selectOption(value);
-      else await field.fill(value);
+      const field = Array.isArray(value)
+        ? within.getByRole("group", { name: label, exact: true, includeHidden: true })
+        : within.getByLabel(label, { exact: true });
+      const type = await field.evaluate((it) => it.type);
+      if (!(await field.isVisible())) await field.locator("xpath=ancestor::details[1]/summary").click();
+      if (Array.isArray(value)) await this.fillRows(field, value);
+      else if (type === "checkbox") await field.setChecked(value);
+      else if (type === "file") await field.setInputFiles(value);
+      else if (type === "select-one") await field.selectOption(value);
+      else await field.fill(String(value.buffer ?? value));
     }
+  }
+
+  async fillRows(field, values) {
+    const rows = field.locator(".field-row");
+    while ((await rows.count()) > values.length) await rows.last().locator("> button").click();
+    for (const [at, row] of values.entries()) {
+      if ((await rows.count()) <= at) await field.locator("> button").click();
+      await this.fill(row, rows.nth(at));
+    }
+  }
+
+  /** Opens a form, fills it in, and submits it. Returns the command that it showed. */
+  async submit(name, values = {}, within = this.main) {
+    await this.press(name, within);
+    await this.settle();
+    await this.fill(values);
     const command = await this.noteCommand();
     await this.dialog.locator("[type=submit]").click();
     await this.page.waitForFunction(
-      () => !document.querySelector("dialog form") || document.querySelector("dialog [role=alert]"),
+      () => !document.querySelector("form.dialog-content") || document.querySelector(".dialog-content [role=alert]"),
     );
     const refusal = await this.dialog.getByRole("alert").allInnerTexts();
     if (refusal.length > 0) throw new Error(`${name} was refused: ${refusal}`);
@@ -111,8 +143,9 @@ export class Visitor {
   }
 
   async noteCommand() {
-    const command = await this.dialog.locator(".command code").last().textContent();
-    findings.commands.add(command);
+    await this.dialog.waitFor();
+    const command = (await this.dialog.locator(".command code").allTextContents()).at(-1);
+    if (command) findings.commands.add(command);
     return command;
   }
 
@@ -144,7 +177,7 @@ export class Visitor {
 
   async screenshot(screen) {
     mkdirSync(join(settings.screenshots, this.name), { recursive: true });
-    const fullPage = (await this.dialog.count()) === 0;
+    const fullPage = (await this.page.getByRole("dialog").count()) === 0;
     await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.png`), fullPage });
   }
 
@@ -161,4 +194,11 @@ export class Visitor {
   }
 
   close = () => this.page.context().close();
+}
+
+/** Runs one step in another person's browser. */
+export async function visit(browser, name, what, run) {
+  const visitor = await Visitor.open(browser, name);
+  await visitor.step(what, run);
+  await visitor.close();
 }

@@ -50,6 +50,8 @@ pub enum Step {
     BesideSerf,
     /// Opening pages in tests.
     Browser,
+    /// Opening the console in a second browser.
+    Firefox,
     /// Making a client of the API's description.
     OpenApi,
     /// Running OpenStack's clients, and building their guest.
@@ -85,6 +87,7 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::BesideSerf, "nftables", "counts both sides' bytes, and loses packets"),
     (Step::BesideSerf, "serf", "the peer that gossip is measured beside"),
     (Step::BesideSerf, "util-linux", "unshare, for a network and a process tree of its own"),
+    (Step::Firefox, "firefox-esr", "opens the console, in tests"),
     (Step::Browser, "chromium", "opens the pages of runs, in tests"),
     (Step::Build, "gcc", "links Rust programs and compiles the C inside crates"),
     (Step::Build, "libc6-dev", "headers for gcc"),

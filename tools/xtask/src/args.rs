@@ -27,6 +27,8 @@ pub enum Task {
         #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
         command: Vec<String>,
     },
+    /// Run the console's tasks on the city that `demo console --keep` left running, with a new bundle of web/
+    Console,
     /// Cut the power of a server of the kept city, or switch it on again
     Power {
         /// n1, n2 or n3

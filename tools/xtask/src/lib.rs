@@ -40,6 +40,7 @@ fn run(task: Task) -> Result<()> {
         Task::Demo { end: false, options } => demo::demo(options),
         Task::Demo { end: true, .. } => demo::end(),
         Task::On { server, command } => demo::on(&server, &command),
+        Task::Console => demo::browser::replay(),
         Task::Power { server, state } => demo::power(&server, state),
         Task::Disk { server, state } => demo::disk(&server, state),
         Task::Drive => scp_servers::drive::serve(),

@@ -1,4 +1,4 @@
-// The modal dialog that shows a form: fields, what will be lost, the equivalent command, and the API's refusal.
+// Shows a form, as a dialog or as a page: fields, what will be lost, the equivalent command, and the API's refusal.
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, asApiError, isUncertain, session, unanswered } from "../api/client";
@@ -7,13 +7,60 @@ import { t } from "../i18n";
 import { go } from "../route";
 import { useStore } from "../store";
 import { announce, Command, Problem } from "../ui/notices";
+import { ManualLink } from "../ui/parts";
 import { commandLine } from "./command";
 import { Input } from "./Input";
-import { type Field, type Form, Next, type Outcome, openForm, type Values } from "./model";
+import {
+  effectiveValues,
+  type Field,
+  type Form,
+  initialValues,
+  isPage,
+  Next,
+  type Outcome,
+  openForm,
+  visibleFields,
+} from "./model";
 
 export function FormDialog() {
   const form = useStore(openForm);
-  return form ? <Dialog key={`${form.title} ${!!form.outcome}`} form={form} /> : null;
+  return form && !isPage(form) ? <Dialog key={`${form.title} ${!!form.outcome}`} form={form} /> : null;
+}
+
+/** Takes the place of the screen that opened it. Any navigation closes it, also the browser's Back button. */
+export function FormPage({ form }: { form: Form }) {
+  const page = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    const opener = document.activeElement;
+    const leave = () => dismiss(form);
+    unanswered.clear();
+    if (history.state !== "form") history.pushState("form", "");
+    addEventListener("popstate", leave);
+    scrollTo(0, 0);
+    page.current?.querySelector<HTMLElement>("input, select, textarea")?.focus();
+    return () => {
+      removeEventListener("popstate", leave);
+      isPaused.set(false);
+      setTimeout(() => opener instanceof HTMLElement && opener.focus());
+    };
+  }, [form]);
+  const finish = (result: Outcome) => {
+    if (result.go && openForm.get() === form) go(...result.go);
+    dismiss(form);
+    setTimeout(refresh);
+    if (result.show) reopen(form, result);
+    else announce(t("Accepted: {action}", { action: form.title }));
+  };
+  return (
+    <div class="form-page" ref={page}>
+      <h1>{form.title}</h1>
+      <Editor form={form} onDone={finish} onCancel={() => dismiss(form)} />
+    </div>
+  );
+}
+
+function dismiss(form: Form): void {
+  if (openForm.get() === form) openForm.set(undefined);
 }
 
 function Dialog({ form }: { form: Form }) {
@@ -43,7 +90,7 @@ function Dialog({ form }: { form: Form }) {
     close();
   };
   return (
-    <dialog ref={dialog} aria-labelledby={title} onClose={() => openForm.set(undefined)}>
+    <dialog ref={dialog} aria-labelledby={title} onClose={() => dismiss(form)}>
       <h2 id={title}>{form.title}</h2>
       {outcome ? (
         <div class="dialog-content">
@@ -74,19 +121,15 @@ function reopen(form: Form, outcome: Outcome): void {
   showWhenFree();
 }
 
-function fieldsOf(form: Form): [string, Field][] {
-  return Object.entries(form.fields ?? {}).filter((entry): entry is [string, Field] => entry[1] !== false);
-}
-
 function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
-  const initial = Object.entries(form.fields ?? {}).map(([name, field]) => [name, field ? (field.initial ?? "") : ""]);
-  const [values, setValues] = useState<Values>(Object.fromEntries(initial));
+  const [typed, setValues] = useState(() => initialValues(form.fields ?? {}));
+  const values = effectiveValues(form.fields ?? {}, typed);
   const [state, setState] = useState<{ busy?: true; progress?: number; status?: ComponentChildren; error?: ApiError }>(
     {},
   );
-  const file = useRef<File>();
+  const chosenFiles = useRef<Record<string, File | undefined>>({});
   const set = (name: string) => (value: string, chosen?: File) => {
-    file.current = chosen ?? file.current;
+    chosenFiles.current[name] = chosen;
     setValues((old) => ({ ...old, [name]: value }));
   };
   const submit = async (event: Event) => {
@@ -96,7 +139,10 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
     isPaused.set(form.loses !== undefined);
     try {
       const onProgress = (progress?: number, status?: ComponentChildren) => setState({ busy: true, progress, status });
-      const result = await form.run(values, { file: file.current, onProgress });
+      const files = Object.fromEntries(
+        Object.entries(chosenFiles.current).filter(([name, file]) => file && values[name]),
+      );
+      const result = await form.run(values, { file: Object.values(files)[0], files, onProgress });
       onDone(result instanceof Next ? result.outcome : {});
     } catch (thrown) {
       const error = asApiError(thrown);
@@ -105,21 +151,23 @@ function useSubmission(form: Form, onDone: (outcome: Outcome) => void) {
     }
     isPaused.set(false);
   };
-  return { values, set, submit, ...state };
+  return { typed, values, set, submit, ...state };
 }
+
+type Entry = [name: string, field: Field];
 
 const invalidIn = (error: ApiError | undefined, [name, field]: [string, Field]) =>
   error?.problem.invalid?.find((it) => it.field === (field.apiName ?? name));
 
-function Refusal({ form, error }: { form: Form; error: ApiError }) {
-  const marked = fieldsOf(form).filter((field) => invalidIn(error, field));
+function Refusal({ fields, error }: { fields: Entry[]; error: ApiError }) {
+  const marked = fields.filter((field) => invalidIn(error, field));
   const isExplained = marked.length === error.problem.invalid?.length && marked.length > 0;
   const summary = isExplained ? t("Correct the marked fields.") : error.problem.code === "no_quorum" && t("No quorum");
   return (
     <div
       class="stack"
       ref={(it) =>
-        (isExplained ? it?.parentElement?.querySelector("[aria-invalid]") : it)?.scrollIntoView({ block: "nearest" })
+        (isExplained ? it?.parentElement?.querySelector(".field-error") : it)?.scrollIntoView({ block: "nearest" })
       }
     >
       {summary ? (
@@ -145,17 +193,49 @@ function Waiting() {
   );
 }
 
+function Fields({ of, error, input }: { of: Entry[]; error?: ApiError; input(entry: Entry): ComponentChildren }) {
+  const more = of.filter(([, field]) => field.advanced);
+  return (
+    <>
+      {of.filter(([, field]) => !field.advanced).map(input)}
+      {more.length > 0 && (
+        <details class="more" open={more.some((field) => invalidIn(error, field)) || undefined}>
+          <summary>{t("More options")}</summary>
+          {more.map(input)}
+        </details>
+      )}
+    </>
+  );
+}
+
+const Sections: typeof Fields = ({ of, ...props }) => {
+  const titleOf = ([, field]: Entry) => field.section ?? t("General");
+  return (
+    <>
+      {[...new Set(of.map(titleOf))].map((title) => (
+        <section key={title} class="form-section">
+          <h2>{title}</h2>
+          <div class="stack">
+            <Fields of={of.filter((it) => titleOf(it) === title)} {...props} />
+          </div>
+        </section>
+      ))}
+    </>
+  );
+};
+
 function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcome): void; onCancel(): void }) {
-  const { values, set, submit, busy, progress, status, error } = useSubmission(form, onDone);
+  const { typed, values, set, submit, busy, progress, status, error } = useSubmission(form, onDone);
   const input = ([name, field]: [string, Field]) => {
     const invalid = invalidIn(error, [name, field]);
     const why = invalid && [invalid.why, invalid.remedy].filter(Boolean).join(". ");
-    return <Input key={name} name={name} field={field} values={values} error={why} onValue={set(name)} />;
+    return <Input key={name} name={name} field={field} values={typed} error={why} onValue={set(name)} />;
   };
-  const more = fieldsOf(form).filter(([, field]) => field.advanced);
+  const fields = visibleFields(form.fields ?? {}, typed);
+  const Layout = isPage(form) ? Sections : Fields;
   const name = form.confirm?.(values);
   // An empty field stands in the command as its name in capitals.
-  const missing = fieldsOf(form).filter(([key, field]) => !field.optional && !values[key]);
+  const missing = fields.filter(([key, field]) => !field.optional && !values[key]);
   const command = form.command({ ...values, ...Object.fromEntries(missing.map(([key]) => [key, key.toUpperCase()])) });
   return (
     <form class="dialog-content" onSubmit={submit}>
@@ -166,18 +246,10 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
             {form.loses(values)}
           </div>
         )}
-        {fieldsOf(form)
-          .filter(([, field]) => !field.advanced)
-          .map(input)}
-        {more.length > 0 && (
-          <details class="more" open={more.some((field) => invalidIn(error, field)) || undefined}>
-            <summary>{t("More options")}</summary>
-            {more.map(input)}
-          </details>
-        )}
+        <Layout of={fields} error={error} input={input} />
         {name && input(["confirmation", { label: t("Type {name} to confirm", { name }) }])}
         {command && <Command label={t("The same on the command line")} line={commandLine(command)} />}
-        {error && <Refusal form={form} error={error} />}
+        {error && <Refusal fields={fields} error={error} />}
       </div>
       <div class="dialog-buttons">
         {status && (
@@ -186,6 +258,7 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
           </div>
         )}
         {busy && <Waiting />}
+        {form.manual && <ManualLink page={form.manual} />}
         {busy && <progress value={progress} aria-label={t("Working…")} />}
         <button type="button" onClick={onCancel}>
           {busy ? t("Close") : t("Cancel")}

@@ -1,8 +1,9 @@
 // One field of a form, with its label, hint and error.
 import type { JSX } from "preact";
-import { useId, useLayoutEffect } from "preact/hooks";
+import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useItems } from "../api/hooks";
-import type { Field, Values } from "./model";
+import { t } from "../i18n";
+import { type Field, initialValues, readRows, type Values, visibleFields } from "./model";
 
 interface Props {
   name: string;
@@ -17,6 +18,7 @@ type Shared = Pick<JSX.InputHTMLAttributes, "id" | "name" | "required" | "aria-i
 export function Input(props: Props) {
   const { name, field, error } = props;
   const id = useId();
+  if (field.rows) return <Rows {...props} {...field.rows} />;
   const shared: Shared = {
     id,
     name,
@@ -29,6 +31,7 @@ export function Input(props: Props) {
     <div class={`field ${field.type ?? "text"}-field`}>
       <label for={id}>{field.label}</label>
       <Control {...props} shared={shared} />
+      {field.type === "lines" && field.accept && <LoadText {...props} />}
       <div id={`${id}-notes`} class="notes">
         {field.hint && <p class="hint">{field.hint}</p>}
         {error && (
@@ -41,6 +44,74 @@ export function Input(props: Props) {
   );
 }
 
+function Rows({ name, field, values, error, onValue, columns, add }: Props & NonNullable<Field["rows"]>) {
+  const button = useRef<HTMLButtonElement>(null);
+  // Several selects can set their first value between two renderings.
+  let rows = readRows(values[name] ?? "");
+  const change = (next: Values[]) => {
+    rows = next;
+    onValue(JSON.stringify(next));
+  };
+  const remove = (at: number) => {
+    change(rows.filter((_, index) => index !== at));
+    button.current?.focus();
+  };
+  return (
+    <fieldset class="rows-field">
+      <legend>{field.label}</legend>
+      {field.hint && <p class="hint">{field.hint}</p>}
+      {rows.map((row, at) => (
+        <fieldset key={at} class="field-row" aria-label={`${field.label} ${at + 1}`}>
+          {visibleFields(columns, { ...values, ...row }).map(([key, column]) => (
+            <Input
+              key={key}
+              name={key}
+              field={column}
+              values={{ ...values, ...row }}
+              onValue={(value) => change(rows.with(at, { ...rows[at], [key]: value }))}
+            />
+          ))}
+          <button type="button" aria-label={t("Remove row {number}", { number: at + 1 })} onClick={() => remove(at)}>
+            ×
+          </button>
+        </fieldset>
+      ))}
+      {error && <p class="field-error">{error}</p>}
+      <button type="button" class="small" ref={button} onClick={() => change([...rows, initialValues(columns)])}>
+        {add}
+      </button>
+    </fieldset>
+  );
+}
+
+const TEXT_BYTES_MAX = 2 ** 20;
+
+function LoadText({ field, onValue }: Props) {
+  const [isRefused, setRefused] = useState(false);
+  const load = async ({ currentTarget: input }: { currentTarget: HTMLInputElement }) => {
+    const file = input.files?.[0];
+    if (!file) return;
+    const decode = async () => new TextDecoder("utf-8", { fatal: true }).decode(await file.arrayBuffer());
+    const text = file.size > TEXT_BYTES_MAX ? undefined : await decode().catch(() => undefined);
+    setRefused(text === undefined);
+    if (text !== undefined) onValue(text);
+    input.value = "";
+  };
+  return (
+    <>
+      <label class="button small load-file">
+        {t("Load from a file")}
+        <input type="file" class="unseen" accept={field.accept} onChange={load} />
+      </label>
+      {isRefused && (
+        <p class="field-error" role="alert">
+          {t("Choose a text file of at most 1 MiB.")}
+        </p>
+      )}
+    </>
+  );
+}
+
 function Box({ name, field, values, onValue, shared }: Props & { shared: Shared }) {
   const value = values[name] ?? "";
   if (field.type === "lines") {
@@ -48,6 +119,7 @@ function Box({ name, field, values, onValue, shared }: Props & { shared: Shared 
       <textarea
         {...shared}
         rows={4}
+        placeholder={field.placeholder}
         spellcheck={false}
         value={value}
         onInput={(it) => onValue(it.currentTarget.value)}
@@ -66,12 +138,15 @@ function Box({ name, field, values, onValue, shared }: Props & { shared: Shared 
   }
   if (field.type === "file") {
     const choose = (file?: File) => onValue(file?.name ?? "", file);
-    return <input {...shared} type="file" onChange={(it) => choose(it.currentTarget.files?.[0])} />;
+    return (
+      <input {...shared} type="file" accept={field.accept} onChange={(it) => choose(it.currentTarget.files?.[0])} />
+    );
   }
   return (
     <input
       {...shared}
       type={field.type ?? "text"}
+      placeholder={field.placeholder}
       min={field.min}
       max={field.max}
       step={field.step}

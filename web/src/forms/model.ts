@@ -18,7 +18,18 @@ export interface Choice {
 
 export interface Field {
   label: string;
-  type?: "text" | "password" | "number" | "select" | "checkbox" | "lines" | "file" | "datetime-local" | "date";
+  type?:
+    | "text"
+    | "password"
+    | "number"
+    | "select"
+    | "checkbox"
+    | "lines"
+    | "file"
+    | "datetime-local"
+    | "date"
+    | "time"
+    | "rows";
   /** A checked box is "on". */
   initial?: string;
   hint?: string;
@@ -39,10 +50,21 @@ export interface Field {
   };
   /** It is shown under "More options". */
   advanced?: true;
+  /** The heading above it. A form with sections is a page instead of a dialog. */
+  section?: string;
+  /** Without this condition the field is hidden, and its value is empty. */
+  when?(values: Values): boolean;
+  placeholder?: string;
+  /** The extensions that a file chooser offers, or "*". A field of lines with it can be loaded from a file. */
+  accept?: string;
+  rows?: { columns: Record<string, Field>; add: string };
 }
 
 export interface Context {
+  /** The first of `files`. */
   file?: File;
+  /** By the keys of their fields. */
+  files: Record<string, File | undefined>;
   /** Without a share the bar is indeterminate. `status` is shown above the bar. */
   onProgress(share: number | undefined, status?: ComponentChildren): void;
 }
@@ -58,6 +80,8 @@ export interface Form<K extends string = string> {
   title: string;
   /** The submit button; the label of the action when absent. */
   verb?: string;
+  /** Its section of the manual, as `manualHref` takes it. */
+  manual?: string;
   intro?: ComponentChildren;
   fields?: Record<K, Field | false>;
   /** What will be lost. It makes the form a destructive one. */
@@ -162,6 +186,51 @@ export const orNone = (field: Field, text = t("None")): Field => ({
 });
 
 export const advanced = (field: Field): Field => ({ ...field, advanced: true });
+
+/** Puts fields under a heading: `fields: { name, ...section(t("Network"), { address, port }) }`. */
+export function section<K extends string>(title: string, fields: Record<K, Field | false>): Record<K, Field | false> {
+  const entries = Object.entries<Field | false>(fields);
+  return Object.fromEntries(
+    entries.map(([key, field]) => [key, field && { ...field, section: title }]),
+  ) as typeof fields;
+}
+
+export const isPage = (form: Form | undefined) =>
+  !form?.outcome && Object.values(form?.fields ?? {}).some((field) => field && field.section !== undefined);
+
+export const fileField = (label: string, accept?: string): Field => ({ label, type: "file", accept });
+
+/** A text that is pasted or loaded from a file, such as a certificate. */
+export const textFileField = (label: string, accept = "*"): Field => ({ label, type: "lines", accept });
+
+/** Any number of rows of the same fields. `add` labels the button. `readRows` decodes the value. */
+export function rowsField(label: string, add: string, columns: Record<string, Field>, initial: Values[] = []): Field {
+  const rows = initial.map((row) => ({ ...initialValues(columns), ...row }));
+  return { label, type: "rows", optional: true, rows: { columns, add }, initial: JSON.stringify(rows) };
+}
+
+export const readRows = <K extends string>(value: string): Values<K>[] => JSON.parse(value || "[]");
+
+type Fields = Record<string, Field | false>;
+
+export const initialValues = (fields: Fields): Values =>
+  Object.fromEntries(Object.entries(fields).map(([name, field]) => [name, field ? (field.initial ?? "") : ""]));
+
+export const visibleFields = (fields: Fields, values: Values) =>
+  Object.entries(fields).filter((it): it is [string, Field] => it[1] !== false && (it[1].when?.(values) ?? true));
+
+/** The values without what was typed into fields that are now hidden. `outer` has the form's values, for a row. */
+export function effectiveValues(fields: Fields, typed: Values, outer: Values = {}): Values {
+  const values = { ...typed };
+  for (const [name, field] of Object.entries(fields)) {
+    if (!field) continue;
+    const columns = field.rows?.columns;
+    if (field.when?.({ ...outer, ...typed }) === false) values[name] = "";
+    else if (columns)
+      values[name] = JSON.stringify(readRows(typed[name] ?? "").map((row) => effectiveValues(columns, row, typed)));
+  }
+  return values;
+}
 
 let password: string | undefined;
 openForm.subscribe(() => {

@@ -1,10 +1,12 @@
-// Translation. A message's key is its English text, and en.ts lists all of them. The compiler rejects a text that is not
+// Translation. A message's key is its English text, and en.ts and areas/ list them. The compiler rejects a text that is not
 // listed, a catalog that lacks one, and a call without a value for each {placeholder}.
 import { preference, store } from "../store";
+import type { AreaMessage } from "./areas";
 import type { messages } from "./en";
 
-export type Message = (typeof messages)[number];
-export type Catalog = Record<Message, string>;
+type CommonMessage = (typeof messages)[number];
+export type Message = CommonMessage | AreaMessage;
+export type Catalog = Record<CommonMessage, string>;
 
 type Placeholder<M> = M extends `${string}{${infer Name}}${infer Rest}` ? Name | Placeholder<Rest> : never;
 type Values<M> = [Placeholder<M>] extends [never] ? [] : [Record<Placeholder<M>, string | number>];
@@ -21,7 +23,10 @@ type Language = keyof typeof LANGUAGES;
 
 /** Empty: the browser's language. */
 export const chosenLanguage = preference("language");
-export const language = store<{ code: Language; locale: string; catalog?: Catalog }>({ code: "en", locale: "en-GB" });
+export const language = store<{ code: Language; locale: string; catalog?: Record<string, string> }>({
+  code: "en",
+  locale: "en-GB",
+});
 
 export async function loadLanguage(): Promise<void> {
   const base = (tag: string) => tag.split("-")[0] ?? "";

@@ -92,7 +92,7 @@ const paragraphs = (texts: string[]) =>
     </p>
   ));
 
-async function push(staged: Staged, { file, onProgress }: Context, settings: Api["PackageDeploy"]) {
+async function push(staged: Staged, { file, onProgress }: Omit<Context, "files">, settings: Api["PackageDeploy"]) {
   if (file && !uploaded.has(file)) {
     const path = url(`/v1/files/${crypto.randomUUID()}`, { project: staged.project.id });
     const stored = await upload<Api["Reference"]>("PUT", path, file, (share) => onProgress(share, t("Uploading…")));

@@ -3,7 +3,8 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { loadViewer, logOut, projectName, projects, scope, viewer } from "../api/access";
 import { asApiError } from "../api/client";
 import { type CityState, city, follow, loadStatus, onEveryChange, pulse } from "../api/live";
-import { FormDialog } from "../forms/Dialog";
+import { FormDialog, FormPage } from "../forms/Dialog";
+import { isPage, openForm } from "../forms/model";
 import { t } from "../i18n";
 import { clock, duration } from "../i18n/format";
 import { HEALTH } from "../i18n/health";
@@ -27,6 +28,7 @@ export function Shell() {
   useLiveData();
   useStore(viewer);
   useStore(scope);
+  const form = useStore(openForm);
   const [first = "", ...rest] = useStore(route);
   const [isMenuOpen, setMenuOpen] = useState(false);
   const main = useRef<HTMLElement>(null);
@@ -51,7 +53,10 @@ export function Shell() {
       <Sidebar current={entry} onNavigate={() => setMenuOpen(false)} />
       <main ref={main} tabIndex={-1}>
         <Outdated />
-        <Content entry={entry} first={first} rest={rest} />
+        {form && isPage(form) && <FormPage key={form.title} form={form} />}
+        <div class="screen-content" hidden={isPage(form)}>
+          <Content entry={entry} first={first} rest={rest} />
+        </div>
       </main>
       <FormDialog />
       <Toast />

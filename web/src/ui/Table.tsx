@@ -3,8 +3,9 @@ import type { ComponentChildren } from "preact";
 import { t } from "../i18n";
 import { Nothing } from "./parts";
 
-/** A column without a title holds the row's buttons. */
-export type Column<T> = [title: string, cell: (row: T) => ComponentChildren] | false;
+/** A column without a title holds the row's buttons. A list can be sorted by a column that has a `key`. */
+export type Column<T> =
+  [title: string, cell: (row: T) => ComponentChildren, key?: (row: T) => string | number | null | undefined] | false;
 
 interface Props<T> {
   label: string;

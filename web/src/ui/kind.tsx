@@ -33,6 +33,8 @@ export interface Kind<T extends Named> extends Place {
   columns(): Column<T>[];
   create?(): Offered | Offered[];
   actions?(item: T): Offered[];
+  /** The top of the summary: address and protection. */
+  essentials?(item: T): Fact[];
   /** The detail page's facts, beside those that all kinds have. */
   facts(item: T): Fact[];
   /** Above the tabs: what is wrong or in progress. */

@@ -6,7 +6,7 @@ import type { Reference } from "../api/types";
 import { t } from "../i18n";
 import { dateTime, number, relative } from "../i18n/format";
 import { phase } from "../i18n/words";
-import { href } from "../route";
+import { href, manualHref } from "../route";
 
 export function Phase({ of }: { of: string }) {
   const { text, tone } = phase(of);
@@ -68,6 +68,13 @@ export function WebLink({ url }: { url?: string | null }) {
     </a>
   );
 }
+
+/** Opens a new tab, so that an open form keeps its values. */
+export const ManualLink = ({ page }: { page: string }) => (
+  <a class="manual-link" href={manualHref(page)} target="scp-manual">
+    {t("Manual")}
+  </a>
+);
 
 interface HeaderProps {
   title: string;

@@ -6,12 +6,12 @@
 //! ```
 
 use std::{
-    fs,
+    env, fs,
     io::{BufRead, BufReader, Read, Write},
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use scp_servers::{City, Options, output};
 use serde_json::{Value, json};
 
@@ -35,7 +35,12 @@ const VISITOR: &str = "10.77.0.204";
 const ROUTER_PORTS: std::ops::Range<u16> = 9443..9543;
 /// In the run's directory: the console's URL and login.
 const LOGIN_FILE: &str = "console.json";
+/// A regular expression that selects tasks by their names.
+const SELECTION: &str = "SCP_CONSOLE_TASKS";
 const GOALS: Goals = &[
+    ("console_tasks", Goal::AtLeast(35)),
+    ("console_tasks_failed", ZERO),
+    ("console_untranslated", ZERO),
     ("console_axe_violations", ZERO),
     ("console_first_load_kib", Goal::AtMost(300.0)),
     ("console_list_10000_ms", Goal::AtMost(500.0)),
@@ -87,10 +92,10 @@ pub fn invite(login: &Value) {
 /// The test step: on the city that the step `demo` kept, or else on a new one.
 pub fn check() -> Result<()> {
     if let Ok(mut city) = City::kept() {
-        return drive(&mut city, "test").map(drop);
+        return drive(&mut city, "test")?.verdict;
     }
     let city = guest::city(&cargo::build_binaries()?, &Options::default())?;
-    city.run(|city| prepare(city).and_then(|()| drive(city, "test"))).map(drop)
+    city.run(|city| prepare(city).and_then(|()| drive(city, "test")?.verdict))
 }
 
 /// `demo import`, on servers that are still off.
@@ -99,20 +104,27 @@ pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
     fs::copy(guest::foreign::ova()?, city.share().join("registry.ova"))
         .context("the OVA cannot be copied")?;
     super::found_quietly(city)?;
-    drive(city, "import").map(drop)
+    drive(city, "import")?.verdict
 }
 
 /// `demo console`, on servers that are still off.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
-    packages::install(&[Step::Browser])?;
+    packages::install(&[Step::Browser, Step::Firefox])?;
     prepare(city)?;
     let mut figures = Figures::new(GOALS);
-    figures.values = drive(city, "demo")?;
+    let report = drive(city, "demo")?;
+    figures.values = report.figures;
     figures.print(options);
     if options.keep {
         invite(&open(city)?);
     }
-    verdict(&figures.broken())
+    report.verdict?;
+    if env::var_os(SELECTION).is_some() { Ok(()) } else { verdict(&figures.broken()) }
+}
+
+/// `cargo xtask console`: the tasks of `demo console` on a kept city, with a new bundle instead of the one in its `scpd`.
+pub fn replay() -> Result<()> {
+    drive(&mut City::kept()?, "kept")?.verdict
 }
 
 /// What the tour's city has too.
@@ -124,21 +136,32 @@ fn prepare(city: &mut City) -> Result<()> {
     open_applications(city)
 }
 
-/// Runs the script and serves its requests. Returns its figures.
-fn drive(city: &mut City, mode: &str) -> Result<Value> {
+/// A script that fails still reports its figures.
+struct Report {
+    figures: Value,
+    verdict: Result<()>,
+}
+
+/// Runs the script and serves its requests. In the `web/` directory of another clone, it runs that clone's script.
+fn drive(city: &mut City, mode: &str) -> Result<Report> {
     web::install()?;
+    let here = env::current_dir()?;
+    let sources = if here.join("test/run.mjs").exists() { here } else { web::dir() };
     let screenshots = cargo::target_dir()?.join("console");
     let mut settings = open(city)?;
     settings["screenshots"] = json!(screenshots.to_string_lossy());
     settings["share"] = json!(city.share().to_string_lossy());
-    settings["mode"] = json!(mode);
+    let script_mode = if mode == "kept" { "demo" } else { mode };
+    settings["mode"] = json!(script_mode);
+    settings["kept"] = json!(mode == "kept");
+    settings["tasks"] = json!(env::var(SELECTION).ok());
     let mut command = Command::new("node");
     let file = if mode == "import" { "test/import.mjs" } else { "test/run.mjs" };
-    command.arg(file).current_dir(web::dir()).env("SCP_CONSOLE", settings.to_string());
+    command.arg(file).current_dir(sources).env("SCP_CONSOLE", settings.to_string());
     let mut script =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("node cannot be started")?;
     let mut replies = script.stdin.take().expect("its input is a pipe");
-    let mut figures = Value::Null;
+    let mut figures = json!({});
     for line in BufReader::new(script.stdout.take().expect("its output is a pipe")).lines() {
         let request: Value = serde_json::from_str(&line?).context("the script wrote no JSON")?;
         if request["figures"].is_object() {
@@ -150,11 +173,9 @@ fn drive(city: &mut City, mode: &str) -> Result<Value> {
         writeln!(replies, "{reply}").context("the script has ended")?;
     }
     let status = script.wait().context("the script does not end")?;
-    ensure!(status.success(), "the console's test failed; screenshots are in {}", screenshots.display());
-    if mode == "demo" {
-        progress!("the screenshots are in {}", screenshots.display());
-    }
-    Ok(figures)
+    progress!("the screenshots are in {}", screenshots.display());
+    let verdict = status.success().then_some(()).context("the console's test failed");
+    Ok(Report { figures, verdict })
 }
 
 fn serve(city: &mut City, request: &Value) -> Result<String> {

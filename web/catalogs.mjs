@@ -1,0 +1,33 @@
+// Reads the translations, for the bundle and for the checks.
+import { readdirSync, readFileSync } from "node:fs";
+import { transformSync } from "esbuild";
+
+/** The columns of an area's messages. */
+export const LANGUAGES = ["pt", "es", "el"];
+const directory = new URL("src/i18n/", import.meta.url);
+
+function load(path) {
+  const { code } = transformSync(readFileSync(new URL(path, directory), "utf8"), { loader: "ts" });
+  return import(`data:text/javascript,${encodeURIComponent(code)}`);
+}
+
+/** The common messages of a language, and those of all areas. */
+export async function catalogOf(language) {
+  const catalog = { ...(await load(`${language}.ts`)).catalog };
+  for (const name of readdirSync(new URL("areas", directory)).sort()) {
+    const { texts = {} } = await load(`areas/${name}`);
+    for (const [message, row] of Object.entries(texts)) catalog[message] ??= row[LANGUAGES.indexOf(language)];
+  }
+  return catalog;
+}
+
+export const catalogs = {
+  name: "catalogs",
+  setup(build) {
+    for (const language of LANGUAGES) {
+      build.onLoad({ filter: new RegExp(`/i18n/${language}\\.ts$`) }, async () => ({
+        contents: `export const catalog = ${JSON.stringify(await catalogOf(language))};`,
+      }));
+    }
+  },
+};

@@ -1,0 +1,4 @@
+// Applications, databases and backups: English, then Portuguese, Spanish and Greek.
+import type { Texts } from ".";
+
+export const texts = {} satisfies Texts;

@@ -1,0 +1,4 @@
+// VMs, networks and settings: English, then Portuguese, Spanish and Greek.
+import type { Texts } from ".";
+
+export const texts = {} satisfies Texts;

@@ -1,0 +1,9 @@
+// The messages of each area, with their translations. No code imports the values: build.mjs adds each language's column of
+// every file in this directory to that language's catalog, so a browser loads only one language.
+export type Texts = Record<string, [pt: string, es: string, el: string]>;
+
+export type AreaMessage =
+  | keyof typeof import("./apps").texts
+  | keyof typeof import("./city").texts
+  | keyof typeof import("./health").texts
+  | keyof typeof import("./shell").texts;

@@ -1,0 +1,133 @@
+// The basic tasks. They create the database `records`, the application `guestbook`, the VMs `counter` and `ledger`, the project
+// `library` and the users `ana` and `rui`, which later tasks use.
+import assert from "node:assert/strict";
+import { memory, power, remember, scpctl, shell, until } from "../city.mjs";
+import { drain } from "../everyday.mjs";
+import * as journey from "../journey.mjs";
+import { operateScreen } from "../screen.mjs";
+
+const { openObject } = journey;
+const shows = (words, check) => until(`${words}: ${check}`, async () => check(await scpctl(words)));
+
+async function createVm(admin) {
+  await journey.createVm(admin);
+  await journey.typeInConsole(admin);
+  const awaitBoot = await operateScreen(admin);
+  await awaitBoot();
+}
+
+async function readLog(admin) {
+  await openObject(admin, "apps", "guestbook");
+  await admin.tab("Log");
+  await admin.main.locator(".log").getByText("onerror").first().waitFor();
+  assert.match(await shell("scpctl app logs guestbook"), /onerror/);
+}
+
+async function rollBackAndSetVariable(admin) {
+  await openObject(admin, "apps", "guestbook");
+  await journey.releaseAndRollBack(admin);
+  await admin.tab("Variables");
+  await admin.submit("Set a variable", { Name: "MOTTO", Value: "it's $5" });
+  await shows("app show guestbook", (it) => it.env.includes("MOTTO"));
+}
+
+async function addHostName(admin) {
+  await openObject(admin, "apps", "guestbook");
+  await admin.tab("Routes");
+  await admin.submit("Add a route", { "Host name": "www.example.org" });
+  await shows("app show guestbook", (it) => it.routes.length === 2);
+}
+
+async function restoreDatabase(admin) {
+  await journey.startRestore(admin, memory.records);
+  await journey.finishRestore(admin, memory.records);
+}
+
+async function uploadImage(admin) {
+  await admin.go("#/images");
+  const file = (await shell("realpath guest.qcow2")).trim();
+  await admin.submit("Upload an image", { File: file, Name: "uploaded" });
+  await admin.main.getByRole("heading", { name: "uploaded", exact: true }).waitFor();
+  await scpctl("image show uploaded");
+  await admin.submit("Delete");
+}
+
+async function createSecondVm(admin) {
+  await admin.go("#/vms");
+  await admin.submit("Create a VM", { Name: "ledger", Image: "guest", Size: "tiny" });
+  await admin.badge("Running");
+}
+
+async function migrate(admin) {
+  const before = (await scpctl("vm show ledger")).node.name;
+  await openObject(admin, "vms", "ledger");
+  await admin.submit("Migrate");
+  await shows("vm show ledger", (it) => it.migration?.phase === "done" && it.node.name !== before);
+}
+
+async function snapshotAndRevert(admin) {
+  await openObject(admin, "vms", "ledger");
+  await admin.tab("Snapshots");
+  await admin.submit("Take a snapshot", { Name: "before" });
+  assert.match(await shell("scpctl vm snapshots ledger"), /before/);
+  await admin.submit("Stop");
+  await admin.badge("Stopped");
+  await admin.submit("Revert", { "Type ledger to confirm": "ledger" });
+  await until("the audit log has the revert", async () => /revert/i.test(await shell("scpctl audit list")));
+}
+
+async function resizeVm(admin) {
+  await openObject(admin, "vms", "ledger");
+  await admin.submit("Resize", { Size: "small" });
+  await shows("vm show ledger", (it) => it.flavor === "small");
+  await admin.go("#/volumes");
+  await admin.submit("Create a volume", { Name: "books", "Size (GiB)": "0.125" });
+  await admin.submit("Attach to a VM", { VM: "ledger" });
+  await admin.submit("Resize", { "Size (GiB)": "0.25" });
+  await shows("volume show books", (it) => it.size_mib === 256 && it.vm?.name === "ledger");
+}
+
+async function restoreFromTrash(admin) {
+  await admin.go("#/volumes");
+  await admin.submit("Create a volume", { Name: "minutes", "Size (GiB)": "0.125" });
+  await admin.submit("Delete");
+  await assert.rejects(scpctl("volume show minutes"));
+  await admin.go("#/trash");
+  await admin.submit("Restore", {}, admin.row("minutes"));
+  await scpctl("volume show minutes");
+}
+
+async function addPeople(admin) {
+  await journey.addPeople(admin);
+  await scpctl("user show rui");
+  await openObject(admin, "projects", "library");
+  await admin.submit("Change the quota", { VMs: "7" });
+  await shows("project show library", (it) => it.quota.vms === 7);
+}
+
+async function seeFailure(admin) {
+  try {
+    await journey.loseQuorum(admin, await journey.watchServerDie(admin));
+  } finally {
+    for (const server of ["n2", "n3"]) await power(server, "on");
+  }
+}
+
+export const tasks = [
+  { name: "create-database", run: async (admin) => remember("records", await journey.createDatabase(admin)) },
+  { name: "create-vm", run: createVm },
+  { name: "drain-server", run: drain },
+  { name: "deploy-zip", needs: ["create-database"], run: journey.deploy },
+  { name: "read-log", needs: ["deploy-zip"], run: readLog },
+  { name: "roll-back-and-set-variable", needs: ["deploy-zip"], run: rollBackAndSetVariable },
+  { name: "add-host-name", needs: ["deploy-zip"], run: addHostName },
+  { name: "restore-database", needs: ["create-database"], run: restoreDatabase },
+  { name: "upload-image", run: uploadImage },
+  { name: "second-vm", isCheck: true, run: createSecondVm },
+  { name: "migrate-live", needs: ["second-vm"], run: migrate },
+  { name: "snapshot-and-revert", needs: ["second-vm"], run: snapshotAndRevert },
+  { name: "resize-vm-and-disk", needs: ["second-vm"], run: resizeVm },
+  { name: "restore-from-trash", run: restoreFromTrash },
+  { name: "add-people", run: addPeople },
+  { name: "see-failure", stage: "failures", needs: ["create-vm"], run: seeFailure },
+].map((task) => ({ stage: "basics", ...task }));

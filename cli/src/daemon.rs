@@ -19,6 +19,7 @@ use std::{
 };
 
 use scp_client::local::LocalStatus;
+use scp_host::program::{Limit, blocking};
 
 use crate::{
     error::{CliError, Exit, Result},
@@ -205,13 +206,14 @@ fn is_run_by_systemd() -> bool {
 }
 
 fn start_unit() -> Result<()> {
-    let result = Command::new("systemctl").args(["start", "scpd"]).stdin(Stdio::null()).output();
-    match result {
+    // The unit waits for the network, which systemd gives two minutes.
+    const LIMIT: Limit = Limit::Deadline(Duration::from_secs(300));
+    match blocking::output(Command::new("systemctl").args(["start", "scpd"]), LIMIT) {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(CliError::failed("systemctl could not start scpd")
             .because(String::from_utf8_lossy(&output.stderr).trim())
             .remedy(SEE_WHY)),
-        Err(error) => Err(CliError::failed(format!("systemctl cannot be run: {error}"))),
+        Err(error) => Err(CliError::failed(format!("systemctl cannot be run: {error}")).remedy(SEE_WHY)),
     }
 }
 

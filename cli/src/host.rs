@@ -19,7 +19,7 @@ use scp_workflow::{
 
 use crate::{
     app::App,
-    commands::{exit::unpacker, tunnel::Tunnel},
+    commands::{tunnel::Tunnel, workflow},
     error::Result,
     files,
     output::{Out, clean},
@@ -64,7 +64,9 @@ impl Host for App {
 
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome> {
         if let Job::UnpackShare(share) = &job {
-            return unpacker::fill(share, &files::path_of(file), self).await.map(|()| Outcome::default());
+            return workflow::fill_share(share, &files::path_of(file), self)
+                .await
+                .map(|()| Outcome::default());
         }
         let database = job.login().map(|it| it.id.clone()).unwrap_or_default();
         let traffic = if job.has_input() { Traffic::Import } else { Traffic::Any };

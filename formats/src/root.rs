@@ -1,8 +1,16 @@
 //! Builds a [root](scp_model::root) on this machine, for a city whose servers reach no mirror, and checks one that is added.
 
-use std::{collections::BTreeSet, fs, io, path::Path, process::Command};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::Path,
+    process::{Child, Command, ExitStatus},
+};
 
 use scp_model::root::{DPKG_STATUS, Recipe};
+
+/// Waits for a program, and kills it if it hangs.
+type Wait = fn(Child) -> io::Result<ExitStatus>;
 
 /// Builds a root with mmdebstrap, which prints its progress, and writes it to `output` as a tar.zst. It blocks for minutes.
 pub fn make_root(
@@ -10,24 +18,26 @@ pub fn make_root(
     packages: &BTreeSet<String>,
     mirror: Option<&str>,
     output: &Path,
+    wait: Wait,
 ) -> io::Result<()> {
     let arguments = recipe.mmdebstrap_arguments(packages, mirror);
-    run_mmdebstrap(recipe, &arguments, output).or_else(|error| {
+    run_mmdebstrap(recipe, &arguments, output, wait).or_else(|error| {
         let fallback = recipe.fallback_argument().ok_or(error)?;
         eprintln!("warning: trying again with the last point release of Debian {}", recipe.suite.number());
-        run_mmdebstrap(recipe, &[&[fallback.to_owned()], &arguments[..]].concat(), output)
+        run_mmdebstrap(recipe, &[&[fallback.to_owned()], &arguments[..]].concat(), output, wait)
     })
 }
 
-fn run_mmdebstrap(recipe: &Recipe, arguments: &[String], output: &Path) -> io::Result<()> {
+fn run_mmdebstrap(recipe: &Recipe, arguments: &[String], output: &Path, wait: Wait) -> io::Result<()> {
     let mut command = Command::new("mmdebstrap");
     let spawned = command.args(arguments).stdout(std::process::Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| {
         io::Error::other(format!("cannot run mmdebstrap (as root: apt install mmdebstrap): {error}"))
     })?;
     let archive = child.stdout.take().expect("its output is a pipe");
+    let waiter = std::thread::spawn(move || wait(child));
     let written = fs::File::create(output).and_then(|file| zstd::stream::copy_encode(archive, file, 6));
-    let status = child.wait()?;
+    let status = waiter.join().expect("waiting does not panic")?;
     written.map_err(|error| io::Error::other(format!("{}: {error}", output.display())))?;
     if status.success() {
         return Ok(());

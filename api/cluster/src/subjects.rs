@@ -143,6 +143,15 @@ pub trait Storage: Send + Sync + 'static {
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
     /// A volume's bytes as they are now, and how many. Its guest goes on.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
+    /// The bytes from an offset on of a snapshot in a volume's replicas, and how many.
+    async fn read_snapshot(
+        &self,
+        _volume: ResourceId,
+        _id: ImageId,
+        _offset: u64,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        Err(ClusterError::NotFound { why: "this server reads no snapshots".into() })
+    }
     /// Volumes of a VM as they are at one instant. Its guest keeps running.
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
     /// Takes a snapshot in the replicas of these volumes, at one instant, and freezes the VM's guest for it. None: the volumes

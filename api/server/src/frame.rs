@@ -83,7 +83,13 @@ async fn bounded(
     let is_upload = super::upload::is_upload(method, route)
         || *method == Method::PATCH && route == "/v1/uploads/{id}"
         || *method == Method::POST
-            && matches!(route, "/v1/vms/{vm}/snapshots" | "/v1/packages/{id}/deploy" | "/v1/vm-imports")
+            && matches!(
+                route,
+                "/v1/vms/{vm}/snapshots"
+                    | "/v1/packages/{id}/deploy"
+                    | "/v1/vm-imports"
+                    | "/v1/projects/{project}/export/snapshots"
+            )
         || server.shared.translation.is_transfer(method, route);
     let upload = is_upload.then(|| request.extensions_mut().get_or_insert_default::<PermitSlot>().clone());
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();

@@ -1,23 +1,14 @@
-//! Raw archives that wait on this node for their deployment, and the [readers](super::reader) that work on them.
+//! Temporary copies of raw archives on this node, and the [readers](super::reader) that work on them.
 //!
 //! # Guarantees
-//! - No file has a name, so the kernel frees all of them when the process ends, however it ends.
-//! - An archive is deleted when it is deployed, after [`KEPT_MS`], and within [`CHECK_EVERY`] of a change of its project's
-//!   data rules that forbids this node.
+//! - No file has a name or outlasts its request, so the kernel frees all of them when the process ends, however it ends.
 //! - Their number and size, the number of readers and a reader's time are bounded, and [`RESERVE_BYTES`] of the disk stay free.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
-    time::Duration,
-};
+use std::{fs::File, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use scp_cluster::Consistency;
-use scp_model::{NodeId, ProjectId, Rejection, Timestamp, UserId, explain::Obstacle, image::Visibility};
+use scp_model::{NodeId, ProjectId, Rejection, explain::Obstacle, image::Visibility};
 use scp_package::Limits;
 use scp_state::{State, feasibility};
 use serde::de::DeserializeOwned;
@@ -25,23 +16,16 @@ use tokio::{
     io::AsyncWriteExt,
     sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,
-    time::{sleep, timeout},
+    time::timeout,
 };
-use uuid::Uuid;
 
 use super::{
-    Shared,
     errors::internal,
     problem::{Code, shown},
     reader::{Failure, Files, Reader, jobs::Job},
 };
 use crate::v1::Problem;
 
-/// Time to read the findings and to ask a colleague.
-pub(crate) const KEPT_MS: u64 = 3_600_000;
-const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// A user's next archive replaces their oldest, so nobody is locked out by their own attempts.
-const OF_ONE_USER_MAX: usize = 2;
 /// All archives, those that are still arriving included. Each counts as [`SMALLEST_MIB`] at least.
 const ROOM_MIB: usize = 4096;
 const SMALLEST_MIB: u64 = 32;
@@ -53,21 +37,8 @@ const COPIES: u64 = 3 * READERS_MAX as u64;
 const RESERVE_BYTES: u64 = 512 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// One archive.
-pub(crate) struct Staged {
-    pub(crate) file: Arc<File>,
-    pub(crate) file_name: String,
-    pub(crate) project: ProjectId,
-    /// None: root on this server.
-    pub(crate) user: Option<UserId>,
-    pub(crate) expires_at: Timestamp,
-    pub(crate) _room: OwnedSemaphorePermit,
-}
-
 pub(crate) struct Staging {
     pub(crate) reader: Reader,
-    /// By ids that sort by time.
-    archives: Mutex<BTreeMap<Uuid, Arc<Staged>>>,
     room: Arc<Semaphore>,
     readers: Arc<Semaphore>,
 }
@@ -75,21 +46,7 @@ pub(crate) struct Staging {
 impl Staging {
     pub(crate) fn new(reader: Reader) -> Self {
         let (room, readers) = (Arc::new(Semaphore::new(ROOM_MIB)), Arc::new(Semaphore::new(READERS_MAX)));
-        Self { reader, archives: Mutex::default(), room, readers }
-    }
-
-    fn archives(&self) -> MutexGuard<'_, BTreeMap<Uuid, Arc<Staged>>> {
-        self.archives.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn get(&self, id: Uuid) -> Option<Arc<Staged>> {
-        self.archives().get(&id).cloned()
-    }
-
-    pub(crate) fn remove(&self, id: Uuid) {
-        // Freeing a large file takes a while.
-        let removed = self.archives().remove(&id);
-        spawn_blocking(move || drop(removed));
+        Self { reader, room, readers }
     }
 
     pub(crate) async fn spare_bytes(&self) -> Result<u64, Problem> {
@@ -105,7 +62,7 @@ impl Staging {
         &self,
         length: u64,
         body: impl Stream<Item = io::Result<Bytes>>,
-    ) -> Result<(Arc<File>, OwnedSemaphorePermit), Problem> {
+    ) -> Result<(File, OwnedSemaphorePermit), Problem> {
         let mib = u32::try_from(length.div_ceil(1 << 20).max(SMALLEST_MIB)).unwrap_or(u32::MAX);
         let room = self.room.clone().try_acquire_many_owned(mib).map_err(|_| busy())?;
         if self.spare_bytes().await? < length.saturating_mul(COPIES + 1) {
@@ -117,7 +74,7 @@ impl Staging {
             file.write_all(&bytes.map_err(broken)?).await.map_err(|error| unwritten(&error))?;
         }
         file.flush().await.map_err(|error| unwritten(&error))?;
-        Ok((Arc::new(file.into_std().await), room))
+        Ok((file.into_std().await, room))
     }
 
     /// A file without a name.
@@ -153,36 +110,6 @@ impl Staging {
     }
 }
 
-/// Keeps an archive until it is removed, expires, or may not be here any more.
-pub(crate) fn keep(shared: &Arc<Shared>, staged: Staged) -> Uuid {
-    let (id, staging, user) = (Uuid::now_v7(), &shared.staging, staged.user);
-    let own: Vec<Uuid> = {
-        let mut archives = staging.archives();
-        archives.insert(id, Arc::new(staged));
-        archives.iter().filter(|(_, it)| it.user == user).map(|(id, _)| *id).collect()
-    };
-    own.into_iter().rev().skip(OF_ONE_USER_MAX).for_each(|old| staging.remove(old));
-    tokio::spawn(expire(Arc::downgrade(shared), id));
-    id
-}
-
-async fn expire(shared: Weak<Shared>, id: Uuid) -> Option<()> {
-    loop {
-        sleep(CHECK_EVERY).await;
-        let shared = shared.upgrade()?;
-        let (cluster, staged) = (&shared.cluster, shared.staging.get(id)?);
-        let may_stay = cluster.read(Consistency::Stale).await.is_ok_and(|it| {
-            it.state.tenancy.projects.contains_key(&staged.project)
-                && may_be_on(&it.state, cluster.node(), staged.project, &staged.file_name).is_ok()
-        });
-        if !may_stay || cluster.now() >= staged.expires_at {
-            drop(staged);
-            shared.staging.remove(id);
-            return None;
-        }
-    }
-}
-
 /// Whether the project's data rules allow its packages on a node.
 pub(crate) fn may_be_on(
     state: &State,
@@ -199,11 +126,8 @@ pub(crate) fn may_be_on(
 }
 
 fn busy() -> Problem {
-    Problem::new(
-        Code::Overloaded,
-        "too many packages are being read or wait for their deployment on this node",
-    )
-    .remedy("Try again in some minutes, or use another node.")
+    Problem::new(Code::Overloaded, "too many packages are being read on this node")
+        .remedy("Try again in some minutes, or use another node.")
 }
 
 fn disk_full() -> Problem {

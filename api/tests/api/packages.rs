@@ -1,12 +1,9 @@
 //! Raw archives: their analysis, their deployment, and the bounds of staging.
 
-use std::{
-    io::{Cursor, Write},
-    time::Duration,
-};
+use std::io::{Cursor, Write};
 
 use axum::http::Method;
-use scp_api::server::Options;
+use scp_api::server::{Api, Options};
 use scp_model::{
     Epoch, NodeId, Report, Timestamp,
     app::{Runtime, settings::AppSupport},
@@ -14,7 +11,6 @@ use scp_model::{
 };
 use scp_state::State;
 use serde_json::{Value, json};
-use tokio::time::sleep;
 use uuid::Uuid;
 use zip::{ZipWriter, write::SimpleFileOptions};
 
@@ -72,7 +68,7 @@ pub fn with_ready_databases(state: &mut State, node: NodeId) {
 }
 
 #[tokio::test]
-async fn an_upload_gives_the_findings_and_the_settings_and_changes_nothing() {
+async fn an_upload_gives_the_findings_and_the_settings_and_only_stores_the_archive() {
     let city = city().await;
     let before = city.cluster.snapshot().index;
     let staged = upload(&city, "member", "Shop_2.1.zip", zip(&SHOP)).await.ok();
@@ -84,7 +80,7 @@ async fn an_upload_gives_the_findings_and_the_settings_and_changes_nothing() {
     assert_eq!(settings["program"]["runtime"], "php");
     assert_eq!((&settings["shared"], &settings["env"]), (&json!(["uploads"]), &json!(["TOKEN"])));
     assert!(!staged.to_string().contains("s3cret"));
-    assert_eq!(city.cluster.snapshot().index, before);
+    assert_eq!(city.cluster.snapshot().index, before + 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,7 +176,7 @@ async fn a_refused_deployment_can_be_repeated_with_the_same_package() {
 async fn bad_archives_are_refused_and_none_reads_a_file_of_the_server() {
     let directory = tempfile::tempdir().expect("a directory");
     let staging_dir = directory.path().to_owned();
-    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await;
+    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
     let own = directory.path().join("scp.toml");
     std::fs::write(&own, "name = \"of-the-server\"").expect("it is written");
     let overlay = format!("[overlay]\n\"leak.txt\" = {:?}\n", own.display().to_string());
@@ -227,33 +223,18 @@ async fn a_tar_archive_and_a_war_are_read_and_what_cannot_start_says_why() {
     assert!(jar["refusal"].as_str().is_some_and(|it| it.contains("Main-Class")), "{jar}");
 }
 
-/// Whether the process has a file open in that directory.
-fn is_staged(directory: &tempfile::TempDir) -> bool {
-    let open = std::fs::read_dir("/proc/self/fd").expect("Linux lists them").flatten();
-    open.filter_map(|it| std::fs::read_link(it.path()).ok()).any(|it| it.starts_with(directory.path()))
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_staged_archive_is_deleted_when_it_is_replaced_expires_or_is_forbidden_here() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let staging_dir = directory.path().to_owned();
-    let city = City::with(Options { password_cost: CHEAP, staging_dir, ..Options::default() }).await.rise();
+#[tokio::test]
+async fn a_staged_archive_is_deployed_by_any_node_unless_it_is_replaced_expired_or_forbidden() {
+    let city = city().await;
     let stage = || upload(&city, "member", "site.zip", zip(&[PAGE]));
-    let oldest = stage().await.ok();
-    stage().await.ok();
-    stage().await.ok();
+    let (oldest, second, third) = (stage().await.ok(), stage().await.ok(), stage().await.ok());
     city.post("member", &target(&oldest), json!({ "name": "site" })).await.problem("not_found");
-    sleep(Duration::from_secs(10)).await;
-    assert!(is_staged(&directory));
+    let other_node = city.with_api(Api::new(city.cluster.clone(), Options::default()));
+    other_node.post("member", &target(&second), json!({ "name": "site" })).await.ok();
     city.cluster.advance_ms(3_600_000);
-    sleep(Duration::from_secs(10)).await;
-    assert!(!is_staged(&directory));
+    city.post("member", &target(&third), json!({ "name": "site" })).await.problem("not_found");
 
-    let staged = stage().await.ok();
-    let strict = json!({ "classes": ["internal"], "policy": ["internal:ES"] });
+    let (city, strict) = (City::risen().await, json!({ "classes": ["internal"], "policy": ["internal:ES"] }));
     city.put("admin", "/v1/projects/default/data-rules", strict).await.ok();
-    city.post("member", &target(&staged), json!({ "name": "site" })).await.problem("data_forbidden");
-    stage().await.problem("data_forbidden");
-    sleep(Duration::from_secs(10)).await;
-    assert!(!is_staged(&directory));
+    upload(&city, "member", "site.zip", zip(&[PAGE])).await.problem("data_forbidden");
 }

@@ -4,24 +4,21 @@ use std::{
     fs::File,
     io::{Read, Write},
     path::Path,
-    time::Duration,
 };
 
-use futures::TryStreamExt;
 use scp_client::{client::ClientError, problem::Code};
 use scp_workflow::Request;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout};
 
-use super::operation::{follow_through_outages, progress};
+use super::{
+    operation::{follow_through_outages, progress},
+    resource::copies,
+};
 use crate::{
     app::App,
-    error::{CliError, Exit, Result},
+    error::{CliError, Result},
     files,
 };
-
-/// A download that receives nothing for this long starts again at its offset.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 pub fn result<T: DeserializeOwned>(value: serde_json::Value) -> Result<T> {
     serde_json::from_value(value).map_err(|error| ClientError::BadAnswer { why: error.to_string() }.into())
@@ -70,6 +67,20 @@ pub async fn upload(path: &Path, project: Option<String>, app: &App) -> Result<S
     let uploaded = app.client().await?.upload_file(project, path, show).await;
     bar.finish_and_clear();
     Ok(uploaded?)
+}
+
+/// Streams a tar archive to a server, which unpacks it into the share.
+pub async fn fill_share(share: &str, archive: &Path, app: &App) -> Result<()> {
+    let bar = progress(app.out, archive.metadata().map_or(0, |it| it.len()));
+    let moved = bar.clone();
+    let filled =
+        app.client().await?.import_share_files(share, archive, move |sent, _| moved.set_position(sent)).await;
+    bar.finish_and_clear();
+    filled.map_err(|error| match error.code() == Code::RouteUnknown.text() {
+        true => CliError::from(error)
+            .remedy("name an upgraded server with --node, or use the client of release 0.3"),
+        false => error.into(),
+    })
 }
 
 /// Whether the city can run the workflow. Fails if it refuses the work itself.
@@ -129,33 +140,12 @@ pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>
 /// Moves a file that an operation has written into an existing file. A cut connection resumes.
 pub async fn download(id: &str, path: &Path, app: &App) -> Result<()> {
     let failed = |error: std::io::Error| CliError::file(path, &error);
-    let stalled = |_| CliError::new(Exit::Unavailable, "stalled", "the download has stalled");
     let mut file = File::options().write(true).truncate(true).open(path).map_err(failed)?;
-    let (client, bar, mut received_at) = (app.client().await?, progress(app.out, 0), Instant::now());
-    loop {
-        let rest = async {
-            let (length, bytes) =
-                timeout(SILENCE_MAX, client.read_file(id, bar.position())).await.map_err(stalled)??;
-            bar.set_length(bar.position() + length);
-            let mut bytes = std::pin::pin!(bytes);
-            while let Some(chunk) = timeout(SILENCE_MAX, bytes.try_next()).await.map_err(stalled)?? {
-                file.write_all(&chunk).map_err(failed)?;
-                bar.inc(chunk.len() as u64);
-                received_at = Instant::now();
-            }
-            file.sync_all().map_err(failed)
-        };
-        match rest.await {
-            Err(error) if error.exit == Exit::Unavailable && received_at.elapsed() < app.wait_limit() => {
-                sleep(Duration::from_secs(1)).await;
-            }
-            outcome => {
-                bar.finish_and_clear();
-                outcome?;
-                // The city deletes it after a day otherwise.
-                let _ = client.delete_file(id).await;
-                return Ok(());
-            }
-        }
-    }
+    let client = app.client().await?;
+    let open = |offset| client.read_file(id, offset);
+    copies::receive(0, open, &mut |bytes| file.write_all(bytes).map_err(failed), app).await?;
+    file.sync_all().map_err(failed)?;
+    // The city deletes it after a day otherwise.
+    let _ = client.delete_file(id).await;
+    Ok(())
 }

@@ -24,6 +24,8 @@ use crate::{
 pub const ATTEMPTS_MAX: u32 = 10;
 /// The [kind](Workflow::kind) of a restore from a backup target.
 pub const RESTORE_KIND: &str = "backup_restore";
+/// The kind of a project's import.
+pub const IMPORT_KIND: &str = "project_import";
 /// The kind of a test restore. It is undone even if it succeeds.
 pub const PROOF_KIND: &str = "backup_proof";
 
@@ -41,6 +43,8 @@ pub struct Operation {
     pub progress: OperationProgress,
     /// Objects that the operation has created, in order. After an undo: those that were in use, and remain.
     pub created: Vec<Subject>,
+    /// What the undo of a project's import has deleted. A repeated import may use these ids again.
+    pub undone: Vec<Subject>,
     /// Users that the operation has added to databases. An undo removes them.
     pub database_users: Vec<(ResourceId, String)>,
     /// The node that the operation has drained for a restart, with its setting from before. After a failure: it stays drained.
@@ -167,6 +171,10 @@ impl Work {
     /// Whether it restores all lost objects of the city.
     pub fn is_recovery(&self) -> bool {
         matches!(self, Self::Workflow(it) if it.kind == crate::backup_target::RECOVERY_KIND)
+    }
+
+    pub fn is_project_import(&self) -> bool {
+        matches!(self, Self::Workflow(it) if it.kind == IMPORT_KIND)
     }
 
     pub fn is_proof(&self) -> bool {

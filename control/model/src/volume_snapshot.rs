@@ -15,6 +15,10 @@ use crate::{Epoch, ImageId, NodeId, ResourceId, Timestamp, database::BACKUP_RETE
 pub const SNAPSHOTS_MAX: usize = 32;
 /// An application keeps the snapshots of this many releases.
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
+/// A volume keeps the snapshots of this many exports.
+pub const EXPORT_SNAPSHOTS_MAX: usize = 2;
+/// Terabytes take days on a slow link.
+const EXPORT_MS_MAX: u64 = 7 * 24 * 3_600_000;
 /// Outlasts the syncs of a share.
 const UNCLAIMED_MS_MAX: u64 = 15 * 60_000;
 
@@ -42,6 +46,8 @@ pub enum SnapshotOwner {
         live: u64,
         next: u64,
     },
+    /// The source of a download in a project's export.
+    Export,
 }
 
 impl VolumeSnapshot {
@@ -53,6 +59,7 @@ impl VolumeSnapshot {
         match self.owner {
             SnapshotOwner::Unclaimed => now.since_ms(self.at) >= UNCLAIMED_MS_MAX,
             SnapshotOwner::Image(_) => false,
+            SnapshotOwner::Export => now.since_ms(self.at) >= EXPORT_MS_MAX,
             // The application's databases cannot return to an earlier moment.
             SnapshotOwner::Release { .. } => now.since_ms(self.at) >= BACKUP_RETENTION_MS,
         }

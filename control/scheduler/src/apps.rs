@@ -281,7 +281,9 @@ impl<'a> Plan<'_, 'a> {
     /// For a release that no node can take now. The time in which the city had no leader does not count.
     fn fail_if_overdue(&self, board: &Board<'a>, number: u64, job: Job) -> Option<AppStep> {
         let (state, release) = (self.round.state, self.app.status.releases.get(&number)?);
-        if self.instances().any(|(_, it)| it.release == number) {
+        if self.instances().any(|(_, it)| it.release == number)
+            || state.is_held_by_restore(Subject::Resource(self.app.resource.key()))
+        {
             return None;
         }
         if let Some(root) = state.awaited_root(self.app) {

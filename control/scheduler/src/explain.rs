@@ -223,7 +223,7 @@ fn summary(state: &State, vm: &Vm, feasible: usize, now: Timestamp) -> String {
         return format!("{name} has waited {for_long} for {node} to confirm its removal.");
     }
     let subject = Subject::Vm(vm.id);
-    let holder = state.restorer_of(subject).filter(|_| state.is_held_by_restore(subject)).map(|it| it.id);
+    let holder = state.held_by_operation(subject).map(|it| it.id);
     if let Some(operation) = state.fill_of_vm(vm.id).map(|it| it.operation).or(holder) {
         return format!("{name} waits for the restore of its disks: scpctl operation show {operation}");
     }

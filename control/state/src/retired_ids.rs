@@ -2,7 +2,8 @@
 //! an id would inherit them.
 
 use scp_model::{
-    Command, Event, Kind, Level, Rejection, ResourceKey, Subject, command::CreateProject, secret::CITY_KEY,
+    Command, Event, Kind, Level, Rejection, ResourceKey, Subject, command::CreateProject,
+    operation::OperationFence, secret::CITY_KEY,
 };
 
 use crate::{
@@ -33,6 +34,7 @@ impl State {
         if matches!(command, Command::Amend(it) if it.restores.is_some()) {
             return Ok(());
         }
+        let fence = if let Command::Amend(it) = command { it.fence } else { None };
         let command = unamended(command);
         let Some((_, project)) = created(command).filter(|_| self.level >= Level::FOURTH) else {
             return Ok(());
@@ -49,11 +51,26 @@ impl State {
                 .any(|kind| retired.contains_key(&Subject::Resource(ResourceKey { kind: *kind, id }))),
             _ => retired.contains_key(&subject),
         };
-        if is_retired && self.name_of(subject).is_none() {
+        if is_retired
+            && self.name_of(subject).is_none()
+            && !fence.is_some_and(|it| self.repeats_import(it, subject))
+        {
             Err(Rejection::IdTaken { subject })
         } else {
             Ok(())
         }
+    }
+
+    /// Whether a step creates what a failed import into the same project has deleted, and no server still has its data. A guest
+    /// finds its disks by their ids.
+    fn repeats_import(&self, fence: OperationFence, subject: Subject) -> bool {
+        let Some(own) = self.operations.get(fence.operation).filter(|it| it.work.is_project_import()) else {
+            return false;
+        };
+        self.operations
+            .all()
+            .any(|it| it.work.project() == own.work.project() && it.undone.contains(&subject))
+            && self.evictions.keys().all(|(_, unit)| unit.subject() != subject)
     }
 
     /// Records the objects that these events have deleted.

@@ -26,9 +26,20 @@ impl State {
         self.restorer_of(subject).filter(|it| it.work.is_proof())
     }
 
-    /// Whether a service must not start or admit clients, because the failure of its restore would still delete it.
+    /// Whether a service must not start or admit clients, because the failure of its restore or import would still delete it.
     pub fn is_held_by_restore(&self, subject: Subject) -> bool {
-        self.restorer_of(subject).is_some_and(|it| !it.is_published && !it.work.is_proof())
+        self.held_by_operation(subject).is_some()
+    }
+
+    /// That restore or import. An import does not hold its shares and databases, because it fills them as a client.
+    pub fn held_by_operation(&self, subject: Subject) -> Option<&Operation> {
+        let is_workload = matches!(subject, Subject::Vm(_))
+            || matches!(subject, Subject::Resource(key) if key.kind == Kind::App);
+        self.operations.running.values().map(|it| &**it).find(|it| {
+            let holds =
+                it.work.recreates() && !it.work.is_proof() || it.work.is_project_import() && is_workload;
+            holds && !it.is_published && it.created.contains(&subject)
+        })
     }
 
     /// The temporary objects of a project's proofs. They do not count against its quota.

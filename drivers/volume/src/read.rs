@@ -200,9 +200,14 @@ impl FrozenVolume {
 
     /// The size and all bytes, with one piece in flight. Holes are not read.
     pub fn into_contents(self) -> (u64, Contents) {
-        let (size, zeros) = (self.size_bytes, Bytes::from(vec![0; PIECE_BYTES as usize]));
-        let scan = Scan { frozen: self, offset: 0, digests: Vec::new(), zeros };
-        (size, Box::pin(stream::try_unfold(scan, Scan::next_piece)))
+        self.into_contents_from(0)
+    }
+
+    /// The same for the bytes from an offset on.
+    pub fn into_contents_from(self, offset: u64) -> (u64, Contents) {
+        let (length, zeros) = (self.clip(offset, u64::MAX), Bytes::from(vec![0; PIECE_BYTES as usize]));
+        let scan = Scan { frozen: self, offset, digests: Vec::new(), zeros };
+        (length, Box::pin(stream::try_unfold(scan, Scan::next_piece)))
     }
 }
 
@@ -217,11 +222,12 @@ struct Scan {
 
 impl Scan {
     async fn next_piece(mut self) -> io::Result<Option<(Bytes, Self)>> {
-        let (offset, length) = (self.offset, self.frozen.clip(self.offset, PIECE_BYTES));
-        if length == 0 {
+        let (offset, skipped) = (self.offset / PIECE_BYTES * PIECE_BYTES, self.offset % PIECE_BYTES);
+        let length = self.frozen.clip(offset, PIECE_BYTES);
+        if length <= skipped {
             return Ok(None);
         }
-        if offset.is_multiple_of(REGION_BYTES) {
+        if self.digests.is_empty() || offset.is_multiple_of(REGION_BYTES) {
             self.digests =
                 self.frozen.digests(Kind::SegmentDigests, offset / REGION_BYTES, REGION_SEGMENTS).await?;
         }
@@ -229,7 +235,7 @@ impl Scan {
             0 => self.zeros.slice(..length as usize),
             _ => self.frozen.read_piece(offset, length).await?,
         };
-        self.offset += length;
-        Ok(Some((piece, self)))
+        self.offset = offset + length;
+        Ok(Some((piece.slice(skipped as usize..), self)))
     }
 }

@@ -376,6 +376,15 @@ impl Storage for ClusterAccess {
         volume_capture::read(&self.proposer, &self.engines, volume).await
     }
 
+    async fn read_snapshot(
+        &self,
+        volume: ResourceId,
+        id: ImageId,
+        offset: u64,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        crate::snapshots::Snapshots::new(&self.proposer, &self.engines).read(volume, id, offset).await
+    }
+
     async fn take_snapshot(
         &self,
         vm: Option<VmId>,

@@ -1,10 +1,13 @@
 //! Client methods for the export of a project.
 
+use std::{path::Path, sync::Arc};
+
 use bytes::Bytes;
+use futures::Stream;
 use reqwest::Method;
 
-use super::{Client, Result, send::Call};
-use crate::v1::{ExportSignQuery, ProjectExport, SignedText};
+use super::{Client, FilePart, Result, send::Call};
+use crate::v1::{ExportSignQuery, ExportSnapshot, ExportSnapshotCreate, ProjectExport, SignedText};
 
 impl Client {
     pub async fn project_export(&self, project: &str) -> Result<ProjectExport> {
@@ -14,6 +17,43 @@ impl Client {
     /// A document for [`crate::signed::verify`].
     pub async fn sign_project_export(&self, project: &str, query: &ExportSignQuery) -> Result<SignedText> {
         self.json(Call::new(Method::GET, &["v1", "projects", project, "export", "signed"]).query(query)).await
+    }
+
+    pub async fn take_export_snapshot(
+        &self,
+        project: &str,
+        body: &ExportSnapshotCreate,
+    ) -> Result<ExportSnapshot> {
+        self.json(Call::new(Method::POST, &["v1", "projects", project, "export", "snapshots"]).body(body))
+            .await
+    }
+
+    pub async fn delete_export_snapshot(&self, project: &str, id: &str) -> Result<()> {
+        self.bytes(Call::new(Method::DELETE, &["v1", "projects", project, "export", "snapshots", id]))
+            .await
+            .map(drop)
+    }
+
+    /// The bytes from `offset` on of a volume in such a snapshot, and their number.
+    pub async fn read_export_snapshot(
+        &self,
+        volume: &str,
+        snapshot: &str,
+        offset: u64,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        let query = vec![("snapshot".into(), snapshot.into()), ("offset".into(), offset.to_string())];
+        self.download(&["v1", "volumes", volume, "content"], query).await
+    }
+
+    /// Unpacks a tar archive into a share that is being imported.
+    pub async fn import_share_files(
+        &self,
+        share: &str,
+        archive: &Path,
+        progress: impl Fn(u64, u64) + Send + Sync + 'static,
+    ) -> Result<()> {
+        let (path, part) = (["v1", "volumes", share, "files"], FilePart::whole(archive));
+        self.upload_once(Call::new(Method::PUT, &path), &part, Arc::new(progress)).await
     }
 
     /// An image's manifest, which lists the digests of its chunks, or one of those chunks.

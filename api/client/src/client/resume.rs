@@ -122,6 +122,17 @@ impl Client {
         .await
     }
 
+    /// The same for one node, because the first node's work could overlap that of the next.
+    pub(super) async fn upload_once(
+        &self,
+        call: Call<'_>,
+        part: &FilePart,
+        progress: Progress,
+    ) -> Result<()> {
+        let (pieces, key) = ([Piece::open(part)?], RequestId(Uuid::now_v7()));
+        self.upload_to(&self.address(0), &call, key, &pieces, &progress).await.map(drop)
+    }
+
     async fn upload_to(
         &self,
         address: &str,

@@ -5,10 +5,7 @@
 //!    application. It waits for a new database first, so the response can take minutes. The rollout's progress is in the
 //!    application's `releases`. After a failure the package is still staged, and the request can be repeated.
 //!
-//! Both requests must come from the same user and go to the same node.
-//!
-//! A SQL dump cannot be loaded this way. `scpctl app push FILE --name NAME --db ENGINE --import DUMP` deploys with one, also after
-//! a first release that failed for lack of tables. `scpctl db import` does not help: it needs a password that a push does not keep.
+//! Both requests must come from the same user.
 
 use std::collections::BTreeMap;
 
@@ -33,12 +30,12 @@ pub struct PackageStage {
     pub name: Option<String>,
 }
 
-/// An archive that waits on one node for its deployment.
+/// An archive that waits for its deployment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct StagedPackage {
     pub id: String,
     pub project: Reference,
-    /// It is deleted then, or earlier when the node restarts.
+    /// It is deleted then.
     pub expires_at: Time,
     /// From the request, `scp.toml`, `manifest.yml` or the file's name; absent if none of them gives a valid name.
     pub name: Option<String>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{ProjectRole, Reference, Time};
+use super::{Consistency, ProjectRole, Reference, Time};
 
 /// The parts of a project that no other route shows to its manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -43,4 +43,35 @@ pub struct ExportStatement {
     /// The SHA-256 of the list, in hex.
     pub checksums: String,
     pub answered_at: Time,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExportSnapshotCreate {
+    /// Ids or names.
+    pub volumes: Vec<String>,
+}
+
+/// Volumes at one instant, for downloads that resume.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+pub struct ExportSnapshot {
+    pub id: String,
+    /// The ids of the volumes that have it; empty if none was taken. Volumes that were never used or have qcow2 replicas get none.
+    pub volumes: Vec<String>,
+    pub taken_at: Time,
+}
+
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[serde(default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct VolumeContentQuery {
+    /// Project in which the name is looked up; needed only where several projects have that name.
+    pub project: Option<String>,
+    /// `linearizable` (default) or `stale`.
+    #[param(inline)]
+    pub consistency: Option<Consistency>,
+    /// Reads this snapshot of a project's export.
+    pub snapshot: Option<String>,
+    /// Continues the download of a snapshot at this byte.
+    pub offset: Option<u64>,
 }

@@ -27,6 +27,8 @@ use tokio_util::io::StreamReader;
 
 use crate::{Code, call::Call, v1::Problem};
 
+/// The name of such an archive.
+pub(crate) const NAME: &str = "operation-file";
 const HEADER_BYTES: usize = 128;
 const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
 const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
@@ -99,6 +101,7 @@ pub(crate) async fn store(
     call: &Call,
     id: ImageId,
     project: ProjectId,
+    name: &str,
     bytes: ByteStream,
 ) -> Result<Command, Problem> {
     let (cluster, key, owner) = (call.cluster(), rand::random::<[u8; 32]>(), owner(call));
@@ -118,7 +121,7 @@ pub(crate) async fn store(
         }
     });
     let (content, held_by) = (cluster.take_disk(id, Box::pin(encrypted)).await?, cluster.node());
-    let (name, visibility) = (Name::new("operation-file").expect("it is a name"), Visibility::Private);
+    let (name, visibility) = (Name::new(name).expect("it is a name"), Visibility::Private);
     Ok(Command::CreateArchive(Box::new(CreateArchive { id, project, name, visibility, content, held_by })))
 }
 

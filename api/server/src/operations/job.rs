@@ -4,9 +4,9 @@
 use std::{io, sync::OnceLock, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use scp_cluster::{Consistency, Duplex, JobConnections};
+use scp_cluster::{ByteStream, Consistency, Duplex, JobConnections};
 use scp_model::{
-    Command, ImageId, Kind, ResourceId, ResourceKey, Subject,
+    Command, ImageId, Kind, ProjectId, ResourceId, ResourceKey, Subject,
     command::Access,
     image::Image,
     operation::{OperationUpdate, Workflow},
@@ -21,6 +21,7 @@ use scp_workflow::{
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, copy_bidirectional_with_sizes},
+    sync::Mutex,
     time::sleep,
 };
 use tokio_util::io::ReaderStream;
@@ -42,13 +43,28 @@ const SILENCE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 type Connection = BufReader<Box<dyn Duplex>>;
 
+enum Input {
+    Stored(Box<Image>),
+    /// The length and the body of a request. It can be read once, from its start.
+    Uploaded(u64, Mutex<Option<ByteStream>>),
+}
+
+impl Input {
+    fn length(&self) -> u64 {
+        match self {
+            Self::Stored(file) => files::length(file),
+            Self::Uploaded(length, _) => *length,
+        }
+    }
+}
+
 struct Served<'a> {
     run: &'a Run,
-    work: &'a Workflow,
+    project: Option<ProjectId>,
     call: Call,
     job: Job,
     database: Option<ResourceKey>,
-    input: Option<Image>,
+    input: Option<Input>,
     /// The output's id, and the command that records it once all of it is stored.
     output: OnceLock<ImageId>,
     stored: OnceLock<Command>,
@@ -62,11 +78,28 @@ fn failed(error: impl ToString) -> Error {
 }
 
 pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Result<Outcome> {
-    let (shared, mut call) = (&run.call.server.shared, run.step());
     // An operation writes one file at most, which an earlier attempt may have stored.
     if let Some(id) = run.record().and_then(|it| it.files().next()).filter(|_| !job.has_input()) {
         return Ok(Outcome { file: Some(id.to_string()), ..Outcome::default() });
     }
+    let input = work.files.iter().find(|id| id.to_string() == file);
+    let input = input.and_then(|id| run.call.state.compute.images.get(id));
+    if input.is_none() && job.has_input() {
+        return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
+    }
+    execute(run, work.project, job, input.map(|it| Input::Stored(Box::new(it.clone())))).await
+}
+
+/// Unpacks a tar archive into a share while it is uploaded, so that no server stores the archive.
+pub(crate) async fn unpack(call: Call, share: ResourceId, length: u64, archive: ByteStream) -> Result<()> {
+    let (job, input) =
+        (Job::UnpackShare(share.to_string()), Input::Uploaded(length, Mutex::new(Some(archive))));
+    execute(&Run::unrecorded(call), None, job, Some(input)).await.map(drop)
+}
+
+/// `project` stores the job's output.
+async fn execute(run: &Run, project: Option<ProjectId>, job: Job, input: Option<Input>) -> Result<Outcome> {
+    let (shared, mut call) = (&run.call.server.shared, run.step());
     let queued = (shared.runners.jobs.available_permits() == 0)
         .then(|| "other imports and exports on its server".into());
     run.live.send_modify(|it| it.report.waiting_for = queued);
@@ -83,20 +116,11 @@ pub(super) async fn run(run: &Run, work: &Workflow, job: Job, file: &str) -> Res
         }
         None => None,
     };
-    let input = work
-        .files
-        .iter()
-        .find(|id| id.to_string() == file)
-        .and_then(|id| call.state.compute.images.get(id))
-        .cloned();
-    if input.is_none() && job.has_input() {
-        return Err(Error::not_found("the uploaded file is gone").remedy("repeat the command"));
-    }
-    run.expect_bytes(input.as_ref().map_or(0, files::length));
+    run.expect_bytes(input.as_ref().map_or(0, Input::length));
     let jobs = shared.options.jobs.as_ref().ok_or_else(|| failed("this server runs no jobs"))?;
     let connections = jobs.start(share_of(&call, &job).await?).await.map_err(failed)?;
     let (output, stored, outcome) = Default::default();
-    let served = Served { run, work, call, job, database, input, output, stored, outcome };
+    let served = Served { run, project, call, job, database, input, output, stored, outcome };
     tokio::select! {
         ended = served.serve_all(connections) => ended?,
         () = served.silence() => return Err(failed(format!("it moved no data for {} hours", SILENCE_MAX.as_secs() / 3600))),
@@ -164,7 +188,7 @@ impl Served<'_> {
             Ask::Order => {
                 reply = json!(Order {
                     job: self.job.clone(),
-                    input_bytes: self.input.as_ref().map_or(0, files::length)
+                    input_bytes: self.input.as_ref().map_or(0, Input::length)
                 });
             }
             Ask::Say(text) => self.run.say(text),
@@ -181,14 +205,18 @@ impl Served<'_> {
     }
 
     async fn send_input(&self, mut connection: Connection, offset: u64) -> Result<()> {
-        let file = self.input.as_ref().ok_or_else(|| failed("it has no input"))?;
+        let bytes = match &self.input {
+            Some(Input::Stored(file)) => Some(files::read(&self.call, file, offset).await?),
+            Some(Input::Uploaded(_, body)) => body.lock().await.take().filter(|_| offset == 0),
+            None => None,
+        };
         let unreadable = |error: io::Error| {
             let exit =
                 if error.kind() == io::ErrorKind::InvalidData { Exit::Usage } else { Exit::Unavailable };
             Error::new(exit, "file", format!("the uploaded file cannot be read: {error}"))
                 .remedy("repeat the command")
         };
-        let (mut bytes, mut position) = (files::read(&self.call, file, offset).await?, offset);
+        let (mut bytes, mut position) = (bytes.ok_or_else(|| failed("it has no input"))?, offset);
         while let Some(chunk) = bytes.try_next().await.map_err(unreadable)? {
             for piece in chunk.chunks(BUFFER_BYTES / 4) {
                 // The job closes the connection when it seeks.
@@ -202,7 +230,7 @@ impl Served<'_> {
 
     async fn store_output(&self, connection: Connection) -> Result<()> {
         let (id, live) = (self.run.image_id(), self.run.live.clone());
-        let project = self.work.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
+        let project = self.project.filter(|_| !self.job.has_input() && self.output.set(id).is_ok());
         let room = files::room_bytes(&self.call).await?;
         let count = move |chunk: bytes::Bytes| {
             live.send_modify(|it| it.progress.done_bytes += chunk.len() as u64);
@@ -210,8 +238,14 @@ impl Served<'_> {
             std::future::ready(if fits { Ok(chunk) } else { Err(io::ErrorKind::StorageFull.into()) })
         };
         let bytes = Box::pin(ReaderStream::with_capacity(connection, BUFFER_BYTES).and_then(count));
-        let stored =
-            files::store(&self.call, id, project.ok_or_else(|| failed("it has no output"))?, bytes).await;
+        let stored = files::store(
+            &self.call,
+            id,
+            project.ok_or_else(|| failed("it has no output"))?,
+            files::NAME,
+            bytes,
+        )
+        .await;
         let written = self.run.live.borrow().progress.done_bytes;
         if written > room || stored.as_ref().is_err_and(|it| it.code == Code::DiskFull.text()) {
             let full = Problem::new(Code::NoRoom, files::too_large(written.min(room)));

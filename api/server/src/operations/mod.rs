@@ -18,7 +18,7 @@
 mod copy_image;
 pub(crate) mod files;
 mod host;
-mod job;
+pub(crate) mod job;
 mod project;
 mod restart;
 pub mod restore;

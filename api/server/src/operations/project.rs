@@ -1,6 +1,9 @@
 //! Admits the [workflows of a project](scp_workflow::project).
 
-use scp_model::{Name, Subject, operation::Workflow};
+use scp_model::{
+    Name, Subject,
+    operation::{IMPORT_KIND, Workflow},
+};
 use scp_workflow::{
     dump::DatabaseLogin,
     project::{export::ProjectDump, import::ProjectImport},
@@ -29,6 +32,6 @@ pub(super) fn admit_import(call: &Call, import: &mut ProjectImport) -> Result<Wo
     import.description.check_names()?;
     Name::new(&import.mark).map_err(|error| Problem::invalid_field("mark", error.to_string()))?;
     import.project = project.id.to_string();
-    let work = new(call, "project_import", Subject::Project(project.id), project.name.clone());
+    let work = new(call, IMPORT_KIND, Subject::Project(project.id), project.name.clone());
     Ok(Workflow { lock: Some(format!("import {}", project.id)), ..work })
 }

@@ -41,7 +41,7 @@ pub(crate) async fn upload_file(
         staging::may_be_on(&call.state, call.cluster().node(), project, "dump")?;
         files::has_room(&call, project, content_length(&request)?).await?;
         let (_place, body) = receive(&call, request)?;
-        let record = files::store(&call, id, project, body).await?;
+        let record = files::store(&call, id, project, files::NAME, body).await?;
         call.commit(record).await?;
     }
     let file = call.state.compute.images.get(&id).filter(|it| it.is_archive && it.project == project);

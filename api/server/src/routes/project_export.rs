@@ -1,14 +1,26 @@
-//! Routes for `scpctl project export`, which reads everything else from the routes of the resources.
+//! Routes for a project's export and import, which use the routes of the resources for everything else.
 
-use axum::extract::Path;
+use axum::extract::{Path, Request};
 use data_encoding::BASE64;
 use scp_client::signed::{self, Said};
-use scp_model::{Digest, ProjectId, Rejection, Subject, command::Access, tenancy::City};
+use scp_model::{
+    Actor, Command, Digest, ImageId, Kind, ProjectId, Proposal, Rejection, Report, RequestId, Subject,
+    command::Access,
+    fact::ReportBatch,
+    tenancy::City,
+    volume::{Contents, Volume},
+    volume_snapshot::{SnapshotOwner, SnapshotReport},
+};
+use scp_workflow::project::import::{INCOMPLETE, LABEL};
+use uuid::Uuid;
 
 use crate::{
+    Code,
     authorize::{Action, Scope},
-    body::Params,
+    body::{Body, Params},
     call::{Answer, Call},
+    operations::job,
+    upload::{content_length, receive},
     v1::{self, Problem},
     view,
 };
@@ -91,4 +103,102 @@ pub(crate) async fn sign_project_export(
     let certificate = call.cluster().certificate()?;
     let text = signed::sign(&said, &certificate, |message| call.cluster().sign(message));
     call.ok(&v1::SignedText { text })
+}
+
+/// Take a snapshot of one volume, or of disks of one VM, for `GET /v1/volumes/{name}/content`. It takes no quota, and expires after
+/// seven days. A volume keeps its two newest ones.
+#[utoipa::path(post, path = "/v1/projects/{project}/export/snapshots", tag = "residency",
+    params(("project", description = "id, name or department/name")), request_body = v1::ExportSnapshotCreate,
+    responses(
+        (status = 200, body = v1::ExportSnapshot),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn take_export_snapshot(
+    call: Call,
+    Path(project): Path<String>,
+    Body(body): Body<v1::ExportSnapshotCreate>,
+) -> Answer {
+    managed(&call, &project)?;
+    let (mut volumes, mut vm) = (Vec::new(), None);
+    for (index, name) in body.volumes.iter().enumerate() {
+        let volume = call.find_resource(Kind::Volume, name, Some(&project))?;
+        let own = call.state.spec_of::<Volume>(volume.id).and_then(|it| it.vm);
+        if index > 0 && (own.is_none() || own != vm || volumes.contains(&volume.id)) {
+            return Err(Problem::invalid_field(
+                "volumes",
+                "are different disks of one VM, or a single volume",
+            ));
+        }
+        vm = own;
+        if call.state.storage.volumes.get(&volume.id).is_some_and(|it| it.contents != Contents::Untouched) {
+            call.look(Access::Content, Subject::Resource(volume.key())).await?;
+            volumes.push(volume.id);
+        }
+    }
+    let taken = match volumes.is_empty() {
+        true => None,
+        false => call.cluster().take_snapshot(vm, &volumes, SnapshotOwner::Export).await?,
+    };
+    call.ok(&taken.map_or_else(v1::ExportSnapshot::default, |it| v1::ExportSnapshot {
+        id: it.id.to_string(),
+        volumes: volumes.iter().map(ToString::to_string).collect(),
+        taken_at: it.at.into(),
+    }))
+}
+
+/// Delete such a snapshot, if it exists.
+#[utoipa::path(delete, path = "/v1/projects/{project}/export/snapshots/{id}", tag = "residency",
+    params(("project", description = "id, name or department/name"), ("id", description = "id")),
+    responses(
+        (status = 204),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn delete_export_snapshot(
+    call: Call,
+    Path((project, id)): Path<(String, String)>,
+) -> Answer {
+    let (project, cluster) = (managed(&call, &project)?.0, call.cluster());
+    let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
+    let reports: Vec<Report> = call
+        .state
+        .resources_of(Kind::Volume)
+        .filter(|it| it.project == Some(project) && call.state.has_export_snapshot(it.id, id))
+        .map(|it| Report::Snapshot { volume: it.id, id, report: SnapshotReport::Discard })
+        .collect();
+    if !reports.is_empty() {
+        let (node, request) = (cluster.node(), RequestId(Uuid::new_v4()));
+        let command = Command::Report(ReportBatch { node, reports });
+        cluster
+            .propose(Proposal { request, actor: Actor::Node(node), time: cluster.now(), command })
+            .await?
+            .result?;
+    }
+    call.no_content()
+}
+
+/// Unpack a tar archive, with its Content-Length, into a share that a project's import has created and not completed.
+#[utoipa::path(put, path = "/v1/volumes/{name}/files", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, body = v1::Reference),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn import_share_files(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    request: Request,
+) -> Answer {
+    let share = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
+    call.may(Action::ResourceManage, share.project.map_or(Scope::City, Scope::Project))?;
+    let subject = Subject::Resource(share.key());
+    let is_incomplete = call.state.tenancy.labels.get(&subject).is_some_and(|all| {
+        all.iter().any(|(key, value)| key.as_str() == LABEL && value.as_str().ends_with(INCOMPLETE))
+    });
+    if !is_incomplete {
+        return Err(Problem::new(Code::WrongState, format!("{} is not being imported", share.name))
+            .remedy("Mount the share, and copy the files there."));
+    }
+    let (length, (_place, archive)) = (content_length(&request)?, receive(&call, request)?);
+    call.look(Access::Content, subject).await?;
+    Box::pin(job::unpack(call.clone(), share.id, length, archive)).await?;
+    call.ok(&v1::Reference { id: share.id.to_string(), name: share.name.to_string() })
 }

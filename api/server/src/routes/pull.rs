@@ -19,7 +19,7 @@ use scp_model::{
     residency::DataClass,
 };
 use sha2::{Digest as _, Sha256};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     authorize::{Action, Scope},
@@ -33,10 +33,12 @@ use crate::{
 
 /// Chunks on their way at once: they fill a link of 1 Gbit/s to another country.
 const AHEAD: usize = 4;
-/// How often a piece is asked for before the copy is given up.
+/// A copy waits this long for the other city, and continues at the same piece. An operation fails after 15 minutes without data.
+const OUTAGE_MAX: Duration = Duration::from_secs(14 * 60);
+/// How often a piece may fail for another reason.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
-/// A treaty counts questions by the minute, and a large image has more pieces than that: the attempts outlast one.
+/// A treaty counts questions by the minute, and a large image has more pieces than that.
 const PAUSE_AT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A piece of an image: its list of chunks, or one of them, by digest.
@@ -177,12 +179,12 @@ impl Source {
             return Err(refusal(answer).await);
         }
         let bytes = to_bytes(answer.into_body(), 2 * CHUNK_BYTES as usize).await;
-        bytes.map_err(|_| broken("the answer broke off"))
+        bytes.map_err(|_| Problem::new(Code::Timeout, "the other city's answer broke off"))
     }
 
     /// One piece, whole and checked. Links break; only what is refused for good is not asked for again.
     async fn piece(&self, digest: Digest) -> Result<Bytes, Problem> {
-        let mut attempt = 1;
+        let (mut failures, started) = (0, Instant::now());
         loop {
             let problem = match self.ask(&["pieces", &digest.to_string()]).await {
                 Ok(bytes) if Sha256::digest(&bytes)[..] == digest.0 => return Ok(bytes),
@@ -190,10 +192,10 @@ impl Source {
                 Err(problem) if is_final(&problem) => return Err(problem),
                 Err(problem) => problem,
             };
-            if attempt == ATTEMPTS {
+            failures += u32::from(!matches!(problem.status, 424 | 429 | 502..=504));
+            if failures == ATTEMPTS || started.elapsed() >= OUTAGE_MAX {
                 return Err(problem);
             }
-            attempt += 1;
             sleep(if problem.code == Code::TooManyQuestions.text() { PAUSE_AT_LIMIT } else { PAUSE }).await;
         }
     }

@@ -21,7 +21,11 @@ use crate::{Code, call::Call, v1::Problem};
 const RESUMED_WITHIN: Duration = Duration::from_secs(900);
 
 pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
-    *method == Method::PUT && matches!(route, "/v1/images/{image}" | "/v1/packages/{id}" | "/v1/files/{id}")
+    *method == Method::PUT
+        && matches!(
+            route,
+            "/v1/images/{image}" | "/v1/packages/{id}" | "/v1/files/{id}" | "/v1/volumes/{name}/files"
+        )
         || *method == Method::POST && route == "/v1/packages"
 }
 

@@ -145,12 +145,13 @@ async fn push(city: &City) -> Value {
     })
 }
 
-/// The import of an export with a share and a database.
+/// The import of an export with a protected share and a database.
 async fn project_import(city: &City) -> Value {
     let project = city.get("member", "/v1/projects/default").await.ok();
     let mut share = city.get("member", "/v1/volumes/files").await.ok();
     let mut database = city.get("member", "/v1/databases/ledger").await.ok();
     (share["name"], database["name"]) = (json!("result-files"), json!("result"));
+    share["protected"] = json!(true);
     (database["users"], database["databases"]) = (json!(["result"]), json!(["result"]));
     let description = json!({
         "format": 1, "project": project, "shares": [share], "databases": [database],

@@ -18,7 +18,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A shell command that unpacks all of its input, also over the files of an interrupted run. Each write waits for the replicas, so
 /// tar reads and writes a mebibyte at a time.
-pub fn command(dir: &str) -> String {
+fn command(dir: &str) -> String {
     format!(
         "(chmod -R u+rwX {dir} && tar -x -f - -B -b 2048 -C {dir} --no-same-owner --same-permissions \
          && cat >/dev/null)"

@@ -1,7 +1,6 @@
 //! Downloads the data of one object into a file.
 
 use std::{
-    fs::File,
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -12,7 +11,12 @@ use scp_client::v1::{self, DatabaseChange};
 use scp_model::image::CHUNK_BYTES;
 use scp_workflow::{Request, job::Outcome, project::export::ProjectDump};
 
-use super::{Tool, blocking, checksums, create_private, description::Item, share_tar};
+use super::{
+    Tool, blocking, checksums, create_private,
+    description::Item,
+    partial::{self, Partial},
+    share_tar,
+};
 use crate::{
     app::App,
     commands::{
@@ -42,25 +46,33 @@ pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
     tools.into_values().try_for_each(Tool::require)
 }
 
-/// Writes the file [`OUTPUT`] in an empty directory.
-pub async fn download(item: Item<'_>, scratch: &Path, dumps: &Dumps, app: &App) -> Result<()> {
-    let create =
-        |name: &str| create_private(&scratch.join(name)).map_err(|error| CliError::file(scratch, &error));
-    let output = create(OUTPUT)?;
+/// Writes the file [`OUTPUT`] in the empty directory `scratch`. `parts` keeps interrupted downloads.
+pub async fn download(
+    item: Item<'_>,
+    snapshot: Option<&str>,
+    scratch: &Path,
+    parts: &Path,
+    dumps: &Dumps,
+    app: &App,
+) -> Result<()> {
+    let output = create_private(&scratch.join(OUTPUT)).map_err(|error| CliError::file(scratch, &error))?;
+    let raw = scratch.join(RAW);
+    if let Item::Volume(it) | Item::Share(it) = item {
+        match snapshot {
+            Some(snapshot) => partial::download(&it.id, snapshot, parts, &raw, app).await?,
+            None => drop(copies::download(app, &it.id, &raw, create_private).await?),
+        }
+    }
     match item {
         Item::Image(it) if it.is_iso || it.format == v1::ImageFormat::Qcow2 => {
-            image(it, &output, scratch, app).await
+            image(it, parts, &scratch.join(OUTPUT), app).await
         }
         Item::Image(it) => {
-            image(it, &create(RAW)?, scratch, app).await?;
+            image(it, parts, &raw, app).await?;
             convert(scratch).await
         }
-        Item::Volume(it) => {
-            copies::download(app, &it.id, &scratch.join(RAW), create_private).await?;
-            convert(scratch).await
-        }
-        Item::Share(it) => {
-            copies::download(app, &it.id, &scratch.join(RAW), create_private).await?;
+        Item::Volume(_) => convert(scratch).await,
+        Item::Share(_) => {
             let scratch = scratch.to_owned();
             blocking(move || share_tar::write(&scratch, RAW, &output)).await
         }
@@ -98,8 +110,9 @@ async fn convert(scratch: &Path) -> Result<()> {
     if output.status.success() { Ok(()) } else { Err(QEMU_IMG.failure(&output)) }
 }
 
-async fn image(image: &v1::Image, file: &File, scratch: &Path, app: &App) -> Result<()> {
-    let failed = |error: io::Error| CliError::file(scratch, &error);
+async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<()> {
+    let failed = |error: io::Error| CliError::file(parts, &error);
+    let mut file = Partial::open(partial::path(parts, &[&image.digest])).map_err(failed)?;
     let client = app.slow_client().await?;
     let piece = async |digest: &str| {
         let bytes = client.image_piece(&image.id, digest).await?;
@@ -109,13 +122,12 @@ async fn image(image: &v1::Image, file: &File, scratch: &Path, app: &App) -> Res
         }
     };
     let (manifest, bar) = (piece(&image.manifest).await?, checksums::progress(app.out, image.size_bytes));
-    for (digest, number) in manifest.as_chunks::<32>().0.iter().zip(0..) {
-        let bytes = piece(&HEXLOWER.encode(digest)).await?;
-        copies::write(file, number * CHUNK_BYTES, &bytes).map_err(failed)?;
-        bar.inc(bytes.len() as u64);
+    for digest in manifest.as_chunks::<32>().0.iter().skip(file.offset.div_ceil(CHUNK_BYTES) as usize) {
+        file.append(&piece(&HEXLOWER.encode(digest)).await?).map_err(failed)?;
+        bar.set_position(file.offset);
     }
     bar.finish_and_clear();
-    file.set_len(image.size_bytes).map_err(failed)
+    file.finish(to).map_err(failed)
 }
 
 /// How an export reads databases.

@@ -22,6 +22,7 @@ use super::{
     contents::{self, Dumps},
     create_private,
     description::{Description, Item, Secrets},
+    partial::Snapshots,
     share_tar::remove_tree,
     terraform,
 };
@@ -33,6 +34,7 @@ use crate::{
 
 const JOURNAL: &str = "journal.json";
 const SCRATCH: &str = "scratch";
+const PARTS: &str = "parts";
 const README: &str = include_str!("README.txt");
 
 #[derive(Debug, clap::Args)]
@@ -58,6 +60,8 @@ struct Journal {
     login: String,
     /// By path.
     files: BTreeMap<String, Written>,
+    #[serde(default)]
+    snapshots: Snapshots,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -115,8 +119,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         downloaded = directory.download_all(&description, &dumps, app) => downloaded,
         Ok(()) = tokio::signal::ctrl_c() => Err(CliError::failed("the export was interrupted")),
     };
+    let pruned = directory.prune_snapshots(&description.items(), app).await;
     let removed = dumps.remove_user(&description.project.id, app).await;
-    let finished = match downloaded.and(removed) {
+    let finished = match downloaded.and(pruned).and(removed) {
         Ok(()) => directory.finish(&mut description, &secrets, &parts.authority, app).await,
         Err(error) => Err(error),
     };
@@ -207,7 +212,12 @@ impl Directory {
                     return Err(refused("is not empty"));
                 }
                 let login = format!("export-{:08x}", rand::random::<u32>());
-                Journal { project: project.id.clone(), login, files: BTreeMap::new() }
+                Journal {
+                    project: project.id.clone(),
+                    login,
+                    files: BTreeMap::new(),
+                    snapshots: Snapshots::default(),
+                }
             }
         };
         if journal.project != project.id {
@@ -250,17 +260,41 @@ impl Directory {
         self.write(&format!("{UNFINISHED}/{JOURNAL}"), &json(&self.journal))
     }
 
+    fn parts(&self) -> Result<PathBuf> {
+        let path = self.path.join(UNFINISHED).join(PARTS);
+        create_dirs(&path).map_err(|error| CliError::file(&path, &error))?;
+        Ok(path)
+    }
+
+    fn missing<'a>(&self, items: &[Item<'a>]) -> Vec<Item<'a>> {
+        let is_missing = |item: &Item<'_>| {
+            self.journal.files.get(&item.path()).is_none_or(|it| it.version != item.version())
+        };
+        items.iter().copied().filter(is_missing).collect()
+    }
+
+    async fn prune_snapshots(&mut self, items: &[Item<'_>], app: &App) -> Result<()> {
+        let (missing, parts) = (self.missing(items), self.parts()?);
+        self.journal.snapshots.prune(&self.journal.project, &missing, &parts, app).await?;
+        self.save_journal()
+    }
+
     /// A failed file does not hold up the others.
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
         let (items, mut failures) = (description.items(), Vec::new());
         self.remove_obsolete(&items)?;
+        self.prune_snapshots(&items, app).await?;
+        let missing = self.missing(&items);
+        self.journal.snapshots.take(&self.journal.project, &missing, app).await?;
+        self.save_journal()?;
         for (item, number) in items.iter().zip(1..) {
             let title = format!("[{number}/{}] {}", items.len(), item.path());
             if let Some(taken_at) = self.intact_since(*item, app).await {
                 app.out.talk(format!("{title}: complete since {taken_at}"));
                 continue;
             }
-            app.out.talk(&title);
+            let moment = self.journal.snapshots.of(*item).map(|it| format!(", as of {}", it.taken_at));
+            app.out.talk(format!("{title}{}", moment.unwrap_or_default()));
             match self.download(*item, dumps, app).await {
                 Ok(()) => {}
                 Err(error) if error.exit == Exit::Denied => return Err(error),
@@ -304,8 +338,17 @@ impl Directory {
     }
 
     async fn download(&mut self, item: Item<'_>, dumps: &Dumps, app: &App) -> Result<()> {
-        let (scratch, taken_at, out) = (self.scratch()?, Timestamp(now_ms()).into(), app.out);
-        contents::download(item, &scratch, dumps, app).await?;
+        let (scratch, parts, out) = (self.scratch()?, self.parts()?, app.out);
+        let snapshot = self.journal.snapshots.of(item).cloned();
+        let taken_at = snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |it| it.taken_at);
+        let snapshot = snapshot.as_ref().map(|it| it.id.as_str());
+        if let Err(error) = contents::download(item, snapshot, &scratch, &parts, dumps, app).await {
+            // The snapshot has expired or is lost, so a repeat takes a new one.
+            if let Some(id) = snapshot.filter(|_| error.exit == Exit::NotFound) {
+                self.journal.snapshots.forget(id, &parts);
+            }
+            return Err(error);
+        }
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
         let file = File::open(&output).map_err(failed)?;

@@ -1,7 +1,7 @@
 //! `scpctl project export` and `scpctl project import`: a project as a directory of files in open formats.
 //!
 //! ```text
-//! export   describe ─▶ a file for each disk, share, dump and package ─▶ main.tf ─▶ SHA256SUMS ─▶ the city's signature
+//! export   describe ─▶ snapshots ─▶ a file for each disk, share, dump and package ─▶ main.tf ─▶ SHA256SUMS ─▶ the city's signature
 //! import   signature ─▶ checksums ─▶ contents ─▶ conflicts ─▶ uploads ─▶ an operation
 //! ```
 //! Both have the permissions of the user. So the policies, the audit log and `scpctl where` treat each file
@@ -14,15 +14,15 @@
 //!
 //! # Caveats
 //! - Each file shows its own moment. An export of a running project is not one snapshot.
-//! - An interrupted file starts again, because its source has changed meanwhile.
+//! - A repeated export starts an interrupted dump or package again, and so a volume without a snapshot.
 
 pub(super) mod checksums;
 mod contents;
 pub mod export;
 pub mod import;
+mod partial;
 mod share_tar;
 mod terraform;
-pub mod unpacker;
 mod verify;
 
 use std::{
@@ -30,9 +30,10 @@ use std::{
     io,
     os::unix::fs::OpenOptionsExt,
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Command, Output},
 };
 
+use scp_host::program::{self, Limit};
 use scp_workflow::project::description;
 
 use crate::error::{CliError, Result};
@@ -68,8 +69,12 @@ impl Tool {
         // Users other than root do not have e2fsprogs in their path.
         let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_else(|_| "/usr/bin".into()));
         let mut command = Command::new(self.program);
-        command.args(arguments).current_dir(dir).env("PATH", path).env("LC_ALL", "C").stdin(Stdio::null());
-        command.output().map_err(|error| {
+        command.args(arguments).current_dir(dir).env("PATH", path).env("LC_ALL", "C");
+        program::blocking::output(&mut command, Limit::PROGRESS).map_err(|error| {
+            if error.kind() == io::ErrorKind::TimedOut {
+                return CliError::failed(error.to_string())
+                    .remedy("check the disk of the export's directory");
+            }
             CliError::failed(format!("{} cannot be started: {error}", self.program))
                 .remedy(format!("install it, as root: apt install {}", self.package))
         })

@@ -116,7 +116,3 @@ pub fn share_size_mib(archive_bytes: u64, exported_mib: u64) -> u64 {
     let archive_mib = archive_bytes.div_ceil(1 << 20);
     exported_mib.max(archive_mib + archive_mib / 4)
 }
-
-pub fn is_empty(path: &Path) -> io::Result<bool> {
-    Ok(tar::Archive::new(File::open(path)?).entries()?.next().is_none())
-}

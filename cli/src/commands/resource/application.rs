@@ -6,7 +6,7 @@ mod change;
 mod env;
 pub(super) mod logs;
 mod persistent;
-pub mod pipe;
+mod pipe;
 mod pull;
 mod push;
 mod route;

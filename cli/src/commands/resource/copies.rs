@@ -9,20 +9,25 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use indicatif::ProgressBar;
-use scp_client::{client::Client, v1};
-use tokio::time::timeout;
+use scp_client::{
+    client::{Client, ClientError},
+    v1,
+};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     app::App,
     commands::image::bar,
-    commands::operation::follow,
+    commands::operation::{follow, progress},
     error::{CliError, Exit, Result},
     output::bytes,
     wait,
 };
 
+/// A download that can resume connects again after this much silence.
+const RECONNECT_AFTER: Duration = Duration::from_secs(30);
 /// Parts of a file that hold nothing but zeros take no space.
 const HOLE_BYTES: usize = 64 << 10;
 
@@ -124,6 +129,45 @@ pub(crate) async fn download(
     }
     to.set_len(length).map_err(failed)?;
     Ok(to)
+}
+
+/// Passes on the bytes from `offset` on. After a cut connection it calls `open` again, which also returns the remaining length.
+pub(crate) async fn receive<F, S, B>(
+    mut offset: u64,
+    open: impl Fn(u64) -> F,
+    store: &mut (dyn FnMut(&[u8]) -> Result<()> + Send),
+    app: &App,
+) -> Result<()>
+where
+    F: Future<Output = std::result::Result<(u64, S), ClientError>>,
+    S: Stream<Item = std::result::Result<B, ClientError>>,
+    B: AsRef<[u8]>,
+{
+    let (bar, mut received_at) = (progress(app.out, 0), Instant::now());
+    let silent = || stalled(silence_max(app));
+    loop {
+        let rest = async {
+            let (length, pieces) = timeout(RECONNECT_AFTER, open(offset)).await.map_err(|_| silent())??;
+            let (end, mut pieces) = (offset + length, pin!(pieces));
+            bar.set_length(end);
+            while let Some(piece) = timeout(RECONNECT_AFTER, pieces.next()).await.map_err(|_| silent())? {
+                let piece = piece?;
+                store(piece.as_ref())?;
+                offset += piece.as_ref().len() as u64;
+                received_at = Instant::now();
+                bar.set_position(offset);
+            }
+            if offset < end { Err(silent()) } else { Ok(()) }
+        };
+        let outcome: Result<()> = rest.await;
+        if !outcome.as_ref().is_err_and(|it| it.exit == Exit::Unavailable)
+            || received_at.elapsed() >= app.wait_limit()
+        {
+            bar.finish_and_clear();
+            return outcome;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// How long a download may receive nothing. A shorter `--timeout` must not break a download from a busy server.

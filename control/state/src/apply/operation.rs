@@ -10,8 +10,8 @@
 use scp_model::{
     Command, Epoch, Kind, NodeId, OperationId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     command::{
-        ChangeResource, DeleteArchive, DeleteDepartment, DeleteImage, DeleteKeypair, DeleteProject,
-        DeleteResource, DeleteVm,
+        ChangeResource, DeleteArchive, DeleteDepartment, DeleteFlavor, DeleteImage, DeleteKeypair,
+        DeleteProject, DeleteResource, DeleteVm,
     },
     database::Database,
     message,
@@ -183,6 +183,7 @@ impl Change<'_> {
             attempts: 0,
             progress: OperationProgress::default(),
             created: Vec::new(),
+            undone: Vec::new(),
             database_users: Vec::new(),
             drained: None,
             upgraded: None,
@@ -288,7 +289,9 @@ impl Change<'_> {
 
     /// Deletes the operation's objects, the newest first. An object that somebody uses or has protected stays in its list.
     pub(super) fn undo(&mut self, operation: &mut Operation) {
-        for subject in operation.created.iter().filter(|_| operation.work.recreates()) {
+        let is_import = operation.work.is_project_import();
+        operation.undone.extend(operation.created.iter().filter(|_| is_import));
+        for subject in operation.created.iter().filter(|_| is_import || operation.work.recreates()) {
             self.unprotect_restored(*subject);
             if let Subject::Resource(ResourceKey { kind: Kind::Database, id }) = subject
                 && operation.work.is_proof()
@@ -317,6 +320,7 @@ impl Change<'_> {
             Subject::Resource(key) if key.kind == Kind::Volume && self.state.goes_with_its_vm(key) => Ok(()),
             Subject::Resource(key) => DeleteResource { key }.apply(self),
             Subject::Vm(vm) => DeleteVm { vm }.apply(self),
+            Subject::Flavor(id) => DeleteFlavor { id }.apply(self),
             Subject::Keypair(id) => DeleteKeypair { id }.apply(self),
             Subject::Project(id) => DeleteProject { id }.apply(self),
             Subject::Department(id) => DeleteDepartment { id }.apply(self),

@@ -256,7 +256,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Before a restore is published. The time for which it has held a VM or an application does not count as a wait, and makes
+    /// Before an operation is published. The time for which it has held a VM or an application does not count as a wait, and makes
     /// no cron job due. The change also wakes the scheduler.
     pub(super) fn release_held(&mut self, operation: &Operation) {
         let now = self.now();
@@ -268,7 +268,9 @@ impl Change<'_> {
                     self.revoke(id, VmPhase::Pending);
                 }
                 Subject::Resource(ResourceKey { kind: Kind::App, id }) => {
-                    self.app_status(id).cron_handled.values_mut().for_each(|at| *at = now);
+                    let status = self.app_status(id);
+                    status.cron_handled.values_mut().for_each(|at| *at = now);
+                    status.releases.values_mut().for_each(|it| it.waiting_since = now);
                 }
                 // The new revision gives a share its server, and a primary the order to admit clients.
                 Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => self.status(id, |_| ()),

@@ -15,7 +15,10 @@ use scp_model::{
     resource::Resource,
     sandbox::Power,
     volume::Volume,
-    volume_snapshot::{RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport, VolumeSnapshot},
+    volume_snapshot::{
+        EXPORT_SNAPSHOTS_MAX, RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport,
+        VolumeSnapshot,
+    },
 };
 
 use super::{Change, Effect, Verdict};
@@ -26,6 +29,11 @@ fn key_of(id: ResourceId) -> ResourceKey {
 }
 
 impl State {
+    pub fn has_export_snapshot(&self, volume: ResourceId, id: ImageId) -> bool {
+        let snapshot = self.storage.volumes.get(&volume).and_then(|it| it.snapshot(id));
+        snapshot.is_some_and(|it| it.owner == SnapshotOwner::Export && it.is_taken)
+    }
+
     fn snapshot_mut(&mut self, volume: ResourceId, id: ImageId) -> Option<&mut VolumeSnapshot> {
         self.storage
             .volumes
@@ -64,11 +72,15 @@ impl State {
         Ok(())
     }
 
-    /// The snapshots whose images need them no more, and those of an application's older releases.
+    /// The snapshots whose images need them no more, and those of older releases and exports.
     fn surplus_snapshots(&self, snapshots: &[VolumeSnapshot]) -> Vec<ImageId> {
-        let mut releases = 0;
+        let (mut releases, mut exports) = (0, 0);
         let is_surplus = |it: &&VolumeSnapshot| match it.owner {
             SnapshotOwner::Unclaimed => false,
+            SnapshotOwner::Export => {
+                exports += usize::from(it.is_taken);
+                exports > EXPORT_SNAPSHOTS_MAX
+            }
             SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
                 !image.is_in_replicas() && (it.is_leaving || image.is_deleted || it.holders.is_empty())
             }),

@@ -9,7 +9,7 @@ mod upkeep;
 use std::{io, time::Duration};
 
 use futures::future::{BoxFuture, try_join_all};
-use scp_cluster::ClusterError;
+use scp_cluster::{ByteStream, ClusterError};
 use scp_model::{
     Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Unit, VmId,
     app::InstanceKey,
@@ -32,7 +32,7 @@ use crate::{
     chunks::Engines,
     proposer::Proposer,
     vm_capture::{HeldVolume, about, driver, failed, held_volume},
-    volume_capture::{SYNC_TIMEOUT, share_server, sync},
+    volume_capture::{SYNC_TIMEOUT, lineage, share_server, sync},
     wire::{self, TakeSnapshot},
 };
 
@@ -108,6 +108,31 @@ impl Snapshots {
         }))
     }
 
+    /// Reads from the first holder that answers, which is this node if possible.
+    pub(crate) async fn read(
+        &self,
+        volume: ResourceId,
+        id: ImageId,
+        offset: u64,
+    ) -> Result<(u64, ByteStream), ClusterError> {
+        let state = self.proposer.published.state();
+        let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(error.to_string()))?;
+        let status = state.storage.volumes.get(&volume);
+        let mut holders =
+            status.and_then(|it| Some(state.snapshot_sources(it, it.snapshot(id)?))).unwrap_or_default();
+        holders.sort_by_key(|node| *node != self.proposer.me());
+        let mut failure = ClusterError::NotFound { why: "no server that is up has the snapshot".into() };
+        for from in peers(&state, &holders) {
+            match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await {
+                Ok(frozen) => return Ok(frozen.into_contents_from(offset)),
+                Err(error) => {
+                    failure = ClusterError::NodeUnreachable { node: from.0, why: error.to_string() }
+                }
+            }
+        }
+        Err(failure)
+    }
+
     async fn attempt(&self, order: TakeSnapshot) -> Result<Option<TakenSnapshot>, String> {
         let state = self.proposer.published.state();
         let head = order.volumes.iter().find_map(|id| state.storage.volumes.get(id)?.head);
@@ -124,7 +149,7 @@ impl Snapshots {
         let id = ImageId(Uuid::new_v4());
         let index = self.report(for_each(&order.volumes, id, &SnapshotReport::Begin(order.owner))).await?;
         let outcome = self.take_begun(order, id, index).await;
-        if outcome.is_err() && order.owner == SnapshotOwner::Unclaimed {
+        if outcome.is_err() && matches!(order.owner, SnapshotOwner::Unclaimed | SnapshotOwner::Export) {
             // Otherwise it expires.
             let _ = self.report(for_each(&order.volumes, id, &SnapshotReport::Discard)).await;
         }

@@ -76,7 +76,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
         ],
     ),
     ("scp-workflow", &["scp-model", "scp-client", "scp-package"]),
-    ("scp-cli", &["scp-model", "scp-client", "scp-package", "scp-workflow"]),
+    ("scp-cli", &["scp-model", "scp-host", "scp-client", "scp-package", "scp-workflow"]),
     (
         "scp-sim",
         &[

@@ -6,7 +6,7 @@ use scp_cluster::{
     requests::{SLOW, ZeroDamagedBlocks},
 };
 use scp_model::{
-    Command, Kind, Subject,
+    Command, ImageId, Kind, Subject,
     command::{AcceptReplica, Access},
     resource::{Resource, Spec},
     vm_snapshot::SnapshotPart,
@@ -223,19 +223,30 @@ impl Made for Volume {
 
 /// A volume's bytes as they are now, from the first to the last. Its guest goes on.
 #[utoipa::path(get, path = "/v1/volumes/{name}/content", tag = "resources",
-    params(("name", description = "id or name"), v1::OneQuery),
+    params(("name", description = "id or name"), v1::VolumeContentQuery),
     responses(
         (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
         (status = "default", body = Problem, content_type = "application/problem+json")))]
 pub(crate) async fn content(
     call: Call,
     Path(name): Path<String>,
-    Params(query): Params<v1::OneQuery>,
+    Params(query): Params<v1::VolumeContentQuery>,
 ) -> Answer {
     let volume = call.find_resource(Kind::Volume, &name, query.project.as_deref())?;
     call.may(Action::ResourceManage, scope(volume.project))?;
+    let snapshot = match (query.snapshot, query.offset) {
+        (None, None) => None,
+        (None, Some(_)) => return Err(Problem::invalid_field("offset", "needs a snapshot")),
+        (Some(text), _) => {
+            let id = text.parse::<ImageId>().ok().filter(|id| call.state.has_export_snapshot(volume.id, *id));
+            Some(id.ok_or_else(|| Problem::not_found("snapshot", &text).remedy("Repeat the export."))?)
+        }
+    };
     call.export(Subject::Resource(volume.key())).await?;
-    let (length, bytes) = call.cluster().read_volume(volume.id).await?;
+    let (length, bytes) = match snapshot {
+        Some(id) => call.cluster().read_snapshot(volume.id, id, query.offset.unwrap_or(0)).await?,
+        None => call.cluster().read_volume(volume.id).await?,
+    };
     Ok(call.bytes(length, bytes))
 }
 

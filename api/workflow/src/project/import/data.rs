@@ -5,18 +5,17 @@ use scp_client::{
     v1::{self, DatabaseChange, DatabaseUser, EncryptionState, Resource, ResourceKind},
 };
 use scp_package::push::new_password;
-use serde_json::Value;
 
-use super::{Head, Import, LABEL, Progress, found};
+use super::{Head, Import, Progress, found};
 use crate::{
-    Error, Result,
+    Result,
     dump::{self, DatabaseLogin, Dump, Purpose},
     job::unpack,
     project::description::Item,
     wait,
 };
 
-/// Starts the name of an image that carries a volume's data, or of an application that fills a share. 16 hex digits follow.
+/// Starts the name of an image that carries a volume's data. 16 hex digits follow.
 pub const TEMPORARY_PREFIX: &str = "import-";
 
 fn is_temporary(it: &v1::Reference) -> bool {
@@ -30,38 +29,9 @@ pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Opt
     Ok(found(client.get_image(name, Some(project)).await)?.filter(|it| it.project.id == project))
 }
 
-/// Deletes a temporary object. Not everybody may bypass the trash.
-pub async fn discard<T: ResourceKind>(client: &Client, it: &Resource<T>) -> Result<()> {
-    if client.delete_for_good(T::PATH, &it.id).await.is_err() {
-        client.delete_resource::<T>(&it.id, None).await?;
-    }
-    Ok(())
-}
-
 impl Import<'_> {
-    fn filled_label(&self) -> String {
-        format!("{}-filled", self.mark)
-    }
-
     pub(super) async fn needs_filling<T: ResourceKind>(&self, source: &Resource<T>) -> Result<bool> {
-        Ok(match self.progress_of(source).await? {
-            Progress::Missing => true,
-            Progress::Incomplete(it) => it.labels.get(LABEL) != Some(&self.filled_label()),
-            Progress::Complete => false,
-        })
-    }
-
-    async fn mark_filled<T: ResourceKind>(&self, made: &Resource<T>) -> Result<()> {
-        let labels = v1::LabelsSet::from([(LABEL.into(), Some(self.filled_label()))]);
-        Ok(self.client.label::<Value>(T::PATH, &made.id, None, &labels).await.map(drop)?)
-    }
-
-    pub(super) async fn finish_filled<T: ResourceKind>(&self, source: &Resource<T>) -> Result<()> {
-        match self.progress_of(source).await? {
-            Progress::Missing => Err(Error::not_found("it was deleted meanwhile")),
-            Progress::Incomplete(made) => self.finish(source.into(), &made.id).await,
-            Progress::Complete => Ok(()),
-        }
+        Ok(!matches!(self.progress_of(source).await?, Progress::Complete))
     }
 
     pub(super) async fn image(&self, source: &v1::Image) -> Result<()> {
@@ -120,9 +90,6 @@ impl Import<'_> {
     }
 
     pub(super) async fn share(&self, source: &Resource<v1::Volume>) -> Result<()> {
-        if !self.needs_filling(source).await? {
-            return Ok(());
-        }
         self.discard_interrupted(source).await?;
         let size_mib =
             self.request.share_sizes_mib.get(&source.name).copied().unwrap_or(source.spec.size_mib);
@@ -133,30 +100,26 @@ impl Import<'_> {
             network: self.network_of(source.spec.share.as_ref().and_then(|it| it.network.as_ref())),
             ..Default::default()
         };
-        let made = match self.progress_of(source).await? {
-            Progress::Missing => {
-                let made = self.create(source, &request).await?;
-                self.host.save(&made.id, "created").await.map(|()| made)?
-            }
-            Progress::Incomplete(it) => it,
-            Progress::Complete => return Ok(()),
-        };
+        let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing share {}.", source.name));
         unpack::fill(&made.id, &self.files.provide(Item::Share(source)).await?, self.host).await?;
-        self.mark_filled(&made).await
+        self.finish(source.into(), &made.id).await
     }
 
     /// Deletes the share of an earlier attempt. Nothing else fences its job, which could wake up and overwrite complete files.
     async fn discard_interrupted(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
-        // A killed `scpctl` leaves the application with which it was filling the share.
-        if let Some(app) = made.spec.share.as_ref().and_then(|it| it.apps.iter().find(|it| is_temporary(it)))
-            && let Some(app) = found(self.client.get_resource::<v1::App>(&app.id, None).await)?
-        {
-            discard(self.client, &app).await?;
+        if !self.host.has_created(&made.id) {
+            return Ok(());
         }
-        let is_disposable = self.host.checkpoint(&made.id).is_some() && !self.host.was_published();
-        if is_disposable { discard(self.client, &made).await } else { Ok(()) }
+        if made.protected {
+            self.client.set_protection(v1::Volume::PATH, &made.id, false).await?;
+        }
+        // Not everybody may bypass the trash.
+        if self.client.delete_for_good(v1::Volume::PATH, &made.id).await.is_err() {
+            self.client.delete_resource::<v1::Volume>(&made.id, None).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn database(&self, source: &Resource<v1::Database>) -> Result<()> {
@@ -176,9 +139,6 @@ impl Import<'_> {
             ..Default::default()
         };
         self.note_passwords(source);
-        if !self.needs_filling(source).await? {
-            return Ok(());
-        }
         let Some(made) = self.begin(source, &request).await? else { return Ok(()) };
         self.host.say(format!("Importing database {name}."));
         // Commits would wait for a replica for ever.
@@ -210,7 +170,7 @@ impl Import<'_> {
                 self.warn(format!("database {name}: {schema} lacks the setting {setting}"));
             }
         }
-        self.mark_filled(&made).await
+        self.finish(source.into(), &made.id).await
     }
 
     /// Applications get their new passwords with their bindings. Other clients need a person.

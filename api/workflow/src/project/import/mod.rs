@@ -1,16 +1,14 @@
 //! Rebuilds an exported project.
 //!
 //! ```text
-//! networks ─▶ shares, databases ─▶ publish ─▶ rules, protection ─▶ images, volumes ─▶ VMs, applications ─▶ roles
+//! networks ─▶ shares, databases ─▶ images, volumes ─▶ VMs, applications ─▶ publish ─▶ roles, rollouts
 //!
-//! label scp-import:  MARK-incomplete ─▶ MARK-filled (shares and databases) ─▶ MARK
+//! label scp-import:  MARK-incomplete ─▶ MARK
 //! ```
 //! The mark derives from the export's checksums. A new attempt or a repeated import skips complete objects, and continues the others.
 //!
-//! The slow steps that an export's contents can fail come before the publication. These come after it:
-//! - VMs and applications, because users write through them.
-//! - Protection, and rules that name other security groups, because they would block the undo.
-//! - Volumes, because the id of a deleted volume stays taken, and a guest finds its disks by their ids.
+//! A failure before the publication deletes all objects. The state starts no VM or application until then, so nobody has written
+//! through them.
 //!
 //! An administrator's import does nothing that needs more than a manager, except for creating missing flavors.
 
@@ -34,11 +32,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-pub use self::data::{TEMPORARY_PREFIX, discard, own_image};
+pub use self::data::{TEMPORARY_PREFIX, own_image};
 use super::description::{self, Description, Item};
 use crate::{Error, Exit, Host, Result, problem::found};
 
-const LABEL: &str = "scp-import";
+pub const LABEL: &str = "scp-import";
+/// Ends the label's value until the object is complete.
+pub const INCOMPLETE: &str = "-incomplete";
 /// The part of an operation's report that its notes leave.
 const RESULT_BYTES_MAX: usize = 40 << 10;
 
@@ -197,7 +197,7 @@ impl<'a> Import<'a> {
     /// Ports come before databases and shares, which would take their addresses. Data comes before what uses it.
     async fn all(&self) -> Result<()> {
         let source = self.source;
-        if self.has_guests().await? {
+        if self.adds_to_earlier_import().await? {
             self.host.publish().await?;
         }
         self.networks().await?;
@@ -207,15 +207,8 @@ impl<'a> Import<'a> {
         for it in &source.databases {
             self.database(it).await.map_err(within("database", &it.name))?;
         }
-        self.host.publish().await?;
         for it in &source.security_groups {
             self.rules(it).await.map_err(within("security group", &it.name))?;
-        }
-        for it in &source.shares {
-            self.finish_filled(it).await.map_err(within("share", &it.name))?;
-        }
-        for it in &source.databases {
-            self.finish_filled(it).await.map_err(within("database", &it.name))?;
         }
         for it in &source.images {
             self.image(it).await.map_err(within("image", &it.name))?;
@@ -226,13 +219,22 @@ impl<'a> Import<'a> {
         self.workloads().await?;
         self.note_openstack_names();
         self.differences().await?;
-        self.roles().await
+        self.host.publish().await?;
+        let mut outcome = self.roles().await;
+        for it in &source.apps {
+            outcome = outcome.and(self.roll_out(it).await.map_err(within("app", &it.name)));
+        }
+        outcome
     }
 
-    /// Whether an earlier import has created VMs. They can mount a new share by its name at any moment.
-    async fn has_guests(&self) -> Result<bool> {
+    /// Whether an earlier import has left VMs, which can mount a new share at any moment, or volumes, which an undo would delete
+    /// with their new VM.
+    async fn adds_to_earlier_import(&self) -> Result<bool> {
         let vms = description::list_vms(self.client, &self.project.id).await?;
-        Ok(vms.iter().any(|it| is_marked(&it.labels, self.mark)))
+        let volumes = description::list::<v1::Volume>(self.client, &self.project.id).await?;
+        let volumes = volumes.iter().filter(|it| it.spec.share.is_none()).map(|it| (&it.id, &it.labels));
+        let mut all = vms.iter().map(|it| (&it.id, &it.labels)).chain(volumes);
+        Ok(all.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
     }
 
     /// A user of the same name may be another person here.
@@ -303,7 +305,7 @@ impl<'a> Import<'a> {
     }
 
     fn incomplete_label(&self) -> BTreeMap<String, String> {
-        BTreeMap::from([(LABEL.into(), format!("{}-incomplete", self.mark))])
+        BTreeMap::from([(LABEL.into(), format!("{}{INCOMPLETE}", self.mark))])
     }
 
     /// With `id` if that is free, and otherwise with a new one.

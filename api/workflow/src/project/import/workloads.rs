@@ -198,13 +198,19 @@ impl Import<'_> {
             Progress::Incomplete(made) => made,
             Progress::Complete => return Ok(()),
         };
-        let made = rollout::follow(made, self.host).await?;
-        made.spec.url.iter().for_each(|url| self.host.say(format!("App {name} is at {url}")));
         for route in if it.default_route { own_routes(&it.routes) } else { &it.routes } {
             let change = v1::AppChange { add_routes: vec![route.clone()], ..Default::default() };
             let added = client.change_resource::<v1::App>(&made.id, None, &change).await;
             self.attempt(&format!("the route {route}"), added)?;
         }
+        Ok(())
+    }
+
+    /// An application is complete once it works, so that a repeated import restarts a failed one.
+    pub(super) async fn roll_out(&self, source: &Resource<v1::App>) -> Result<()> {
+        let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
+        let made = rollout::follow(made, self.host).await?;
+        made.spec.url.iter().for_each(|url| self.host.say(format!("App {} is at {url}", source.name)));
         self.finish(source.into(), &made.id).await
     }
 

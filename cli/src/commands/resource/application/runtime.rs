@@ -3,10 +3,11 @@
 use std::{
     io::Read,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Child, Command, ExitStatus},
 };
 
 use scp_client::v1::{self, AppRuntime, AppRuntimeAdd, AppSettingsChange, SettingsChange};
+use scp_host::program::{Limit, blocking};
 use scp_model::{
     Name,
     root::{RECIPES, Recipe, is_package_name},
@@ -206,14 +207,21 @@ fn pack_image(image: &Path, output: &Path) -> Result<()> {
     Ok(package.write(&[], file)?)
 }
 
+fn wait_while_working(child: Child) -> std::io::Result<ExitStatus> {
+    blocking::wait(child, Limit::PROGRESS).map(|output| output.status)
+}
+
 fn pull_image(image: &str, output: &Path) -> Result<()> {
     let archive = push::temporary_file()?;
     let mut skopeo = Command::new("skopeo");
     skopeo.args(["--insecure-policy", "--override-arch=amd64", "--override-os=linux", "copy"]);
     skopeo.arg(format!("docker://{image}")).arg(format!("oci-archive:{}", archive.path().display()));
-    match skopeo.stdout(std::io::stderr()).status() {
+    match skopeo.stdout(std::io::stderr()).spawn().and_then(wait_while_working) {
         Ok(status) if status.success() => pack_image(archive.path(), output),
         Ok(_) => Err(CliError::failed(format!("skopeo could not pull {image}; its messages are above"))),
+        Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            Err(CliError::failed(error.to_string()).remedy("check that this machine reaches the registry"))
+        }
         Err(error) => {
             Err(CliError::failed(format!("cannot run skopeo: {error}")).remedy("as root: apt install skopeo"))
         }
@@ -230,8 +238,15 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
     };
     app.out.talk(format!("Building {name}, which takes some minutes."));
     let (file, BuildOptions { mirror, package }) = (file.to_owned(), options.clone());
-    let build =
-        move || scp_package::make_root(recipe, &package.into_iter().collect(), mirror.as_deref(), &file);
+    let build = move || {
+        scp_package::make_root(
+            recipe,
+            &package.into_iter().collect(),
+            mirror.as_deref(),
+            &file,
+            wait_while_working,
+        )
+    };
     let built = tokio::task::spawn_blocking(build).await.expect("building does not panic");
     built.map_err(|error| CliError::failed(error.to_string()))
 }

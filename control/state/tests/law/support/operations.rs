@@ -5,8 +5,8 @@ use scp_model::{
     command::CreateImage,
     fill::FillStep,
     operation::{
-        ChangeOperation, CopyImage, CopySource, OperationChange, OperationError, OperationFence,
-        OperationUpdate, Work,
+        ChangeOperation, CopyImage, CopySource, IMPORT_KIND, OperationChange, OperationError, OperationFence,
+        OperationUpdate, Work, Workflow,
     },
 };
 
@@ -41,6 +41,21 @@ fn fill(world: &mut World, line: &Line<'_>) -> OperationUpdate {
     OperationUpdate::Fill { volume, step }
 }
 
+/// An operation whose name starts with `import` imports a project.
+fn as_import(copy: &Work) -> Work {
+    Work::Workflow(Workflow {
+        kind: IMPORT_KIND.into(),
+        project: copy.project(),
+        subject: copy.subject(),
+        name: copy.name().clone(),
+        lock: None,
+        parameters: "{}".into(),
+        files: Vec::new(),
+        wait_s: 0,
+        target: None,
+    })
+}
+
 /// `operation NAME start`, or with `assign`, `claim`, `fetch fetched=FILES`, `fail` or `cancel`; `runner=` is the node a by default.
 pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option<(Command, Actor)> {
     let (id, epoch) = (line.verb == "operation").then(|| id_and_epoch(world, line, line.subject(0)))?;
@@ -55,6 +70,7 @@ pub(super) fn command(world: &mut World, line: &Line<'_>, root: Actor) -> Option
         source,
         is_standalone: false,
     });
+    let work = if line.subject(0).starts_with("import") { as_import(&work) } else { work };
     let (subject, runner) = (work.subject(), world.node(line.setting("runner").unwrap_or("a")));
     let (change, actor) = match line.subject(1) {
         "start" => (OperationChange::Start { work, runner }, root),

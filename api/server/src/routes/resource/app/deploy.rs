@@ -1,6 +1,6 @@
 //! Deploys a staged archive: plans as `scpctl app push` does, stores the package, and starts the same [workflow](scp_workflow::push).
 
-use std::{fs::File, io::Seek, sync::Arc};
+use std::fs::File;
 
 use axum::extract::Path;
 use scp_cluster::Consistency;
@@ -19,35 +19,29 @@ use scp_workflow::{
     dump::Dump,
     push::{AppPush, PushDatabase},
 };
-use tokio_util::io::ReaderStream;
-use uuid::Uuid;
 
 use super::{
     super::shown_as,
     capacity, package,
-    stage::{find, user_of},
+    stage::{self, Staged, find},
 };
 use crate::{
     authorize::{Action, Scope},
     body::Body,
     call::{Answer, Call, derived},
-    errors::internal,
     invalid::{Invalid, valid},
     operations::{self, Prefer, workflow},
-    problem::{Code, shown},
+    problem::Code,
     reader::jobs::Job,
     routes::image::About,
-    staging::{self, Staged},
     v1::{self, AppChange, Problem},
     view,
 };
 
-const READ_BYTES: usize = 256 << 10;
-
 /// Create an application from a staged package, or give one a new release, as `scpctl app push` does. The response waits for
 /// a new database and its dump, but not for the rollout.
 #[utoipa::path(post, path = "/v1/packages/{id}/deploy", tag = "resources",
-    params(("id", description = "from POST /v1/packages, at the same node")), request_body = v1::PackageDeploy,
+    params(("id", description = "from POST /v1/packages")), request_body = v1::PackageDeploy,
     responses(
         (status = 200, body = ref("#/components/schemas/AppResource"), description = "the application"),
         (status = 202, body = v1::Operation, description = "with the header Prefer: respond-async"),
@@ -68,22 +62,18 @@ pub(crate) async fn deploy_package(
         call.may(Action::ResourceManage, Scope::Project(project))?;
         let accepted =
             if started.is_some() { operations::join(&mut call, operation, prefer).await? } else { None };
-        if let (None, Ok((id, _))) = (&accepted, staged(&call, &id)) {
-            call.server.shared.staging.remove(id);
+        if accepted.is_none() {
+            stage::remove(&call, &id).await;
         }
         return accepted.map_or_else(|| application(&call, project, &body.name), Ok);
     }
-    let (id, staged) = staged(&call, &id)?;
-    let project = staged.project;
-    call.may(Action::ResourceManage, Scope::Project(project))?;
-    staging::may_be_on(&call.state, call.cluster().node(), project, &staged.file_name)?;
-    let (name, flags) = flags(&body)?;
-    let (push, mut packed) = plan(&call, &staged, &body, flags).await?;
+    let staged = stage::fetch(&call, &id).await?;
+    let (project, (name, flags)) = (staged.project, flags(&body)?);
+    let (push, packed) = plan(&call, &staged, &body, flags).await?;
+    drop(staged);
     if !call.state.compute.images.contains_key(&package) {
-        packed.rewind().map_err(|error| internal(&error.to_string()))?;
-        let bytes = ReaderStream::with_capacity(tokio::fs::File::from_std(packed), READ_BYTES);
         let about = About { id: package, project, name, visibility: Visibility::Private };
-        package::store(call.step(), about, Box::pin(bytes)).await?;
+        package::store(call.step(), about, stage::contents(packed)?).await?;
         call.renew(Consistency::Stale).await?;
     }
     let mut request = Request::Push(push);
@@ -92,7 +82,7 @@ pub(crate) async fn deploy_package(
     if let Some(accepted) = workflow::perform(&mut call, work, &request, prefer).await? {
         return Ok(accepted);
     }
-    call.server.shared.staging.remove(id);
+    stage::remove(&call, &id).await;
     application(&call, project, &body.name)
 }
 
@@ -140,20 +130,6 @@ fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
 /// It follows from the request, so a repeat finds its package, and thereby its project.
 fn package_id(call: &Call) -> ImageId {
     ImageId(derived(call.made_id(), &[b"package"]))
-}
-
-/// Another user's archive does not exist for the caller.
-fn staged(call: &Call, text: &str) -> Result<(Uuid, Arc<Staged>), Problem> {
-    let found = Uuid::try_parse(text).ok().and_then(|id| Some((id, call.server.shared.staging.get(id)?)));
-    found.filter(|(_, it)| it.user == user_of(call) && call.cluster().now() < it.expires_at).ok_or_else(
-        || {
-            Problem::new(Code::NotFound, format!("the package {} is not staged on this node", shown(text)))
-                .reason(
-                    "a package waits for an hour, on the node that received it, for the user who uploaded it",
-                )
-                .remedy("Upload it again.")
-        },
-    )
 }
 
 fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {

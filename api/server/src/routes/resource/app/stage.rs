@@ -1,12 +1,23 @@
-//! The upload of a raw archive, and its analysis.
+//! The upload of a raw archive, and its analysis. It waits for its deployment as an [encrypted file](files), behind its padded name.
+
+use std::{
+    fs::File,
+    io::{self, Seek},
+};
 
 use axum::extract::Request;
-use scp_model::{ProjectId, UserId, app::App};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use scp_cluster::ByteStream;
+use scp_model::{Command, ImageId, ProjectId, UserId, app::App, command::DeleteArchive, image::Image};
 use scp_package::{
     Settings,
     push::{self, Plan},
 };
 use scp_state::State;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::io::ReaderStream;
+use uuid::Uuid;
 
 use super::super::{Served, shown_as};
 use crate::{
@@ -15,18 +26,33 @@ use crate::{
     call::{Answer, Call},
     errors::internal,
     invalid::{Invalid, Unusable, valid},
-    problem::Code,
+    operations::files,
+    problem::{Code, shown},
     reader::jobs::{Analysis, Job},
-    staging::{self, KEPT_MS, Staged},
+    staging,
     upload::{content_length, receive},
     v1::{self, Problem, STAGED_BYTES_MAX},
     view::{self, project_reference},
 };
 
 const FILE_NAME_BYTES_MAX: usize = 255;
+const ARCHIVE_NAME: &str = "staged-package";
+/// The scheduler deletes an unused archive after this time.
+const KEPT_MS: u64 = 3_600_000;
+/// A user's next archive in a project replaces their oldest, so nobody is locked out by their own attempts.
+const OF_ONE_USER_MAX: usize = 2;
+const READ_BYTES: usize = 256 << 10;
 
-/// Upload a ZIP, tar, WAR or JAR with its Content-Length, and get the advisor's findings and the detected settings. Nothing is
-/// created: the archive waits on this node for its deployment.
+/// This node's temporary copy of a staged archive.
+pub(super) struct Staged {
+    pub(super) file: File,
+    pub(super) file_name: String,
+    pub(super) project: ProjectId,
+    _room: OwnedSemaphorePermit,
+}
+
+/// Upload a ZIP, tar, WAR or JAR with its Content-Length, and get the advisor's findings and the detected settings. The city
+/// stores the archive for an hour, for its deployment through any node.
 #[utoipa::path(post, path = "/v1/packages", tag = "resources", params(v1::PackageStage),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
     responses(
@@ -54,19 +80,77 @@ pub(crate) async fn stage_package(
             .remedy("Push it from your computer: scpctl app push FILE"));
     }
     let (shared, (_place, body)) = (&call.server.shared, receive(&call, request)?);
-    let (file, room) = shared.staging.receive(length, body).await?;
+    let (file, _room) = shared.staging.receive(length, body).await?;
     let flags = Box::new(Settings { name, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
     let apps = apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|it| (it.name, it.spec));
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };
     let analysed = response(shared.staging.read(job, Some(&file), None).await?, &call.state, project)?;
-    let expires_at = call.cluster().now().plus_ms(KEPT_MS);
-    let staged = Staged { file, file_name, project, user: user_of(&call), expires_at, _room: room };
-    let id = staging::keep(shared, staged).to_string();
-    call.created(&v1::StagedPackage { id, expires_at: expires_at.into(), ..analysed })
+    let (id, mut header) = (ImageId(Uuid::now_v7()), file_name.into_bytes());
+    header.resize(FILE_NAME_BYTES_MAX, 0);
+    let bytes = stream::iter([io::Result::Ok(Bytes::from(header))]).chain(contents(file)?);
+    let record = files::store(&call, id, project, ARCHIVE_NAME, Box::pin(bytes)).await?;
+    let expires_at = call.cluster().now().plus_ms(KEPT_MS).into();
+    call.step().commit(record).await?;
+    // The ids sort by time.
+    let earlier: Vec<ImageId> = (call.state.compute.images.values())
+        .filter(|it| is_staged(it) && it.project == project && it.uploaded_by == user_of(&call))
+        .map(|it| it.id)
+        .collect();
+    for old in earlier.into_iter().rev().skip(OF_ONE_USER_MAX - 1) {
+        remove(&call, &old.to_string()).await;
+    }
+    files::await_replica(&call, id).await;
+    call.created(&v1::StagedPackage { id: id.to_string(), expires_at, ..analysed })
 }
 
-pub(super) fn user_of(call: &Call) -> Option<UserId> {
+pub(super) fn contents(mut file: File) -> Result<ByteStream, Problem> {
+    file.rewind().map_err(|error| internal(&error.to_string()))?;
+    Ok(Box::pin(ReaderStream::with_capacity(tokio::fs::File::from_std(file), READ_BYTES)))
+}
+
+fn is_staged(image: &Image) -> bool {
+    image.is_archive && image.name.as_str() == ARCHIVE_NAME
+}
+
+/// Another user's archive does not exist for the caller. Below level 4 only its encryption tells the user.
+fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
+    let found = call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|it| is_staged(it))?;
+    let is_own = match found.uploaded_by {
+        None => call.allowed(Action::ResourceManage, Scope::Project(found.project)),
+        user => user == user_of(call),
+    };
+    (is_own && call.cluster().now() < found.created_at.plus_ms(KEPT_MS)).then_some(found)
+}
+
+/// Copies one of the caller's staged archives to this node.
+pub(super) async fn fetch(call: &Call, id: &str) -> Result<Staged, Problem> {
+    let missing = || {
+        Problem::new(Code::NotFound, format!("the package {} is not staged", shown(id)))
+            .reason("a package waits for an hour, for the user who uploaded it")
+            .remedy("Upload it again.")
+    };
+    let archive = stored(call, id).ok_or_else(missing)?;
+    call.may(Action::ResourceManage, Scope::Project(archive.project))?;
+    staging::may_be_on(&call.state, call.cluster().node(), archive.project, id)?;
+    let mut bytes = files::read(call, archive, 0).await?;
+    let first = bytes.try_next().await.map_err(|error| missing().reason(error.to_string()))?;
+    let mut first = first.filter(|it| it.len() > FILE_NAME_BYTES_MAX).ok_or_else(missing)?;
+    let file_name =
+        String::from_utf8_lossy(&first.split_to(FILE_NAME_BYTES_MAX)).trim_end_matches('\0').to_owned();
+    let bytes: ByteStream = Box::pin(stream::iter([io::Result::Ok(first)]).chain(bytes));
+    let (file, room) = call.server.shared.staging.receive(files::length(archive), bytes).await?;
+    Ok(Staged { file, file_name, project: archive.project, _room: room })
+}
+
+/// Deletes one of the caller's staged archives. If that fails, the archive expires.
+pub(super) async fn remove(call: &Call, id: &str) {
+    if let Some(archive) = stored(call, id) {
+        let _ = call.step().commit(Command::DeleteArchive(DeleteArchive { id: archive.id })).await;
+    }
+}
+
+fn user_of(call: &Call) -> Option<UserId> {
     match &call.identity {
         Identity::User { id, .. } => Some(*id),
         Identity::Local(_) | Identity::Visitor(_) => None,

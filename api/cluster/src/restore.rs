@@ -14,6 +14,7 @@ use scp_model::{
     database::fetched::{DatabaseDescription, FetchedFiles},
     hardware::FirmwareStores,
     keys::KeyName,
+    vault::VaultVolume,
 };
 
 use crate::ByteStream;
@@ -25,6 +26,8 @@ pub type Extents = BoxStream<'static, io::Result<(u64, Bytes)>>;
 pub trait Restores: std::fmt::Debug + Send + Sync + 'static {
     /// Starts restic, which runs until the reader, its backups and their streams are dropped.
     async fn connect(&self, repository: &RepositoryKey) -> io::Result<Arc<dyn BackupReader>>;
+    /// The data of a volume in a vault's generation, from `cursor` on.
+    async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents>;
     /// Connects to the head of a [fill](scp_model::fill) on this node.
     async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>>;
 }

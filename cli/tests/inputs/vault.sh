@@ -1,4 +1,8 @@
 # For vault.txt. n1 is the city agueda, n3 its successor, and n2 with n4 is valladolid, whose vault is on n4.
+#
+# Release 0.3 wrote files/backups-0.3.tar.zst. Its city agueda had the project library, with the volume deeds (deeds.raw) and the
+# unwritten volume blank. `folder` is from `backup schedule deeds`, and `vaults` from `backup vault add valladolid --keep 3650d`.
+# The passphrase and the recovery code in the archive open nothing else.
 
 in_partner() { SCP_CONFIG=none.toml on n2 scpctl "$@"; }
 
@@ -9,7 +13,7 @@ sign_treaty() {
 } >/dev/null
 
 # stored_pieces: the digests and names of the files in the vault.
-stored_pieces() { on n4 find /var/lib/scp/vaults -type f -exec sha256sum {} + | sort; }
+stored_pieces() { on n4 find /var/lib/scp/vaults -type f \( -path '*/pieces/*' -o -path '*/data/*' -o -path '*/snapshots/*' \) -exec sha256sum {} + | sort; }
 # all_stay FILE: whether the vault still has the files in that list, unchanged.
 all_stay() { [ -s "$1" ] && [ -z "$(stored_pieces | comm -13 - "$1")" ]; }
 partner_has() { on n2 anywhere "$1" || on n4 anywhere "$1"; }
@@ -32,7 +36,7 @@ print(functools.reduce(dict.get, sys.argv[1:], json.load(sys.stdin)["vaults"][0]
 
 # succeed NAME OPTIONS…: restores agueda's state on this server, and gives it the vault of the lost city.
 succeed() {
-    in_partner backup vault export agueda "$1.backup" "${@:2}" && in_partner federate leave agueda --yes && boot &&
-        scpctl init --from-backup "$1.backup" --recovery-code-file code.txt && sign_treaty "$1" &&
+    in_partner backup vault export agueda "$1.backup" "${@:2}" && in_partner federate leave agueda --yes && hurry_backups && boot &&
+        scpctl init --from-backup "$1.backup" --recovery-code-file code.txt "${@:2}" && sign_treaty "$1" &&
         in_partner backup vault host agueda --quota 1GiB
 }

@@ -1,8 +1,8 @@
 //! Vaults: backups in a partner city. See [decision 58](../../../docs/decisions/0058-a-vault-has-no-delete.md).
 //!
 //! ```text
-//!   home:     Vault ── due ─▶ each object: listed as an outside copy, encrypted, sent ─▶ the state ─▶ VaultRun
-//!   partner:  HostedVault ─▶ one directory for each end of retention ─▶ removed whole when that has passed
+//!   home:     Vault ── due ─▶ a run of the backup target partner:CITY, which is added if it is missing ─▶ VaultRun
+//!   partner:  HostedVault ─▶ that target's repositories, and the generations that release 0.3 sends
 //! ```
 
 pub mod protocol;
@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    CityId, ImageId, Name, NodeId, ResourceId, Subject, Timestamp, image::ImageContent, keys::WrappedSecret,
+    CityId, ImageId, Name, NodeId, ResourceId, Subject, Timestamp,
+    backup_target::{BackupRetention, DAY_MS, TargetSettings},
+    image::ImageContent,
+    keys::WrappedSecret,
     residency::DataClass,
 };
 
@@ -113,7 +116,20 @@ pub enum VaultChange {
     },
 }
 
-/// A step of the node that runs a backup or a restore.
+/// The kind of the operation that fills a lost volume from a generation.
+pub const VAULT_RESTORE_KIND: &str = "vault_restore";
+
+/// The parameters of that operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VaultVolume {
+    pub partner: Name,
+    pub record: protocol::Record,
+    pub size_bytes: u64,
+    /// Without holes.
+    pub data_bytes: u64,
+}
+
+/// A step of the node that runs a backup or a restore. Only release 0.3 reports `Sending` and `VolumeRestored`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportVault {
     pub node: NodeId,
@@ -154,11 +170,25 @@ pub enum VaultReport {
 }
 
 impl VaultSettings {
-    /// Until when a backup that starts now stays. Backups with the same end form a generation, and share their data. A
-    /// generation takes new backups for half of the retention, so the partner stores at most three.
-    pub fn until(&self, now: Timestamp) -> Timestamp {
-        let keep_ms = self.keep_s * 1000;
-        Timestamp(now.0.next_multiple_of((self.keep_s / 2).max(1) * 1000) + keep_ms)
+    pub fn of_target(target: &TargetSettings) -> Self {
+        let keep_s = (target.retention.span_ms() / 1000).min(KEEP_S_MAX);
+        Self { every_s: target.every_s, keep_s, classes: target.classes.clone() }
+    }
+
+    /// A target's settings with these, within its limits. The vault requests the runs of a shorter interval itself.
+    pub fn applied_to(&self, base: &TargetSettings) -> TargetSettings {
+        let days = u16::try_from(self.keep_s.div_ceil(DAY_MS / 1000)).unwrap_or(u16::MAX);
+        let is_unchanged = self.keep_s == Self::of_target(base).keep_s;
+        TargetSettings {
+            classes: self.classes.clone(),
+            every_s: self.every_s.clamp(60, 31 * DAY_MS / 1000),
+            retention: if is_unchanged {
+                base.retention
+            } else {
+                BackupRetention { days, weeks: 0, months: 0 }
+            },
+            ..base.clone()
+        }
     }
 }
 
@@ -183,18 +213,14 @@ impl Vault {
 mod tests {
     use super::*;
 
-    const DAY_MS: u64 = 24 * 3600 * 1000;
-
     #[test]
-    fn a_backup_stays_for_its_retention_and_at_most_half_as_long_again() {
-        let settings = VaultSettings { every_s: 3600, keep_s: 30 * 24 * 3600, classes: BTreeSet::new() };
-        let mut stored = BTreeSet::new();
-        for now in (1..400).map(|day| Timestamp(day * DAY_MS + 7)) {
-            let until = settings.until(now);
-            assert!((30 * DAY_MS..=45 * DAY_MS).contains(&until.since_ms(now)));
-            stored.insert(until);
-            stored.retain(|until| *until > now);
-            assert!(stored.len() <= 3);
+    fn a_target_keeps_backups_at_least_as_long_as_its_vault() {
+        let retention = BackupRetention { days: 14, weeks: 8, months: 12 };
+        let base = TargetSettings { retention, ..TargetSettings::default() };
+        assert_eq!(VaultSettings::of_target(&base).applied_to(&base), base);
+        for (keep_s, days) in [(10, 1), (86_401, 2), (KEEP_S_MAX, 3650)] {
+            let target = VaultSettings { every_s: 10, keep_s, classes: BTreeSet::new() }.applied_to(&base);
+            assert_eq!((target.every_s, target.retention.span_ms()), (60, days * DAY_MS));
         }
     }
 }

@@ -159,6 +159,12 @@ impl State {
         if let Command::ChangeTarget(change) = command {
             needs.extend(self.target_needs(change));
         }
+        if let Command::ChangeVault(change) = command
+            && let Some(change) = self.target_change_of(change)
+        {
+            // The city's own rule has its need already.
+            needs.extend(self.target_needs(&change).into_iter().filter(|it| it.rule.is_some()));
+        }
         if let Command::SetLegalBasis(set) = command {
             needs.extend(self.legal_basis_needs(*set));
         }

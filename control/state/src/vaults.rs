@@ -5,10 +5,12 @@
 
 use scp_model::{
     Name, NodeId, ProjectId, ResourceId, Subject, Timestamp,
+    backup_target::{BackupTarget, ChangeTarget, TargetChange, TargetLocation, TargetSetup},
     database::Database,
     node::Node,
     resource::Resource,
     treaty::{Question, Treaty},
+    vault::{ChangeVault, Vault, VaultChange},
 };
 
 use crate::{State, apply::derived_id, residency::Part};
@@ -19,6 +21,33 @@ pub fn fetched_id(database: ResourceId) -> ResourceId {
 }
 
 impl State {
+    /// The backup target in a partner city. It makes the backups of the vault there.
+    pub fn target_in(&self, partner: &Name) -> Option<(&Name, &BackupTarget)> {
+        let location = TargetLocation::Partner { city: partner.clone() };
+        self.backups.targets.iter().find(|(_, it)| it.access.location == location)
+    }
+
+    /// The vault whose backups a target at this location makes, with the partner's name.
+    pub fn vault_at(&self, location: &TargetLocation) -> Option<(&Name, &Vault)> {
+        let TargetLocation::Partner { city } = location else { return None };
+        self.residency.vaults.get_key_value(city)
+    }
+
+    /// What a command about a vault changes in its target.
+    pub(crate) fn target_change_of(&self, command: &ChangeVault) -> Option<ChangeTarget> {
+        let (name, target) = self.target_in(&command.city)?;
+        let change = match &command.change {
+            VaultChange::Set(settings) => TargetChange::Change(TargetSetup {
+                access: target.access.clone(),
+                settings: settings.applied_to(&target.settings),
+                tested_by: None,
+            }),
+            VaultChange::Remove => TargetChange::Remove,
+            VaultChange::BackUp | VaultChange::Restore { .. } | VaultChange::Host { .. } => return None,
+        };
+        Some(ChangeTarget { target: name.clone(), change })
+    }
+
     /// The treaty with a city, if it allows backups now; otherwise the reason.
     pub fn vault_treaty(&self, city: &Name, now: Timestamp) -> Result<(&Resource, &Treaty), String> {
         match self.each::<Treaty>().find(|(resource, _)| resource.name == *city) {

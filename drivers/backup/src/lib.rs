@@ -1,5 +1,5 @@
-//! Writes and reads backups: on a target ([`engine`]), in the folder of a schedule ([`repository`], [`keys`]), and in a partner
-//! city ([`vault`]).
+//! Writes and reads backups. The [`engine`] writes all of them: to a target, or to the folder of a schedule ([`repository`],
+//! [`keys`]). [`vault`] reads and hosts the partner backups of release 0.3.
 //!
 //! The node's services choose what is saved, check the residency rules and record the result. This crate never reads the state.
 //!

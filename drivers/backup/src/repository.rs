@@ -1,22 +1,21 @@
-//! A backup folder: a restic repository. restic deduplicates, compresses and encrypts the data.
+//! The folder of a schedule: a restic repository that the user's passphrase also opens. This module has its keys and retention.
 //!
-//! Users can open the repository without the city: `restic --repo FOLDER/scp-backups snapshots`, with their passphrase.
+//! The [`engine`] saves and reads its backups. Those of releases up to 0.3 are one file, `NAME.img`, and count only without the
+//! tag *unfinished*. Both kinds have the same tags, and expire together.
 //!
 //! # Guarantees
-//! A backup is valid only when the whole volume was written and restic has confirmed it. restic treats end of input as the end of
-//! the disk, even if the sender was killed. So each backup starts with the tag *unfinished*, and counts once that tag is removed.
-//! restic also reuses the data of earlier backups, which may have been damaged since, so the backup is read back before that.
+//! Nothing checks or repairs a folder, and restic reuses the data of earlier backups. Each backup is therefore read back, and is
+//! forgotten if that fails.
 
 mod dump;
+mod volumes;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
     process::{Output, Stdio},
-    time::Duration,
 };
 
-use futures::{Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use scp_model::{
     Digest, Name, ProjectId, ResourceId, Timestamp,
     backup::{BackupSet, Every, SavedVolume},
@@ -25,26 +24,22 @@ use scp_model::{
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::AsyncWriteExt,
     process::{Child, Command},
     sync::oneshot,
-    time::Instant,
 };
 
-use self::dump::Dump;
 use super::keys::{self, Hint};
 pub use crate::restic::Progress;
-use crate::restic::{self, Priority, Stalled, Summary};
+use crate::{
+    engine,
+    restic::{self, Priority, Stalled},
+};
 
 /// Within the folder that an administrator named.
 const NAME: &str = "scp-backups";
 const UNFINISHED: &str = "unfinished";
-/// Replaces [`UNFINISHED`], for people: restic can select backups by a tag, but not by its absence.
-const COMPLETE: &str = "complete";
-/// The pause between attempts to lock a repository; random, so that two waiting servers do not collide every time.
-const LOCK_PAUSE_MS: std::ops::Range<u64> = 2_000..6_000;
-/// A finished backup waits this long for another backup in the same folder, which can take hours.
-const LOCK_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const FULL: &str = "the disk of the folder is full";
 const WRONG_PASSPHRASE: &str =
     "there are backups in that folder already, and the passphrase does not open them";
 /// Of what a program says, that much is told.
@@ -66,7 +61,16 @@ impl From<Stalled> for FolderError {
     }
 }
 
-type ByteStream = BoxStream<'static, io::Result<bytes::Bytes>>;
+impl From<engine::Error> for FolderError {
+    fn from(error: engine::Error) -> Self {
+        match error {
+            engine::Error::Busy(_) => Self::Busy,
+            engine::Error::Full(_) => failed(FULL),
+            _ => failed(error),
+        }
+    }
+}
+
 type Result<T> = std::result::Result<T, FolderError>;
 
 fn failed(why: impl ToString) -> FolderError {
@@ -112,22 +116,10 @@ pub async fn open(folder: &str, passphrase: &str, key: &str) -> Result<Digest> {
     identity.ok_or_else(|| failed(format!("{folder} does not keep what is written to it")))
 }
 
-/// What a backup is of.
-pub struct About<'a> {
-    pub schedule: ResourceId,
-    pub volume: &'a SavedVolume,
-}
-
-/// What was saved.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Written {
-    pub contents: Digest,
-    pub added_bytes: u64,
-}
-
 /// A repository that this server sees.
 #[derive(Clone)]
 pub struct Repository {
+    folder: String,
     place: PathBuf,
     key: String,
     hint: Hint,
@@ -144,12 +136,25 @@ struct Snapshot {
     tags: Vec<String>,
 }
 
+impl Snapshot {
+    /// The volume's name, in a backup that is one file.
+    fn image_name(&self) -> Option<&str> {
+        self.paths.first()?.trim_start_matches('/').strip_suffix(".img")
+    }
+}
+
 impl Repository {
     pub async fn new(folder: &str, key: &str) -> Self {
         let (place, progress) = (place(folder), Progress::default());
         // restic reports an unreadable folder with the first command.
         let hint = progress.watch(None, keys::hint(&place, key)).await.ok().and_then(io::Result::ok);
-        Self { place, key: key.to_owned(), hint: hint.unwrap_or(Hint::Unnecessary), progress }
+        Self {
+            folder: folder.to_owned(),
+            place,
+            key: key.to_owned(),
+            hint: hint.unwrap_or(Hint::Unnecessary),
+            progress,
+        }
     }
 
     async fn opens(&self) -> bool {
@@ -189,75 +194,6 @@ impl Repository {
     /// Locks of programs that are gone are no obstacle.
     pub async fn unlock(&self) -> Result<()> {
         self.run(&["unlock"]).await.map(drop)
-    }
-
-    /// Saves a volume's contents, and reads them back.
-    pub async fn save(&self, about: &About<'_>, contents: ByteStream) -> Result<Written> {
-        let SavedVolume { volume, project, name, size_bytes, boots, at, set, .. } = about.volume;
-        let mut tags = vec![
-            format!("schedule:{}", about.schedule),
-            format!("volume:{volume}"),
-            format!("project:{project}"),
-            format!("bytes:{size_bytes}"),
-            if *boots { "boots" } else { "data" }.to_owned(),
-            UNFINISHED.to_owned(),
-        ];
-        tags.extend(set.iter().flat_map(set_tags));
-        let (tags, file) = (tags.join(","), format!("{name}.img"));
-        let save = ["backup", "--json", "--quiet", "--host", "scp", "--tag", &tags];
-        let mut save = self
-            .command(Priority::Background, &[&save[..], &["--stdin", "--stdin-filename", &file]].concat());
-        if set.is_some() {
-            // One time for the whole set: it identifies the set, and retention keeps or forgets all of it.
-            restic::set_time(&mut save, *at).map_err(failed)?;
-        }
-        save.stdin(Stdio::piped());
-        let mut child = restic::spawn(save).map_err(unstartable)?;
-        let fed = self.progress.watch(child.id(), feed(&mut child, contents, *size_bytes)).await;
-        let contents = match fed.map_err(failed).and_then(|fed| fed) {
-            Ok(contents) => contents,
-            Err(error) => {
-                // Before its input ends. A process that waits for a hung disk may never be gone.
-                let _ = child.start_kill();
-                let _ = self.progress.watch(None, child.wait()).await;
-                return Err(error);
-            }
-        };
-        let said = self.finish(child).await?;
-        let summary = Summary::find(&said).ok_or_else(|| failed("restic did not say what it has saved"))?;
-        self.verify(&summary.snapshot_id, &file, contents).await?;
-        self.mark_complete(&summary.snapshot_id).await?;
-        Ok(Written { contents, added_bytes: summary.data_added })
-    }
-
-    async fn verify(&self, snapshot: &str, file: &str, saved: Digest) -> Result<()> {
-        let (snapshot, path) = (snapshot.to_owned(), format!("/{file}"));
-        let dump = Dump { repository: self.clone(), snapshot, path, priority: Priority::Background };
-        match digest(dump.into_stream()).await {
-            Ok(found) if found == saved => Ok(()),
-            Ok(_) => {
-                Err(failed("what was read back is not what was saved: the disk of the folder is failing"))
-            }
-            Err(error) => Err(failed(format!(
-                "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {error}"
-            ))),
-        }
-    }
-
-    /// Tagging needs the exclusive lock, which restic refuses while anybody else writes a backup to the folder.
-    async fn mark_complete(&self, snapshot: &str) -> Result<()> {
-        let deadline = Instant::now() + LOCK_WAIT_MAX;
-        loop {
-            match self.run(&["tag", "--remove", UNFINISHED, "--add", COMPLETE, snapshot]).await {
-                Err(FolderError::Busy) if Instant::now() < deadline => {}
-                Err(FolderError::Busy) => {
-                    return Err(failed("another program has kept the folder locked for a day"));
-                }
-                tagged => return tagged.map(drop),
-            }
-            tokio::time::sleep(Duration::from_millis(rand::random_range(LOCK_PAUSE_MS))).await;
-            self.unlock().await?;
-        }
     }
 
     async fn snapshots(&self, tags: Option<&str>) -> Result<Vec<Snapshot>> {
@@ -336,28 +272,6 @@ impl Repository {
             left => Err(failed(format!("{left} backups are still in the folder"))),
         }
     }
-
-    /// The newest backup of a volume.
-    pub async fn newest(&self, volume: ResourceId) -> Result<SavedVolume> {
-        let all = self.list().await?.into_iter().filter(|saved| saved.volume == volume);
-        all.max_by_key(|saved| saved.at).ok_or_else(|| failed("the backup is not in the folder"))
-    }
-
-    /// The bytes of a backup; an error where it is damaged.
-    pub fn read(
-        &self,
-        saved: &SavedVolume,
-    ) -> Result<impl Stream<Item = io::Result<bytes::Bytes>> + Send + use<>> {
-        let (snapshot, path) = (saved.id.to_string(), format!("/{}.img", saved.name));
-        let dump = Dump { repository: self.clone(), snapshot, path, priority: Priority::Normal };
-        let name = saved.name.clone();
-        Ok(dump.into_stream().map_err(move |error| unreadable(&name, &error.to_string())))
-    }
-
-    /// Digest of what a backup gives back.
-    pub async fn digest(&self, saved: &SavedVolume) -> Result<Digest> {
-        digest(self.read(saved)?).await.map_err(failed)
-    }
 }
 
 /// The error of a restore. It wraps a [`FolderError`], by which callers distinguish it from a broken upload.
@@ -365,52 +279,6 @@ pub fn unreadable(volume: &Name, why: &str) -> io::Error {
     io::Error::other(failed(format!(
         "the backup of {volume} cannot be read ({why}); for an earlier one to restore with --to, see: scpctl backup list {volume}"
     )))
-}
-
-async fn digest(contents: impl Stream<Item = io::Result<bytes::Bytes>>) -> io::Result<Digest> {
-    let (mut contents, mut digest) = (std::pin::pin!(contents), Sha256::new());
-    while let Some(piece) = contents.try_next().await? {
-        // The zeros of a volume's holes are stored once.
-        if piece.first() != Some(&0) || !piece.starts_with(&piece[1..]) {
-            scp_host::background::spend(piece.len() as u64).await;
-        }
-        digest = hash(digest, piece).await?;
-    }
-    Ok(Digest(digest.finalize().into()))
-}
-
-async fn hash(digest: Sha256, piece: bytes::Bytes) -> io::Result<Sha256> {
-    Ok(tokio::task::spawn_blocking(move || digest.chain_update(piece)).await?)
-}
-
-/// Hands over what is in a volume; fails unless it is as long as it said.
-async fn feed(child: &mut Child, mut contents: ByteStream, length: u64) -> Result<Digest> {
-    let input = child.stdin.as_mut().expect("its input is a pipe");
-    let (mut digest, mut sent) = (Sha256::new(), 0);
-    while let Some(piece) = contents.next().await {
-        let piece = piece.map_err(|error| failed(format!("the volume cannot be read: {error}")))?;
-        digest = hash(digest, piece.clone()).await.map_err(failed)?;
-        sent += piece.len() as u64;
-        if input.write_all(&piece).await.is_err() {
-            // It ended, and says why.
-            let mut why = String::new();
-            if let Some(errors) = child.stderr.as_mut() {
-                let _ = errors.read_to_string(&mut why).await;
-            }
-            return Err(understood(&why));
-        }
-    }
-    match sent == length {
-        true => {
-            child.stdin = None;
-            Ok(Digest(digest.finalize().into()))
-        }
-        false => Err(failed(format!("reading the volume broke off after {sent} of {length} bytes"))),
-    }
-}
-
-fn set_tags(set: &BackupSet) -> [String; 3] {
-    [format!("vm:{}", set.vm), format!("disks:{}", set.disks), consistency_tag(set.consistency).to_owned()]
 }
 
 fn consistency_tag(consistency: SnapshotConsistency) -> &'static str {
@@ -424,7 +292,7 @@ fn consistency_tag(consistency: SnapshotConsistency) -> &'static str {
 fn saved(snapshot: &Snapshot) -> Option<SavedVolume> {
     let tag = |word: &str| snapshot.tags.iter().find_map(|tag| tag.strip_prefix(word));
     let has = |word: &str| snapshot.tags.iter().any(|tag| tag == word);
-    let name = snapshot.paths.first()?.trim_start_matches('/').strip_suffix(".img")?;
+    let name = tag("name:").or_else(|| snapshot.image_name())?;
     let set = || {
         let mut consistencies =
             [SnapshotConsistency::Crash, SnapshotConsistency::FileSystem, SnapshotConsistency::Stopped]
@@ -463,7 +331,7 @@ fn understood(why: &str) -> FolderError {
             failed("restic is missing on that server; install it there: apt-get install restic")
         }
         _ if why.contains("wrong password") => failed(WRONG_PASSPHRASE),
-        _ if why.contains("no space left") => failed("the disk of the folder is full"),
+        _ if why.contains("no space left") => failed(FULL),
         _ => failed(last_words(why)),
     }
 }

@@ -44,5 +44,6 @@ pub(crate) use rehearsal::Rehearsal;
 pub(crate) use remote::{BackupNodes, Vaults};
 pub(crate) use restore::restore;
 pub(crate) use standby::Standby;
-pub use transfer::{FetchedBackup, NewestBackup};
+pub use transfer::FetchedBackup;
+pub(crate) use transfer::has_backup;
 pub(crate) use trial::remove_remains;

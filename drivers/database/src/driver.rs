@@ -38,7 +38,7 @@ use tokio::{
 };
 
 use crate::{
-    backup::{ArchiveListing, BackupNodes, FetchedBackup, NewestBackup, Vaults, vault},
+    backup::{ArchiveListing, BackupNodes, FetchedBackup, Vaults, has_backup, vault},
     engine,
     lease::Lease,
     member::{MemberThread, Tells},
@@ -145,9 +145,9 @@ impl Databases {
         vault::keep_alive(&self.config.paths.vault(), databases);
     }
 
-    /// The newest backup of a database on the servers that are up.
-    pub async fn newest_backup(&self, name: KeyName, spec: &Database) -> io::Result<Option<NewestBackup>> {
-        NewestBackup::find(self.vaults(), &self.config.keys, name, spec).await
+    /// Whether a server that is up has a full backup of the database.
+    pub async fn has_backup(&self, id: ResourceId, spec: &Database) -> bool {
+        has_backup(self.vaults(), id, spec).await
     }
 
     /// Prepares this node for the backup files of a lost database, under the id `files`.

@@ -50,8 +50,7 @@ mod version;
 mod witness;
 
 pub use backup::{
-    ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, NewestBackup, OutOfRange,
-    sealed,
+    ArchiveListing, BackupFolders, Chain, ChainFile, ChainRange, FetchedBackup, OutOfRange, sealed,
 };
 pub use driver::{Config, Databases};
 pub use paths::Paths;

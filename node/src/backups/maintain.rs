@@ -197,7 +197,8 @@ impl Job {
             let (connection, _) = self.backups.connect(&self.key.target).await?;
             (self.destroy_deleted(&connection.remote, name).await? > 0, LOCK_EXTRA_S)
         };
-        let lock_ms = (lock_period_s(target.settings.retention) + extra_s) * 1000;
+        let lock_ms =
+            (self.backups.lock_s(&target.access.location, target.settings.retention) + extra_s) * 1000;
         Ok(remains.then(|| self.backups.now().plus_ms(if is_first { lock_ms + HOUR_MS } else { DAY_MS })))
     }
 }

@@ -22,7 +22,7 @@ mod run;
 pub mod service;
 pub mod settings;
 pub(crate) mod setup;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::{
     io,

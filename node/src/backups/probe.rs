@@ -22,12 +22,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{
-    Backups,
-    connect::Remote,
-    rebuild::revive_identity,
-    setup::{lock_period_s, protection},
-};
+use super::{Backups, connect::Remote, rebuild::revive_identity, setup::protection};
 use crate::secrets::Unreadable;
 
 const INTERVAL: Duration = Duration::from_secs(600);
@@ -178,8 +173,9 @@ impl TargetHandle {
             ensure!(found.id() == target.id(), Error::Replaced);
             return Ok(None);
         }
+        let lock_s = self.backups.lock_s(&self.record()?.access.location, settings.retention);
         if let Remote::Partner(storage) = &connection.remote {
-            storage.set_lock_period(lock_period_s(settings.retention)).await?;
+            storage.set_lock_period(lock_s).await?;
         }
         let probe = match connection.run(target.probe()).await {
             Err(Error::Missing) if matches!(connection.remote, Remote::Partner(_)) => bail!(
@@ -187,7 +183,7 @@ impl TargetHandle {
             ),
             probe => probe?,
         };
-        Ok(Some(protection(&connection.remote, probe.folder, settings.retention)))
+        Ok(Some(protection(&connection.remote, probe.folder, lock_s)))
     }
 }
 

@@ -21,6 +21,7 @@ use scp_model::{
     database::fetched::{DatabaseDescription, FetchedFiles},
     hardware::FirmwareStores,
     keys::KeyName,
+    vault::VaultVolume,
 };
 use scp_volume::VolumeWriter;
 use tokio_util::io::StreamReader;
@@ -75,6 +76,10 @@ impl Restores for NodeRestores {
         let open = self.0.open_to_restore(repository).await.map_err(node_error)?;
         let reader = open.connection.run(open.repository.reader()).await.map_err(target_error)?;
         Ok(Arc::new(RepositoryReader { backups: self.0.clone(), connection: open.connection, reader }))
+    }
+
+    async fn read_vault(&self, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
+        crate::vault::restore::read_volume(&self.0, volume, cursor).await
     }
 
     async fn write_volume(&self, volume: ResourceId, head: Epoch) -> io::Result<Box<dyn VolumeSink>> {

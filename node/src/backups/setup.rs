@@ -41,15 +41,9 @@ pub fn lock_period_s(retention: BackupRetention) -> u64 {
     retention.span_ms().min(LOCK_MS_MAX) / 1000
 }
 
-pub(super) fn protection(
-    remote: &Remote,
-    folder: Option<FolderInfo>,
-    retention: BackupRetention,
-) -> TargetProtection {
+pub(super) fn protection(remote: &Remote, folder: Option<FolderInfo>, lock_s: u64) -> TargetProtection {
     match (remote, folder) {
-        (Remote::Bucket(_) | Remote::Partner(_), _) => {
-            TargetProtection::Locked { lock_s: lock_period_s(retention) }
-        }
+        (Remote::Bucket(_) | Remote::Partner(_), _) => TargetProtection::Locked { lock_s },
         (Remote::None, Some(FolderInfo { medium: Medium::OwnDisk, device, .. })) => {
             TargetProtection::OwnDisk { device }
         }
@@ -58,6 +52,11 @@ pub(super) fn protection(
 }
 
 impl Backups {
+    /// Like [`lock_period_s`], but the target of a vault is locked for the vault's whole retention.
+    pub(super) fn lock_s(&self, location: &TargetLocation, retention: BackupRetention) -> u64 {
+        self.state().vault_at(location).map_or(lock_period_s(retention), |(_, vault)| vault.settings.keep_s)
+    }
+
     /// Starts or polls a test. None: it is still running.
     pub async fn test(&self, test: &TargetTest) -> Option<Outcome> {
         timeout(REPLY_WITHIN, self.outcome_of(test)).await.ok()
@@ -100,11 +99,12 @@ async fn execute(backups: Backups, test: TargetTest) -> Result<TargetFindings> {
     if let Some(name) = name {
         revive_identity(&backups, &name, &connection).await?;
     }
+    let lock_s = backups.lock_s(&location, retention);
     let target = match step {
         TargetTestStep::Inspect => discover(&connection).await?,
-        TargetTestStep::Prepare => Some(prepare(&backups, &connection, retention).await?),
+        TargetTestStep::Prepare => Some(prepare(&backups, &connection, lock_s).await?),
     };
-    let protection = protection(&connection.remote, folder, retention);
+    let protection = protection(&connection.remote, folder, lock_s);
     Ok(TargetFindings { location, identity: target.map(|it| it.id().to_string()), protection })
 }
 
@@ -120,10 +120,10 @@ async fn discover(connection: &Connection) -> Result<Option<Target>> {
     }
 }
 
-async fn prepare(backups: &Backups, connection: &Connection, retention: BackupRetention) -> Result<Target> {
+async fn prepare(backups: &Backups, connection: &Connection, lock_s: u64) -> Result<Target> {
     match &connection.remote {
         Remote::Bucket(bucket) => bucket.prepare().await?.require_lock()?,
-        Remote::Partner(storage) => storage.set_lock_period(lock_period_s(retention)).await?,
+        Remote::Partner(storage) => storage.set_lock_period(lock_s).await?,
         Remote::None => {}
     }
     let known: Vec<String> =

@@ -9,11 +9,11 @@ use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::FutureExt;
-use scp_backup::engine::{Part, SEGMENT_BYTES, VolumeMap, VolumeSource};
+use scp_backup::engine::{Part, Repository, SEGMENT_BYTES, VolumeMap, VolumeSource};
 use scp_cluster::ClusterError;
 use scp_drivers::firmware::backup::{FirmwareFiles, to_files};
 use scp_model::{
-    ResourceId, Subject, Timestamp, VmId, backoff::Backoff, hardware::FirmwareStores, node::Node,
+    Digest, ResourceId, Subject, Timestamp, VmId, backoff::Backoff, hardware::FirmwareStores, node::Node,
     vm_snapshot::SnapshotConsistency,
 };
 use scp_state::State;
@@ -45,7 +45,7 @@ struct Capture {
     volumes: Vec<(ResourceId, FrozenVolume)>,
 }
 
-struct Source(FrozenVolume);
+pub(crate) struct Source(pub(crate) FrozenVolume);
 
 #[async_trait]
 impl VolumeSource for Source {
@@ -66,13 +66,7 @@ impl Saver<'_> {
         about.backup.consistency = consistency;
         let (parent, mut mapped) = (self.parent(&about), Vec::new());
         for (id, frozen) in volumes {
-            let previous = match parent {
-                Some(parent) => open.repository.previous_map(id, parent).boxed().await,
-                None => None,
-            };
-            let previous = previous.map(|it| segment_map(&it)).unwrap_or_default();
-            let segments = frozen.segments(&previous).await;
-            let map = volume_map(&segments.with_context(|| format!("volume {id} cannot be read"))?);
+            let map = map_of(&open.repository, parent, id, &frozen).await?;
             about.backup.size_bytes += map.size_bytes;
             about.backup.data_bytes += map.data_bytes();
             mapped.push((id, map, frozen));
@@ -87,6 +81,22 @@ impl Saver<'_> {
         let entry = self.store(&open, &about, tree).await?;
         self.finish(entry, Ok(())).await
     }
+}
+
+/// Requests the digests of segments only in the regions that have changed since `parent`.
+pub(crate) async fn map_of(
+    repository: &Repository,
+    parent: Option<Digest>,
+    id: ResourceId,
+    frozen: &FrozenVolume,
+) -> Result<VolumeMap> {
+    let previous = match parent {
+        Some(parent) => repository.previous_map(id, parent).boxed().await,
+        None => None,
+    };
+    let previous = previous.map(|it| segment_map(&it)).unwrap_or_default();
+    let segments = frozen.segments(&previous).await;
+    Ok(volume_map(&segments.with_context(|| format!("volume {id} cannot be read"))?))
 }
 
 async fn firmware(backups: &Backups, vm: VmId) -> Result<FirmwareFiles> {

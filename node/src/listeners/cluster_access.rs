@@ -426,7 +426,8 @@ impl Storage for ClusterAccess {
         schedule: ResourceId,
         backup: SavedVolume,
     ) -> Result<(u64, ByteStream), ClusterError> {
-        folders::read(&self.proposer, &self.service.keyring(), schedule, backup).await
+        let backups = self.service.backups().map_err(refused)?;
+        folders::read(&backups, schedule, backup).await
     }
 }
 

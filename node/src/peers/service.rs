@@ -123,6 +123,13 @@ impl NodeService {
         }
     }
 
+    pub fn backups(&self) -> Result<Arc<Backups>, Refusal> {
+        self.parts
+            .load_full()
+            .ok_or_else(|| Refusal::new(RefusalKind::Busy, "this node is starting"))?
+            .backups()
+    }
+
     /// Lets go of all parts.
     pub fn close(&self) {
         self.clients.store(None);
@@ -178,8 +185,8 @@ impl Service for NodeService {
                 link.open().await.map(relay).map_err(|why| no_link(&why))
             }
             Opening::Backup { schedule, backup } => {
-                let state = parts.admitter.proposer.published.state();
-                let sender = folders::send(&state, &parts.keyring(), schedule, *backup).await?;
+                let backups = parts.backups()?;
+                let sender = folders::send(&backups, schedule, *backup).await?;
                 Ok(Box::new(move |duplex| Box::pin(sender.run(duplex))))
             }
             Opening::BackupFiles { request } => Ok(relay(self.file_reader()?.open(*request))),

@@ -52,7 +52,7 @@ use crate::{
     server_health::ServerMonitor,
     service::NodeService,
     snapshots::SnapshotUpkeep,
-    vault::{VaultExpiry, Vaults, runs::Runner},
+    vault::{VaultExpiry, Vaults, runs::VaultRuns},
     volume_backups::VolumeBackups,
     volumes::{BackgroundBudget, ProcessWatchdog, VolumeProcesses},
 };
@@ -136,7 +136,7 @@ impl Member {
         };
         let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
         core.open_to_clients(Native::new(cluster.clone()));
-        let vaults = start_vaults(&start, &core, &cluster, &backups.vaults);
+        let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
         core.open_to_cities(cities.clone());
         core.spawn(serve::https(listener, serve::tls(https.clone())?, api.router(), core.stopping()));
@@ -286,10 +286,6 @@ fn start_city_services(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, a
     core.start_service(alerts.into_service());
     core.start_service(DirectoryMark { data_dir: data_dir.clone(), raft: proposer.raft.clone() });
     core.start_service(CityBackups { data_dir: data_dir.clone(), published: proposer.published.clone() });
-    let keys = start.server.custody.keyring();
-    core.start_service(
-        VolumeBackups { proposer: proposer.clone(), cluster: cluster.clone(), keys }.into_service(),
-    );
     core.start_service(crate::leftovers::Leftovers {
         proposer: proposer.clone(),
         data_dir: data_dir.clone(),
@@ -332,6 +328,10 @@ fn start_backups(
     };
     core.service.open_to_backups(backups.clone());
     core.start_service(BackupService::new(backups.clone(), core.fresh.clone()));
+    let keys = start.server.custody.keyring();
+    core.start_service(
+        VolumeBackups { proposer: core.proposer.clone(), node: backups.clone(), keys }.into_service(),
+    );
     backups
 }
 
@@ -343,13 +343,11 @@ async fn start_jobs(start: &Start, core: &Core, backups: &Backups) -> Option<Arc
 }
 
 /// Starts the backups in partner cities, and returns the route for theirs.
-fn start_vaults(start: &Start, core: &Core, cluster: &Arc<dyn Cluster>, vaults: &Arc<Vaults>) -> Router {
+fn start_vaults(core: &Core, backups: &Backups) -> Router {
+    let vaults = &backups.vaults;
     core.service.open_to_vaults(vaults.clone());
     core.start_service(VaultExpiry(vaults.clone()));
-    let (custody, databases) = (start.server.custody.clone(), start.server.engines.databases.clone());
-    core.start_service(
-        Runner { vaults: vaults.clone(), cluster: cluster.clone(), custody, databases }.into_service(),
-    );
+    core.start_service(VaultRuns::new(backups.clone()));
     vaults.router()
 }
 

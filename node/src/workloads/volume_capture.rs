@@ -44,7 +44,9 @@ pub async fn freeze(
     let state = proposer.published.state();
     let (nodes, server) = (sources(&state, proposer.me(), volume)?, share_server(&state, volume));
     let (mut at, mut consistency) = (proposer.clock.now(), SnapshotConsistency::Crash);
-    if let Some(server) = server {
+    // Release 0.3 cannot sync a share.
+    if let Some(server) = server.filter(|it| *it == proposer.me() || state.level >= scp_model::Level::FOURTH)
+    {
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;
         (at, consistency) = (proposer.clock.now(), SnapshotConsistency::FileSystem);
         sync(proposer, engines, server, volume, SYNC_TIMEOUT).await?;

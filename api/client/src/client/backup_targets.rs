@@ -10,9 +10,9 @@ use super::{
     send::{Call, pairs},
 };
 use crate::v1::{
-    BackupFilesQuery, BackupPassword, BackupProve, BackupRestore, BackupTarget, BackupTargetList,
-    BackupTargetRemoveQuery, BackupTargetResult, BackupTargetSet, BackupsForget, BackupsForgotten, Operation,
-    RecoveryReadiness, RecoveryStart, ServiceBackupsList, ServiceBackupsQuery,
+    BackupFilesQuery, BackupPassword, BackupProve, BackupRestore, BackupScheduleRestore, BackupTarget,
+    BackupTargetList, BackupTargetRemoveQuery, BackupTargetResult, BackupTargetSet, BackupsForget,
+    BackupsForgotten, Operation, RecoveryReadiness, RecoveryStart, ServiceBackupsList, ServiceBackupsQuery,
 };
 
 const TARGETS: &str = "backup-targets";
@@ -75,6 +75,16 @@ impl Client {
     /// Does not wait for the operation.
     pub async fn restore_backup(&self, request: &BackupRestore) -> Result<Operation> {
         self.json(Call::new(Method::POST, &["v1", "backups", "restore"]).body(request)).await
+    }
+
+    /// `schedule` is an id. Does not wait for the operation.
+    pub async fn restore_scheduled_backup(
+        &self,
+        schedule: &str,
+        request: &BackupScheduleRestore,
+    ) -> Result<Operation> {
+        self.json(Call::new(Method::POST, &["v1", "backup-schedules", schedule, "restore"]).body(request))
+            .await
     }
 
     /// Does not wait for the operation.

@@ -98,6 +98,15 @@ pub struct BackupScheduleChange {
     pub keep: Option<u16>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupScheduleRestore {
+    /// The id of a backup in the schedule's folder.
+    pub backup: String,
+    /// The name of the new volume.
+    pub name: String,
+}
+
 /// A backup that can be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Backup {

@@ -44,17 +44,19 @@ pub struct Runner<'a> {
     extra_wait_s: AtomicU64,
 }
 
+/// A client whose requests have the fence of `call`.
+pub(super) fn client(run: &Run, call: Call) -> scp_workflow::Result<Client> {
+    let router = routers::V1.0.clone().with_state(run.call.server.clone());
+    Ok(Client::in_process(Arc::new(InProcess { router, call, live: run.live.clone() }))?)
+}
+
 impl<'a> Runner<'a> {
     pub fn new(run: &'a Run, work: &'a Workflow) -> scp_workflow::Result<Self> {
-        let router = routers::V1.0.clone().with_state(run.call.server.clone());
-        let client = |call| {
-            Client::in_process(Arc::new(InProcess { router: router.clone(), call, live: run.live.clone() }))
-        };
         Ok(Self {
             run,
             work,
-            client: client(run.step())?,
-            publishing: client(run.publishing_step())?,
+            client: client(run, run.step())?,
+            publishing: client(run, run.publishing_step())?,
             extra_wait_s: 0.into(),
         })
     }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A source that delivers no byte for this long has hung. A sleeping NAS or a treaty's rate limit pauses for a minute or two.
-const STALLED_AFTER: Duration = Duration::from_secs(900);
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(900);
 
 /// Notes take a part of the record's report, whose rest is for the result.
 const NOTES_BYTES_MAX: usize = 16 << 10;

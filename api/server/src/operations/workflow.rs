@@ -101,6 +101,12 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
     if [RESTORE_KIND, PROOF_KIND].contains(&work.kind.as_str()) {
         return super::restore::execute(run, work).boxed().await;
     }
+    if work.kind == super::restore::volume::SCHEDULE_RESTORE_KIND {
+        return super::restore::volume::from_schedule(run, work).boxed().await;
+    }
+    if work.kind == scp_model::vault::VAULT_RESTORE_KIND {
+        return super::restore::volume::from_vault(run, work).boxed().await;
+    }
     if work.kind == vm_import::KIND {
         return Box::pin(vm_import::execute(run, work)).await;
     }

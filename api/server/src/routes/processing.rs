@@ -154,7 +154,7 @@ fn retention(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
         vaults.filter(|(city, _)| state.bars_from_vault(city, Subject::Project(project.id), now).is_none());
     let vaults = vaults.map(|(city, vault)| {
         let keep_s = vault.settings.keep_s;
-        format!("backups in {city}: {}, at most {}", days(keep_s), days(keep_s + keep_s / 2))
+        format!("backups in {city}: {0}, and locked for {0} after their deletion", days(keep_s))
     });
     let targets = targets(state, project, now).map(|(name, target)| {
         format!("backups in the target {name}: {}", days(target.settings.retention.span_ms() / 1000))

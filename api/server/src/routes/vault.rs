@@ -96,10 +96,14 @@ pub(crate) async fn set_vault(
 ) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let (city, covered) = partner(&call, &city)?;
-    let before = call.state.residency.vaults.get(&city).map(|it| it.settings.clone()).unwrap_or_else(|| {
-        let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
-        VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
-    });
+    let of_target = call.state.target_in(&city).map(|(_, it)| VaultSettings::of_target(&it.settings));
+    let before =
+        call.state.residency.vaults.get(&city).map(|it| it.settings.clone()).or(of_target).unwrap_or_else(
+            || {
+                let classes = DataClass::ALL.into_iter().filter(|class| *class <= covered).collect();
+                VaultSettings { every_s: DAY_S, keep_s: KEEP_S, classes }
+            },
+        );
     let class = |text: &String| match text.parse::<DataClass>() {
         Ok(class) if class > covered => {
             Err(format!("the treaty with {city} covers no more than {covered} data"))
@@ -122,7 +126,7 @@ pub(crate) async fn set_vault(
     change(call, city, VaultChange::Set(settings)).await
 }
 
-/// Stop the backups in a partner city. The stored ones stay until their retention ends.
+/// Stop the backups in a partner city. The stored ones stay for the partner's longest retention.
 #[utoipa::path(delete, path = "/v1/vaults/{city}", tag = "resources",
     params(("city", description = "the partner's name")),
     responses(
@@ -195,10 +199,12 @@ pub(crate) async fn list_vault_backups(
     let request = VaultRequest::List { to: moment.to.map(|it| it.0) };
     let asked =
         call.cluster().call(call.cluster().node(), AskPartnerVault { partner: city.clone(), request }, SLOW);
-    let late = |_| ClusterError::CityUnreachable { city, why: "no answer in time".into() };
+    let late = |_| ClusterError::CityUnreachable { city: city.clone(), why: "no answer in time".into() };
     let reply = tokio::time::timeout(SLOW, asked).await.map_err(late)??;
     let reply = reply.map_err(|why| Problem::new(Code::CityUnreachable, why))?;
-    call.ok(&view::contents(Some(&call.state), &listing(reply)?))
+    let mut stored = listing(reply)?;
+    view::merge(&mut stored, view::in_target(&call.state, &city, moment.to.map(|it| it.0)));
+    call.ok(&view::contents(Some(&call.state), &stored))
 }
 
 /// Accept the backups of a partner city, or change their limits. A city that was restored gets access to the old one's this way.
@@ -248,8 +254,13 @@ pub(crate) async fn list_hosted_backups(
     Params(moment): Params<v1::VaultMoment>,
 ) -> Answer {
     call.may(Action::NodeRead, Scope::City)?;
-    let reply = ask_host(&call, &city, VaultRequest::List { to: moment.to.map(|it| it.0) }).await?;
-    call.ok(&view::contents(None, &listing(reply)?))
+    let to = moment.to.map(|it| it.0);
+    let mut stored = listing(ask_host(&call, &city, VaultRequest::List { to }).await?)?;
+    if let Some(export) = Export::find(&call, &city, to).await? {
+        let keep_s = call.made(call.state.residency.hosted_vaults.get(&hosted(&call, &city)?.0))?.keep_s_max;
+        view::merge(&mut stored, vec![view::stored(STATE, export.stored_at, keep_s * 1000, export.states())]);
+    }
+    call.ok(&view::contents(None, &stored))
 }
 
 /// The backup of a partner city's state, which only its recovery code opens. It needs no treaty.

@@ -50,6 +50,15 @@ fn entry(state: &State, number: u64, copy: &OutsideCopy, period: &Period) -> v1:
             CopyPlace::City { .. } => v1::OutsideReason::Transferred,
             CopyPlace::Export { .. } => v1::OutsideReason::Exported,
             CopyPlace::Vault { .. } => v1::OutsideReason::PartnerBackup,
+            CopyPlace::Target { ref name, .. }
+                if state
+                    .backups
+                    .targets
+                    .get(name)
+                    .is_some_and(|it| state.vault_at(&it.access.location).is_some()) =>
+            {
+                v1::OutsideReason::PartnerBackup
+            }
             CopyPlace::Target { .. } => v1::OutsideReason::Backup,
         },
         place: copy.place.to_string(),

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use scp_cluster::vault::{Listing, STATE, StoredBackup};
+use scp_cluster::vault::{Listing, Record, STATE, StoredBackup};
 use scp_model::{
-    Kind, Name, ResourceKey, Subject, Timestamp,
+    Kind, Name, ResourceId, ResourceKey, Subject, Timestamp,
     outside::{CopyContent, CopyPlace},
     resource::Spec,
     vault::{HostedVault, Vault, VaultFailure, VaultRun},
@@ -72,6 +72,45 @@ pub(crate) fn hosted(state: &State, city: &Name, vault: &HostedVault, now: Times
     }
 }
 
+/// A backup in a target, as a vault lists it.
+pub(crate) fn stored(object: ResourceId, at: Timestamp, keep_ms: u64, count: usize) -> StoredBackup {
+    StoredBackup {
+        record: Record { until: at.plus_ms(keep_ms), object, at, pieces: 0 },
+        stored_at: at,
+        count: count as u64,
+    }
+}
+
+/// The newest backup of the state and of each volume and database in a partner's target.
+pub(crate) fn in_target(state: &State, partner: &Name, to: Option<Timestamp>) -> Vec<StoredBackup> {
+    let Some((name, target)) = state.target_in(partner) else { return Vec::new() };
+    let (keep_ms, mut all) = (target.settings.retention.span_ms(), Vec::new());
+    for key in state.repositories_of(name) {
+        let Some(history) = state.backup_history(&key) else { continue };
+        for object in history.objects() {
+            let id = match object.subject {
+                Subject::City => STATE,
+                Subject::Resource(ResourceKey { kind: Kind::Volume | Kind::Database, id }) => id,
+                _ => continue,
+            };
+            let mut entries = history.intact(object.subject);
+            entries.retain(|it| to.is_none_or(|to| it.backup.at <= to));
+            all.extend(entries.last().map(|it| stored(id, it.backup.at, keep_ms, entries.len())));
+        }
+    }
+    all
+}
+
+/// Adds a target's backups to the listing of the generations, which are older.
+pub(crate) fn merge(listing: &mut Listing, newer: Vec<StoredBackup>) {
+    for backup in newer {
+        match listing.newest.iter_mut().find(|it| it.record.object == backup.record.object) {
+            Some(known) => *known = StoredBackup { count: known.count + backup.count, ..backup },
+            None => listing.newest.push(backup),
+        }
+    }
+}
+
 /// `owner`: the state of the city whose backups they are, if that is this one.
 pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultContents {
     let backup = |&StoredBackup { record, stored_at, count }: &StoredBackup| {
@@ -113,7 +152,12 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
                 Names::Withheld => plural(last.failed, "failure"),
             };
             let message = format!("the backup in {partner} failed, and {since}: {why}");
-            out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
+            let warning =
+                out.add("partner_backup_failed", message, remedy).about(partner).since(Some(last.ended_at));
+            // The backups of release 0.3 expire, and nothing replaces them.
+            if vault.complete_at.is_some() && state.target_in(partner).is_none() {
+                warning.critical();
+            }
         } else if vault.is_overdue(now) {
             let message = format!("the backup in {partner} is overdue: {since}");
             out.add("partner_backup_overdue", message, "See its progress: scpctl backup vault list")
@@ -143,7 +187,12 @@ fn warn_of_dropped(state: &State, partner: &Name, now: Timestamp, names: Names, 
         }
         _ => None,
     });
+    let target = state.target_in(partner).map(|it| it.0);
+    let saved = state.backups.repositories.iter().filter_map(|(key, it)| {
+        key.project.filter(|_| Some(&key.target) == target && !it.catalog.is_empty())
+    });
     let dropped: BTreeSet<_> = sent
+        .chain(saved)
         .filter(|id| {
             !state.is_being_erased(*id)
                 && state.bars_from_vault(partner, Subject::Project(*id), now).is_some()

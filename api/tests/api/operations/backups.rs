@@ -133,6 +133,10 @@ impl Restores for FakeRestores {
         Ok(Arc::new(self.clone()))
     }
 
+    async fn read_vault(&self, _: &scp_model::vault::VaultVolume, _: u64) -> io::Result<Extents> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
     async fn write_volume(&self, _: ResourceId, _: Epoch) -> io::Result<Box<dyn VolumeSink>> {
         Ok(Box::new(FakeSink))
     }

@@ -66,7 +66,7 @@ pub enum Command {
         #[command(flatten)]
         to: Moment,
     },
-    /// Stop the backups; the stored ones stay until their retention ends
+    /// Stop the backups; the stored ones stay for the partner's --max-keep
     #[command(visible_aliases = ["rm", "delete"])]
     Remove {
         /// The partner
@@ -149,7 +149,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         Command::Remove { city } => {
             client.remove_vault(city).await?;
             app.out.talk(format!(
-                "No more backups go to {city}. The stored ones stay until their date: scpctl where"
+                "No more backups go to {city}. The stored ones stay until that city removes them: scpctl where"
             ));
             Ok(())
         }

@@ -5,19 +5,20 @@ use std::path::PathBuf;
 use scp_client::{
     client::{Client, ClientError},
     v1::{
-        Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, ImageUpload, Resource,
-        SnapshotConsistency, Time, Visibility, VmSnapshotCreate, Volume, VolumeBackups, VolumeCreate,
+        Backup, BackupEvery, BackupSchedule, BackupScheduleCreate, BackupScheduleRestore, ImageUpload,
+        Reference, Resource, SnapshotConsistency, Time, Visibility, VmSnapshotCreate, Volume, VolumeBackups,
+        VolumeCreate,
     },
 };
 
 use super::new_passphrase;
 use crate::{
     app::App,
-    commands::operation::follow,
+    commands::operation::{follow, follow_through_outages},
     commands::{
         image,
         resource::{self, Shown},
-        vm_snapshot,
+        vm_snapshot, workflow,
     },
     error::{CliError, Result},
     moment::{self, moment, recurring},
@@ -348,9 +349,29 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, name: &str, app:
     Ok(())
 }
 
+/// Returns the id of the new volume. None: the city still runs release 0.3, which restores only through an image.
+async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Option<String>> {
+    let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
+    let started = match app.client().await?.restore_scheduled_backup(schedule, &request).await {
+        Err(ClientError::Problem(it)) if it.status == 404 || it.code == "level_too_low" => return Ok(None),
+        started => started?,
+    };
+    let made: Reference = workflow::result(follow_through_outages(started, app).await?.report.result)?;
+    Ok(Some(made.id))
+}
+
 async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -> Result<()> {
     let (client, old) = (app.client().await?, &backup.volume.name);
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
+    if !backup.boots
+        && let Some(id) = fill(schedule, backup, &name, app).await?
+    {
+        let made = match app.global.wait {
+            true => wait::volume(app, client, &id).await?,
+            false => client.get_resource::<Volume>(&id, None).await?,
+        };
+        return app.out.data(&made, resource::show);
+    }
     let about = ImageUpload {
         name: name.clone(),
         project: app.project(),

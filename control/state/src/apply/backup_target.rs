@@ -7,11 +7,12 @@ use scp_model::{
     CityId, EventKind, Level, Name, ProjectId, Rejection, Subject, Timestamp,
     backup_target::{
         AncestorCity, BackupTarget, ChangeTarget, DAY_MS, MINUTE_MS, RETENTION_DAYS_MAX, RepositoryKey,
-        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetProtection, TargetReach,
-        TargetSettings, TargetSetup, WEEK_MS,
+        RepositoryTask, SavedStatus, TargetAccess, TargetChange, TargetLocation, TargetProtection,
+        TargetReach, TargetSettings, TargetSetup, WEEK_MS,
     },
     message::{self, Message},
     saved::SavedSpec,
+    vault::VaultSettings,
 };
 
 use super::{Change, Effect, Verdict, check::coded_bytes_within, time::each};
@@ -49,7 +50,11 @@ impl Effect for ChangeTarget {
             TargetChange::Remove => {
                 refuse(state.restore_hold(name))?;
                 state.repositories_of(name).iter().for_each(|key| state.drop_repository(key));
-                state.backups.targets.remove(name);
+                if let Some(TargetLocation::Partner { city }) =
+                    state.backups.targets.remove(name).map(|it| it.access.location)
+                {
+                    state.residency.vaults.remove(&city);
+                }
                 state.backups.end_recovery(name);
             }
             TargetChange::Forget { project, objects } => {
@@ -130,6 +135,12 @@ impl State {
             }
             target.access = access.clone();
             target.reach.insert(*node, TargetReach { since: now, fault: None });
+        }
+        if let TargetLocation::Partner { city } = &access.location
+            && let Some(vault) = self.residency.vaults.get_mut(city)
+            && vault.settings.applied_to(settings) != *settings
+        {
+            vault.settings = VaultSettings::of_target(settings);
         }
         for key in self.repositories_of(name) {
             if let Some(copy) = self.copy_in_target(&key).and_then(|it| self.residency.outside.get_mut(&it)) {

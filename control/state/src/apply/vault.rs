@@ -43,9 +43,11 @@ impl Effect for ChangeVault {
         let (city, index, now) = (&self.city, change.index, change.now());
         let treaty = change.state.vault_treaty(city, now).map(|(_, treaty)| treaty.city);
         let treaty = treaty.map_err(|why| invalid("city", why));
+        let of_target = change.state.target_change_of(self);
         match &self.change {
             VaultChange::Set(settings) => {
                 treaty.and_then(|_| settings_are_acceptable(settings))?;
+                of_target.map_or(Ok(()), |it| it.apply(change))?;
                 let new = || Vault {
                     settings: settings.clone(),
                     added_at: now,
@@ -60,6 +62,7 @@ impl Effect for ChangeVault {
             }
             VaultChange::Remove => {
                 change.vault(city)?;
+                of_target.map_or(Ok(()), |it| it.apply(change))?;
                 change.state.residency.vaults.remove(city);
             }
             VaultChange::BackUp => treaty.and_then(|_| change.vault(city))?.backup_request = Some(index),

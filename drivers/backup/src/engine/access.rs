@@ -22,7 +22,7 @@ use scp_model::{
 use tokio::{process::Command, sync::Mutex};
 
 use super::{Error, Result, sftp::Sftp};
-use crate::{rest::RepositoryName, s3::Bucket};
+use crate::s3::Bucket;
 
 /// The directories of restic on this server. They hold only encrypted data and digests.
 #[derive(Debug, Clone)]
@@ -103,12 +103,12 @@ impl Access {
         )
     }
 
-    fn with(backend: Backend, workspace: &Workspace) -> Self {
+    pub(super) fn with(backend: Backend, workspace: &Workspace) -> Self {
         Self { backend: Arc::new(backend), workspace: workspace.clone() }
     }
 
     /// Points restic at a repository of the target.
-    pub(super) fn configure(&self, restic: &mut Command, repository: RepositoryName) {
+    pub(super) fn configure(&self, restic: &mut Command, repository: &str) {
         let base = match &*self.backend {
             Backend::Folder(path) => format!("local:{path}"),
             Backend::Sftp(sftp) => sftp.configure(restic),

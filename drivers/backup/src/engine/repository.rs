@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use tokio::process::Command;
 
 use super::{
-    Error, Result, Target,
+    Access, Error, Result, Target, Workspace,
     access::Backend,
     error::{detail, lost_pack},
     folder,
@@ -28,7 +28,11 @@ RESTIC_REPOSITORY=local:/proc/self/fd/9; exec "$@""#;
 pub struct Repository {
     pub(super) target: Target,
     pub(super) name: RepositoryName,
+    /// Relative to the location.
+    pub(super) path: String,
     pub(super) password: String,
+    /// The key that the password opens.
+    pub(super) key_hint: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -89,9 +93,22 @@ pub(super) enum Intent {
 }
 
 impl Repository {
+    /// An existing repository outside any target, for saving and reading only. A save never creates it, because no target has this id.
+    pub(crate) fn in_folder(
+        folder: &str,
+        path: &str,
+        password: &str,
+        key_hint: Option<String>,
+        workspace: &Workspace,
+    ) -> Self {
+        let target =
+            Target::new(Access::with(Backend::Folder(folder.to_owned()), workspace), Digest::default());
+        Self { path: path.to_owned(), key_hint, ..target.city(password) }
+    }
+
     /// restic has a subdirectory in it for each target.
     pub(super) fn cache(&self) -> PathBuf {
-        self.target.access.workspace.cache.join(self.name.to_string())
+        self.target.access.workspace.cache.join(&self.path)
     }
 
     pub(super) fn command(&self, priority: Priority, wrapper: &[&str], arguments: &[&str]) -> Command {
@@ -100,7 +117,8 @@ impl Repository {
             Backend::Sftp(_) | Backend::S3 { .. } | Backend::Rest { .. } => &[],
         };
         let mut command = restic::command(priority, &[pin, wrapper].concat(), &self.password);
-        self.target.access.configure(&mut command, self.name);
+        self.target.access.configure(&mut command, &self.path);
+        command.envs(self.key_hint.iter().map(|key| ("RESTIC_KEY_HINT", key)));
         command.args(arguments).env("RESTIC_CACHE_DIR", self.cache());
         command
     }

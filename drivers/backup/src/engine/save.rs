@@ -65,7 +65,7 @@ impl Repository {
         }
         let (snapshot, added) = self.summary(&exit.success()?).await?;
         if let Err(error) = self.forget(doubtful.as_slice()).await {
-            tracing::warn!(%error, repository = %self.name, "a superseded snapshot was not forgotten");
+            tracing::warn!(%error, repository = %self.path, "a superseded snapshot was not forgotten");
         }
         for (volume, map) in &tree.manifest().volumes {
             let (path, map) = (self.map_path(*volume), map.clone());

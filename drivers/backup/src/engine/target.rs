@@ -93,7 +93,13 @@ impl Target {
     }
 
     fn repository(&self, name: RepositoryName, password: &str) -> Repository {
-        Repository { target: self.clone(), name, password: password.to_owned() }
+        Repository {
+            target: self.clone(),
+            name,
+            path: name.to_string(),
+            password: password.to_owned(),
+            key_hint: None,
+        }
     }
 
     async fn current_id(&self, intent: Intent) -> Result<Digest> {

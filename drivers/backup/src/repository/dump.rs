@@ -1,4 +1,4 @@
-//! Reads a backup with `restic dump`.
+//! Reads a backup of release 0.3 or earlier with `restic dump`.
 //!
 //! A reader takes no lock, so that a read-only or full folder can be restored from, and a long restore delays no backup. A
 //! `prune` can therefore move the data that a reader has yet to read. The reader then starts over, and skips what it has delivered.
@@ -21,7 +21,6 @@ pub(super) struct Dump {
     pub(super) repository: Repository,
     pub(super) snapshot: String,
     pub(super) path: String,
-    pub(super) priority: Priority,
 }
 
 /// One `restic dump` process.
@@ -51,7 +50,8 @@ impl Dump {
 
     async fn start(&self) -> io::Result<Attempt> {
         let index = self.repository.progress.watch(None, self.index()).await.map_err(io::Error::other)?;
-        let dump = self.repository.command(self.priority, &["dump", "--no-lock", &self.snapshot, &self.path]);
+        let dump =
+            self.repository.command(Priority::Normal, &["dump", "--no-lock", &self.snapshot, &self.path]);
         let child = crate::restic::spawn(dump).map_err(|error| io::Error::other(unstartable(error)))?;
         Ok(Attempt { child, index, position: 0 })
     }

@@ -1,33 +1,70 @@
 //! Tests of backups with the real restic.
 
+use std::{sync::Arc, time::Duration};
+
 use bytes::Bytes;
-use futures::stream;
-use rustix::thread::{UnshareFlags, unshare_unsafe};
-use scp_model::ProjectId;
+use futures::{StreamExt, TryStreamExt};
 
 use super::*;
+use crate::engine::{ByteStream, Part, SEGMENT_BYTES, Tree, VolumeMap, VolumeSource, Workspace};
 
 const SCHEDULE: ResourceId = ResourceId::from_u128(1);
 const KEY: &str = "the city's key";
-const PIECE: usize = 1 << 20;
+const HOUR_MS: u64 = 3_600_000;
 
-fn volume(id: u128, size_bytes: u64) -> SavedVolume {
-    SavedVolume {
-        set: None,
-        id: Digest([0; 32]),
-        volume: ResourceId::from_u128(id),
-        project: ProjectId::from_u128(9),
-        name: Name::new("web").expect("a name"),
-        at: Timestamp(0),
-        size_bytes,
-        boots: true,
+/// Has data in its second segment only.
+struct Disk(Bytes);
+
+#[async_trait::async_trait]
+impl VolumeSource for Disk {
+    async fn read(&self, offset: u64, length: u64) -> io::Result<Bytes> {
+        assert_eq!((offset, length), (SEGMENT_BYTES, SEGMENT_BYTES));
+        Ok(self.0.clone())
     }
 }
 
-/// So many pieces, of which `seed` makes one different.
-fn contents(pieces: u8, seed: u8) -> ByteStream {
-    let piece = move |at: u8| Ok(Bytes::from(vec![if at == 1 { seed } else { at }; PIECE]));
-    Box::pin(stream::iter((0..pieces).map(piece)))
+fn noise(length: u64) -> Bytes {
+    let mut bytes = vec![0_u8; length as usize];
+    rand::fill(&mut bytes[..]);
+    bytes.into()
+}
+
+async fn save(
+    repository: &Repository,
+    workspace: &Workspace,
+    schedule: ResourceId,
+    volume: &SavedVolume,
+    data: &Bytes,
+) -> Result<u64> {
+    let segments = vec![Part { index: 1, digest: 1 }];
+    let map = VolumeMap { size_bytes: volume.size_bytes, segments, regions: Vec::new() };
+    let mut tree = Tree::new(serde_json::Value::Null);
+    tree.add_volume(volume.volume, map, Arc::new(Disk(data.clone())))?;
+    repository.save(workspace, schedule, volume, tree, repository.parent(volume).await?).await
+}
+
+/// Saves a backup as release 0.3 does.
+async fn save_image(repository: &Repository, volume: u128, state: &str, data: &[u8]) {
+    let (volume, project) = (ResourceId::from_u128(volume), ProjectId::from_u128(9));
+    let tags = format!("schedule:{SCHEDULE},volume:{volume},project:{project},bytes:{},{state}", data.len());
+    let arguments = ["backup", "--quiet", "--stdin", "--stdin-filename", "web.img", "--tag", &tags];
+    let mut child =
+        repository.command(Priority::Normal, &arguments).stdin(Stdio::piped()).spawn().expect("restic runs");
+    child.stdin.take().expect("its input is a pipe").write_all(data).await.expect("it reads");
+    repository.finish(child).await.expect("saves");
+}
+
+async fn collect(contents: ByteStream) -> io::Result<Vec<u8>> {
+    Ok(contents.try_collect::<Vec<Bytes>>().await?.concat())
+}
+
+fn workspace(dir: &Path) -> Workspace {
+    Workspace::open(&dir.join("cache"), dir).expect("a workspace")
+}
+
+fn packs(repository: &Repository) -> Vec<PathBuf> {
+    let entries = |dir: PathBuf| fs::read_dir(dir).expect("lists").flatten().map(|entry| entry.path());
+    entries(repository.place.join("data")).flat_map(entries).collect()
 }
 
 async fn opened() -> (tempfile::TempDir, Repository) {
@@ -40,123 +77,57 @@ async fn opened() -> (tempfile::TempDir, Repository) {
 }
 
 #[tokio::test]
-async fn what_is_saved_comes_back_and_what_broke_off_is_no_backup() {
+async fn a_folder_of_release_0_3_is_read_takes_new_backups_and_expires_both_kinds() {
+    let (dir, root) =
+        (tempfile::tempdir().expect("a directory"), concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    let archive =
+        fs::File::open(format!("{root}/cli/tests/inputs/files/backups-0.3.tar.zst")).expect("is there");
+    tar::Archive::new(zstd::Decoder::new(archive).expect("is compressed"))
+        .unpack(dir.path())
+        .expect("unpacks");
+    let passphrase = fs::read_to_string(dir.path().join("passphrase")).expect("is there");
+    let repository = Repository::new(&format!("{}/folder", dir.path().display()), passphrase.trim()).await;
+    let (workspace, snapshot) =
+        (workspace(dir.path()), repository.snapshots(None).await.expect("lists").remove(0));
+    let schedule: ResourceId =
+        snapshot.tags.iter().find_map(|it| it.strip_prefix("schedule:")?.parse().ok()).expect("is tagged");
+    let old = saved(&snapshot).expect("is complete");
+    let read = collect(repository.read(&workspace, &old)).await.expect("reads");
+    assert!(read == fs::read(dir.path().join("deeds.raw")).expect("is there"));
+
+    let next =
+        SavedVolume { at: old.at.plus_ms(2 * HOUR_MS), size_bytes: 2 * SEGMENT_BYTES + 512, ..old.clone() };
+    let data = noise(SEGMENT_BYTES);
+    save(&repository, &workspace, schedule, &next, &data).await.expect("saves");
+    let id = repository.parent(&next).await.expect("lists").expect("the next backup has a parent");
+    let new = SavedVolume { id, ..next };
+    let read = collect(repository.read(&workspace, &new)).await.expect("reads");
+    assert!(read == [vec![0; data.len()], data.to_vec(), vec![0; 512]].concat());
+
+    // A backup that reuses a damaged pack does not count.
+    let pack = packs(&repository).into_iter().max_by_key(|it| fs::metadata(it).expect("is a file").len());
+    let pack = pack.expect("there is a pack");
+    let mut damaged = fs::read(&pack).expect("reads");
+    damaged[100_000] ^= 1;
+    fs::write(&pack, damaged).expect("writes");
+    let error = save(&repository, &workspace, schedule, &new, &data).await.expect_err("it reuses the pack");
+    assert!(error.to_string().contains("cannot be read back"), "{error}");
+
+    let gone = Some(new.at.plus_ms(HOUR_MS));
+    assert_eq!(repository.forget(schedule, old.volume, Every::Hour, 1, gone).await.expect("forgets"), 1);
+    assert_eq!(repository.list().await.expect("lists"), [new]);
+}
+
+#[tokio::test]
+async fn an_unfinished_backup_of_release_0_3_does_not_count() {
     let (dir, repository) = opened().await;
-    let whole = volume(5, 4 << 20);
-    let about = About { schedule: SCHEDULE, volume: &whole };
-    let first = repository.save(&about, contents(4, 7)).await.expect("saves");
-    let second = repository.save(&about, contents(4, 8)).await.expect("saves again");
-    assert!(second.added_bytes < first.added_bytes, "only what is new takes room");
-
-    let short = repository.save(&about, contents(3, 9)).await.expect_err("a piece is missing");
-    assert!(short.to_string().contains("broke off after 3145728 of 4194304 bytes"), "{short}");
-
-    let saved = repository.list().await.expect("lists");
-    assert_eq!(saved.len(), 2);
-    assert!(saved.iter().all(|it| it.volume == whole.volume && it.boots && it.size_bytes == 4 << 20));
-    let newest = repository.newest(whole.volume).await.expect("there are some");
-    assert_eq!(repository.digest(&newest).await.expect("reads"), second.contents);
-
+    save_image(&repository, 5, UNFINISHED, b"a part").await;
+    assert_eq!(repository.list().await.expect("lists"), []);
+    let left = repository.forget(SCHEDULE, ResourceId::from_u128(5), Every::Day, 7, None).await;
+    assert_eq!(left.expect("forgets"), 0);
     let folder = dir.path().to_str().expect("a path in UTF-8");
     let wrong = open(folder, "another passphrase", KEY).await.expect_err("is refused");
     assert!(wrong.to_string().contains("does not open them"), "{wrong}");
-    open(folder, "a passphrase", "the key of a city that restarted").await.expect("the passphrase opens it");
-}
-
-#[tokio::test]
-async fn a_sender_that_is_killed_leaves_no_backup_behind_that_counts() {
-    let (_dir, repository) = opened().await;
-    let whole = volume(5, 4 << 20);
-    // What restic sees when scpd is killed: the end of its input.
-    let mut save = repository.command(
-        Priority::Normal,
-        &[
-            "backup",
-            "--quiet",
-            "--stdin",
-            "--stdin-filename",
-            "web.img",
-            "--tag",
-            &format!(
-                "schedule:{SCHEDULE},volume:{},project:{},bytes:4194304,{UNFINISHED}",
-                whole.volume, whole.project
-            ),
-        ],
-    );
-    let mut child = save.stdin(Stdio::piped()).spawn().expect("restic runs");
-    let mut input = child.stdin.take().expect("its input is a pipe");
-    input.write_all(&[7; PIECE]).await.expect("it reads");
-    drop(input);
-    said(child.wait_with_output().await.expect("it ends")).expect("it takes the end for the end of the disk");
-    assert_eq!(repository.snapshots(None).await.expect("lists").len(), 1);
-    assert_eq!(repository.list().await.expect("lists"), []);
-    let left = repository.forget(SCHEDULE, whole.volume, Every::Day, 7, None).await.expect("tidies up");
-    assert_eq!(left, 0);
-}
-
-#[tokio::test]
-async fn old_backups_go_and_those_of_a_deleted_volume_stay_for_as_long() {
-    let (_dir, repository) = opened().await;
-    let (kept, other) = (volume(5, 2 << 20), volume(6, 2 << 20));
-    for it in [&kept, &other] {
-        let about = About { schedule: SCHEDULE, volume: it };
-        repository.save(&about, contents(2, 1)).await.expect("saves");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    let left = async |volume: &SavedVolume, gone| {
-        repository.forget(SCHEDULE, volume.volume, Every::Hour, 1, gone).await.expect("forgets")
-    };
-    let saved_at = repository.newest(other.volume).await.expect("is there").at;
-    assert_eq!(left(&kept, None).await, 1);
-    assert_eq!(left(&other, Some(saved_at.plus_ms(3_600_000))).await, 1);
-    assert_eq!(left(&other, Some(saved_at.plus_ms(3_600_001))).await, 0);
-    repository.prune().await.expect("prunes");
-    assert_eq!(repository.list().await.expect("lists").len(), 1);
-}
-
-#[tokio::test]
-async fn a_backup_that_ends_while_another_one_runs_waits_and_counts() {
-    let (dir, repository) = opened().await;
-    let (quick, slow) =
-        (volume(5, 2 << 20), SavedVolume { name: Name::new("db").expect("a name"), ..volume(6, 2 << 20) });
-    let appears = async |folder: &str, count: usize| {
-        while fs::read_dir(repository.place.join(folder)).expect("lists").count() < count {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let (release, released) = oneshot::channel();
-    let held = stream::once(released).flat_map(|_| contents(2, 2));
-    let about = [&quick, &slow].map(|volume| About { schedule: SCHEDULE, volume });
-    let (first, second, ()) = tokio::join!(
-        async {
-            appears("locks", 1).await;
-            repository.save(&about[0], contents(2, 1)).await
-        },
-        repository.save(&about[1], Box::pin(held)),
-        async {
-            appears("snapshots", 1).await;
-            // Long enough for the first attempt to tag, which the slow backup's lock refuses.
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            release.send(()).expect("the slow backup waits");
-        }
-    );
-    let first = first.expect("the quick backup counts");
-    second.expect("so does the slow one");
-
-    // The manual's command, although another volume was saved last.
-    let manual = include_str!("../../../../docs/operating/volumes.md");
-    let line =
-        manual.lines().find(|line| line.starts_with("restic ") && line.contains(" dump ")).expect("is there");
-    let line = line.replace("/mnt/backup", dir.path().to_str().expect("a path in UTF-8"));
-    let mut shell = Command::new("sh");
-    shell
-        .args(["-c", &line])
-        .current_dir(&dir)
-        .env("RESTIC_PASSWORD", "a passphrase")
-        .env("RESTIC_CACHE_DIR", dir.path());
-    assert!(shell.status().await.expect("runs").success());
-    let dumped = fs::read(dir.path().join("web.img")).expect("was written");
-    assert_eq!(Digest(Sha256::digest(dumped).into()), first.contents);
 }
 
 #[tokio::test]
@@ -190,109 +161,27 @@ async fn a_folder_collects_no_keys_and_opens_with_more_than_twenty() {
     }
 }
 
-/// Random for restic, which compresses.
-fn incompressible(pieces: u64, seed: u64) -> ByteStream {
-    let piece = move |at: u64| {
-        let words = (0..PIECE as u64 / 32).map(move |word| {
-            let hash: [u8; 32] = Sha256::digest([seed, at, word].map(u64::to_le_bytes).concat()).into();
-            hash
-        });
-        Ok(Bytes::from(words.collect::<Vec<_>>().concat()))
-    };
-    Box::pin(stream::iter((0..pieces).map(piece)))
-}
-
 #[tokio::test]
-async fn a_folder_that_fills_up_keeps_what_it_has_and_goes_on_when_there_is_room() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let folder = dir.path().to_str().expect("a path in UTF-8").to_owned();
-    // SAFETY: only this thread's view of mounts becomes its own; its file descriptors stay as they are.
-    #[allow(unsafe_code, reason = "no safe call gives a thread mounts of its own")]
-    unsafe {
-        unshare_unsafe(UnshareFlags::NEWNS).expect("tests run as root");
-    }
-    for words in [&["--make-rprivate", "/"][..], &["-t", "tmpfs", "-o", "size=24m", "small", &folder]] {
-        let mounted = std::process::Command::new("mount").args(words).status().expect("mount is there");
-        assert!(mounted.success(), "{words:?}");
-    }
-    open(&folder, "a passphrase", KEY).await.expect("a new folder is opened");
-    let repository = Repository::new(&folder, KEY).await;
-    let (small, large) = (volume(5, 4 << 20), volume(6, 32 << 20));
-    let first = repository.save(&About { schedule: SCHEDULE, volume: &small }, incompressible(4, 1)).await;
-    let first = first.expect("there is room");
-    let full = repository.save(&About { schedule: SCHEDULE, volume: &large }, incompressible(32, 2)).await;
-    let full = full.expect_err("there is no room").to_string();
-    assert_eq!(full, "the disk of the folder is full");
-
-    let newest = repository.newest(small.volume).await.expect("it is still there");
-    assert_eq!(repository.digest(&newest).await.expect("reads"), first.contents);
-    assert_eq!(repository.list().await.expect("lists").len(), 1);
-    repository.unlock().await.expect("nothing is in the way");
-    repository.prune().await.expect("what is of no use goes");
-    let next = repository.save(&About { schedule: SCHEDULE, volume: &small }, incompressible(4, 3)).await;
-    next.expect("there is room again");
-}
-
-fn largest_pack(repository: &Repository) -> PathBuf {
-    let entries = |dir: PathBuf| fs::read_dir(dir).expect("lists").flatten().map(|entry| entry.path());
-    let packs = entries(repository.place.join("data")).flat_map(entries);
-    packs.max_by_key(|pack| fs::metadata(pack).expect("is a file").len()).expect("there is a pack")
-}
-
-#[tokio::test]
-async fn a_damaged_pack_fails_the_restore_and_no_new_backup_that_uses_it_counts() {
-    let (_dir, repository) = opened().await;
-    let whole = volume(5, 2 << 20);
-    let about = About { schedule: SCHEDULE, volume: &whole };
-    let written = repository.save(&about, incompressible(2, 1)).await.expect("saves");
-    let saved = repository.newest(whole.volume).await.expect("there are some");
-    let pack = largest_pack(&repository);
-    let intact = fs::read(&pack).expect("reads");
-    let mut damaged = intact.clone();
-    damaged[intact.len() / 2] ^= 1;
-    fs::write(&pack, damaged).expect("writes");
-
-    let error = repository.digest(&saved).await.expect_err("the restore fails").to_string();
-    assert!(
-        error.contains("backup of web cannot be read") && error.contains("verification failed"),
-        "{error}"
-    );
-    let error = repository.save(&about, incompressible(2, 1)).await.expect_err("it reuses the pack");
-    assert!(error.to_string().contains("cannot be read back"), "{error}");
-    assert_eq!(repository.snapshots(Some(COMPLETE)).await.expect("lists").len(), 1);
-    assert_eq!(repository.forget(SCHEDULE, whole.volume, Every::Day, 1, None).await.expect("forgets"), 1);
-
-    fs::write(&pack, intact).expect("writes");
-    assert_eq!(repository.digest(&saved).await.expect("it has not expired"), written.contents);
-}
-
-#[tokio::test]
-async fn a_restore_continues_when_a_prune_moves_its_data() {
-    let (_dir, repository) = opened().await;
+async fn the_restore_of_an_image_continues_when_a_prune_moves_its_data() {
+    let ((dir, repository), data) = (opened().await, noise(11 << 20));
     // restic's chunks have at most 8 MiB, so the reader has not loaded the last one when it delivers the first piece.
-    let (kept, old) = (volume(5, 10 << 20), volume(6, 11 << 20));
-    let saved_old = repository.save(&About { schedule: SCHEDULE, volume: &old }, incompressible(11, 1)).await;
-    saved_old.expect("saves");
-    let written = repository.save(&About { schedule: SCHEDULE, volume: &kept }, incompressible(10, 1)).await;
-    let packs = fs::read_dir(repository.place.join("data")).expect("lists").flatten();
-    let packs: Vec<_> = packs.flat_map(|dir| fs::read_dir(dir.path()).expect("lists").flatten()).collect();
-
-    let saved = repository.newest(kept.volume).await.expect("is there");
-    let mut contents = Box::pin(repository.read(&saved).expect("starts"));
-    let first = contents.next().await.expect("a first piece");
-    let expired = repository.newest(old.volume).await.expect("is there");
-    repository.run(&["forget", &expired.id.to_string()]).await.expect("forgets");
+    save_image(&repository, 6, "complete", &data).await;
+    save_image(&repository, 5, "complete", &data[..10 << 20]).await;
+    let (packs, mut all) = (packs(&repository), repository.list().await.expect("lists"));
+    all.sort_by_key(|it| it.size_bytes);
+    let mut contents = repository.read(&workspace(dir.path()), &all[0]);
+    let first = contents.next().await.expect("a first piece").expect("reads");
+    repository.run(&["forget", &all[1].id.to_string()]).await.expect("forgets");
     repository.run(&["prune", "--max-unused", "0"]).await.expect("prunes");
     // restic retries a missing file for most of a minute, but rejects a wrong one immediately.
-    for pack in packs.iter().map(fs::DirEntry::path).filter(|pack| !pack.exists()) {
+    for pack in packs.iter().filter(|pack| !pack.exists()) {
         fs::File::create(pack).and_then(|file| file.set_len(16 << 20)).expect("writes");
     }
-    let read = digest(stream::iter([first]).chain(contents)).await.expect("reads");
-    assert_eq!(read, written.expect("saves").contents);
+    assert!([first.to_vec(), collect(contents).await.expect("reads")].concat() == data[..10 << 20]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backup_to_a_folder_that_hangs_ends() {
+async fn a_command_in_a_folder_that_hangs_ends() {
     let dir = tempfile::tempdir().expect("a directory");
     let keys = dir.path().join(NAME).join("keys");
     fs::create_dir_all(&keys).expect("a directory");
@@ -301,7 +190,6 @@ async fn a_backup_to_a_folder_that_hangs_ends() {
     let fifo = std::process::Command::new("mkfifo").arg(keys.join("0".repeat(64))).status();
     assert!(fifo.expect("mkfifo runs").success());
     let repository = Repository::new(dir.path().to_str().expect("a path in UTF-8"), KEY).await;
-    let about = About { schedule: SCHEDULE, volume: &volume(5, 4 << 20) };
-    let error = repository.save(&about, contents(4, 7)).await.expect_err("the folder hangs");
+    let error = repository.list().await.expect_err("the folder hangs");
     assert!(error.to_string().contains("no progress for 5 minutes"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! Backups in a partner city: the home city sends and fetches them in a [`session`], and the partner has them in its [`store`].
+//! Backups in a partner city: the home city fetches those of release 0.3 in a [`session`], and the partner has them in its [`store`].
 
 pub mod crypto;
 pub mod session;

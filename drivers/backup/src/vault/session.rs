@@ -1,14 +1,16 @@
-//! Sends and fetches the files of one object, in chunks.
+//! Fetches the files of one object, which release 0.3 has sent in chunks.
 
 use std::{io, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{
+    Stream, StreamExt, TryFutureExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use scp_model::vault::protocol::{CHUNK_BYTES, Piece, Record, VaultReply, VaultRequest};
 use scp_model::{Digest, ResourceId, Subject, Timestamp};
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use serde::Deserialize;
 
 use super::{VaultError, blocking, crypto, failed};
 
@@ -16,7 +18,7 @@ use super::{VaultError, blocking, crypto, failed};
 pub(crate) const IN_FLIGHT: usize = 4;
 
 /// The record of a volume or a database is a list of these, as JSON. **This is a stored format.**
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub struct File {
     pub name: String,
     pub bytes: u64,
@@ -38,10 +40,6 @@ pub struct Session {
     pub object: ResourceId,
     pub until: Timestamp,
     pub key: Digest,
-    /// Part of every chunk's name, so that a restored city reuses no chunk of the lost one.
-    pub salt: Digest,
-    /// Sending stops as soon as one of these may not go.
-    pub subjects: Arc<[Subject]>,
 }
 
 pub fn unexpected() -> VaultError {
@@ -58,73 +56,8 @@ impl Session {
         }
     }
 
-    async fn store(&self, request: VaultRequest) -> Result<(), VaultError> {
-        match self.partner.ask(request, &self.subjects).await? {
-            VaultReply::Stored => Ok(()),
-            VaultReply::Listing(_)
-            | VaultReply::Has(_)
-            | VaultReply::Piece(_)
-            | VaultReply::Repository(_) => Err(unexpected()),
-        }
-    }
-
     fn piece(&self, name: &str) -> Piece {
         Piece { until: self.until, object: self.object, name: name.into() }
-    }
-
-    /// Stores a chunk unless the partner has it intact, and returns its length and name.
-    async fn put_chunk(self, chunk: Bytes) -> Result<(u64, Option<String>), VaultError> {
-        static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
-        let (length, key, salt, named) = (chunk.len() as u64, self.key, self.salt, chunk.clone());
-        if chunk[..] == ZEROS[..chunk.len()] {
-            return Ok((length, None));
-        }
-        let name = blocking(move || io::Result::Ok(crypto::chunk_name(&key, &salt, &named))).await?;
-        let piece = self.piece(&name);
-        if self.partner.ask(VaultRequest::Has(piece.clone()), &self.subjects).await? != VaultReply::Has(true)
-        {
-            let sealed_as = name.clone();
-            let sealed = blocking(move || crypto::seal(&key, &sealed_as, &chunk)).await?;
-            self.store(VaultRequest::Put(piece, sealed.into())).await?;
-        }
-        Ok((length, Some(name)))
-    }
-
-    pub async fn put_file(&self, name: &str, from: impl AsyncRead + Unpin) -> Result<File, VaultError> {
-        let (mut from, mut in_flight) = (Some(from), stream::FuturesOrdered::new());
-        let mut file = File { name: name.into(), bytes: 0, chunks: Vec::new() };
-        loop {
-            if let Some(reader) = from.as_mut().filter(|_| in_flight.len() < IN_FLIGHT) {
-                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-                let read = reader.take(CHUNK_BYTES as u64).read_to_end(&mut chunk).await;
-                match read.map_err(|error| failed(format!("it cannot be read: {error}")))? {
-                    0 => from = None,
-                    _ => in_flight.push_back(spawn(self.clone().put_chunk(chunk.into()))),
-                }
-                continue;
-            }
-            let Some(stored) = in_flight.next().await else { return Ok(file) };
-            let (length, name) = stored.map_err(failed)??;
-            file.bytes += length;
-            file.chunks.push(name);
-        }
-    }
-
-    /// Stores a backup's record, and so completes the backup.
-    pub async fn commit(&self, at: Timestamp, sealed: Bytes) -> Result<(), VaultError> {
-        let pieces = u32::try_from(sealed.len().div_ceil(CHUNK_BYTES)).map_err(failed)?;
-        let record = Record { until: self.until, object: self.object, at, pieces };
-        for (number, piece) in (0..).zip(sealed.chunks(CHUNK_BYTES)) {
-            self.store(VaultRequest::Put(record.piece(number), sealed.slice_ref(piece))).await?;
-        }
-        self.store(VaultRequest::Commit(record)).await
-    }
-
-    pub async fn commit_files(&self, at: Timestamp, files: Vec<File>) -> Result<(), VaultError> {
-        let key = self.key;
-        let sealed =
-            blocking(move || crypto::seal(&key, &record_name(at), &serde_json::to_vec(&files)?)).await?;
-        self.commit(at, sealed.into()).await
     }
 
     pub async fn files(&self, record: Record) -> Result<Vec<File>, VaultError> {
@@ -147,6 +80,19 @@ impl Session {
         } else {
             Err(failed("a chunk has another length than was saved"))
         }
+    }
+
+    /// The chunks of a file that are not zeros and end after `cursor`, with their offsets.
+    pub fn extents(&self, file: File, cursor: u64) -> BoxStream<'static, Result<(u64, Bytes), VaultError>> {
+        let (session, bytes) = (self.clone(), file.bytes);
+        let fetches = (0..bytes).step_by(CHUNK_BYTES).zip(file.chunks).filter_map(move |(offset, name)| {
+            let length = (bytes - offset).min(CHUNK_BYTES as u64);
+            let name = name.filter(|_| offset + length > cursor)?;
+            Some(spawn(
+                session.clone().get_chunk(Some(name), length as usize).map_ok(move |chunk| (offset, chunk)),
+            ))
+        });
+        stream::iter(fetches).buffered(IN_FLIGHT).map_err(failed).and_then(std::future::ready).boxed()
     }
 
     /// The bytes of a file. The stream ends with an error unless all of them are authentic.

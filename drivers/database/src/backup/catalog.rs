@@ -238,15 +238,6 @@ impl Catalog {
         self.of_kind("log-").filter(is_needed).filter(|log| files.insert(file_of(log))).collect()
     }
 
-    /// The files that restore the last moment after the newest full backup, and that moment.
-    pub(super) fn newest_files(&self) -> Option<(Vec<String>, Timestamp)> {
-        let ((full, done_at), plan) = (self.fulls().next_back()?, self.plan_from_full(None).ok()?);
-        let (done, reach) = (name("done", done_at, time_of(full).0), self.reach(full));
-        let checkpoint = self.checkpoints().rfind(|name| number_of(name) <= reach);
-        let files = [full, done.as_str()].into_iter().chain(plan.logs).chain(checkpoint);
-        Some((files.map(str::to_owned).collect(), self.complete_until(full)))
-    }
-
     /// What no restore within the retention needs. The checkpoints of periods before `current` stay: each proves its end.
     pub(super) fn expired(&self, now: Timestamp, current: Period) -> BTreeSet<&str> {
         let mut expired = BTreeSet::new();
@@ -304,32 +295,6 @@ pub(super) mod tests {
     fn planned(catalog: &Catalog, to: Option<u64>) -> Result<(Vec<u64>, Option<u64>), Refusal> {
         let plan = catalog.plan(to.map(minute))?;
         Ok(([plan.full].into_iter().chain(plan.logs).map(number_of).collect(), plan.complete_at))
-    }
-
-    #[test]
-    fn the_newest_files_alone_restore_the_last_moment() {
-        let all = catalog(&[
-            full(1, 2),
-            log(3, 2, 5),
-            full(10, 5),
-            log(12, 5, 8),
-            checkpoint(12, 8),
-            checkpoint(20, 8),
-        ]);
-        let (files, until) = all.newest_files().unwrap();
-        assert_eq!((files.len(), until), (4, minute(20)));
-        assert_eq!(planned(&catalog(&[files]), None), Ok((vec![5, 8], Some(8))));
-    }
-
-    #[test]
-    fn those_of_the_newest_files_that_expire_while_they_are_sent_are_empty() {
-        let before = [full(10, 5), log(12, 5, 8), checkpoint(12, 8)].concat();
-        let (files, _) = catalog(std::slice::from_ref(&before)).newest_files().unwrap();
-        let later = catalog(&[before, log(13, 8, 9), checkpoint(13, 9)]);
-        let expired = later.expired(minute(13), Period::default());
-        let gone: Vec<&String> = files.iter().filter(|it| expired.contains(it.as_str())).collect();
-        assert!(!gone.is_empty() && gone.iter().all(|it| is_empty(it)));
-        assert!(!later.with_content().any(is_empty));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Takes the files of a database's newest backup out of the vaults, and puts such files into this node's.
+//! Puts the fetched files of a database's backup into this node's vault.
 //!
 //! Fetched files are stored under another id, so they do not mix with the backups that the restored database makes.
 
@@ -12,60 +12,16 @@ use scp_model::{
     keys::{KeyName, WrappedSecret},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt},
     task::spawn_blocking,
 };
 
-use super::{
-    BackupFolders, ChainFile, Vaults, catalog,
-    folders::Space,
-    remote::{Kept, union},
-    vault,
-};
+use super::{BackupFolders, ChainFile, Vaults, folders::Space, remote::union, vault};
 use crate::secrets::{BackupKeys, Secrets};
 
-/// The newest full backup of a database, and its log since.
-pub struct NewestBackup {
-    vaults: Vaults,
-    database: ResourceId,
-    keys: BackupKeys,
-    servers: Vec<Kept>,
-    /// All that a restore needs.
-    pub files: Vec<String>,
-    /// They have everything that was committed before this.
-    pub until: Timestamp,
-}
-
-impl NewestBackup {
-    /// None: no server that is up has a full backup.
-    pub(crate) async fn find(
-        vaults: Vaults,
-        keyring: &Keyring,
-        name: KeyName,
-        spec: &Database,
-    ) -> io::Result<Option<Self>> {
-        let keys =
-            Secrets::derive(keyring, name, spec.encryption, spec.secret).map_err(io::Error::other)?.backups;
-        let servers = vaults.found(name.resource).await;
-        let newest = union(&servers).within(spec.period()).newest_files();
-        Ok(newest.map(|(files, until)| Self { vaults, database: name.resource, keys, servers, files, until }))
-    }
-
-    /// How many servers have a file.
-    pub fn copies(&self, file: &str) -> usize {
-        self.servers.iter().filter(|server| server.names.contains(file)).count()
-    }
-
-    /// Writes the plain text of one copy of a file. What was written counts only if this succeeds.
-    pub async fn read(&self, file: &str, copy: usize, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
-        // A checkpoint is removed a minute later, often before the files in front of it are sent.
-        if catalog::is_empty(file) {
-            return Ok(());
-        }
-        let server = self.servers.iter().filter(|server| server.names.contains(file)).nth(copy);
-        let place = server.ok_or_else(|| io::Error::other(format!("no server has {file}")))?.place;
-        self.vaults.get(place, self.database, self.keys, file, &mut to).await
-    }
+/// Whether a server that is up has a full backup of the database.
+pub(crate) async fn has_backup(vaults: Vaults, id: ResourceId, spec: &Database) -> bool {
+    union(&vaults.found(id).await).within(spec.period()).plan_from_full(None).is_ok()
 }
 
 /// Files from which a database is to start.

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   home                                                      partner
-//!   runs ─▶ backup, restore ─▶ session ── POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
-//!                               └ crypto     over the link      treaty?
+//!   runs ─┬─ backup ─▶ the backup target ─┬─ POST /vault ──▶ any node ─▶ the node with the vault ─▶ store
+//!         └─ restore ─▶ session ──────────┘  over the link    treaty?
 //! ```
-//! Session, store and the encryption of pieces are in [`scp_backup::vault`]. A backup target uses the same route and
-//! quota: see [`scp_backup::partner`].
+//! A vault's backups are those of a target: see [`scp_backup::partner`]. The generations of release 0.3 are still hosted and
+//! restored: see [`scp_backup::vault`].
 //!
 //! # Guarantees
 //! - The partner gets ciphertext, and the ids, sizes and times of objects.
@@ -15,11 +15,11 @@
 //!
 //! # Failure paths
 //! - The partner hangs or is cut off: the request times out, and the run ends and is repeated later. Nothing else waits for it.
-//! - The node that runs a backup fails: another one starts over, and sends only the chunks that the partner lacks.
+//! - The node that runs a backup fails: another one starts over.
 
 mod backup;
 pub mod crypto;
-mod restore;
+pub(crate) mod restore;
 pub mod runs;
 mod target;
 

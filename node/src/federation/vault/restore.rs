@@ -1,4 +1,6 @@
 //! Restores the volumes and databases that are lost, in place. What has data is not touched, so a restore can be repeated.
+//!
+//! The recovery restores what a target has. The rest comes from the generations of release 0.3.
 
 use std::{
     collections::BTreeMap,
@@ -6,27 +8,33 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use scp_backup::vault::session::{File, Session};
-use scp_client::v1::Time;
+use scp_client::v1::{Problem, Time};
 use scp_cluster::{
     ByteStream,
-    vault::{Record, StoredBackup},
+    restore::Extents,
+    vault::{CHUNK_BYTES, Record, StoredBackup},
 };
 use scp_model::{
-    EventKind, ImageId, ResourceId, Subject, Timestamp,
+    Actor, Command, EventKind, Kind, OperationId, ResourceId, ResourceKey, Subject, Timestamp,
+    backup_target::{RECOVERY_KIND, RecoveryChoice},
+    command::ChangeResource,
     database::Database,
-    resource::{Of, Resource},
-    vault::VaultReport,
+    operation::{ChangeOperation, OperationChange, OperationError, OperationPhase, Work, Workflow},
+    resource::{Of, Resource, Spec},
+    vault::{VAULT_RESTORE_KIND, VaultReport, VaultVolume},
     volume::Volume,
 };
-use scp_state::{State, vaults::fetched_id};
+use scp_state::{State, backup_targets::RecoverySource, vaults::fetched_id};
+use serde_json::json;
 use tokio_util::io::StreamReader;
 
 use super::{
     VaultError, failed,
-    runs::{Run, key_name},
+    runs::{INTERVAL, Run, key_name},
 };
+use crate::backups::Backups;
 
 /// The first error of a download, which the reader of its bytes would only report as a broken stream.
 type Cause = Arc<OnceLock<VaultError>>;
@@ -66,21 +74,62 @@ fn fits_restored_state(state: &State, backup: &StoredBackup) -> Result<(), Vault
     )))
 }
 
+/// The data of a volume in a generation, from `cursor` on.
+pub(crate) async fn read_volume(backups: &Backups, volume: &VaultVolume, cursor: u64) -> io::Result<Extents> {
+    let (run, record) = (Run::new(backups, &volume.partner), volume.record);
+    let session = run
+        .session(ResourceKey { kind: Kind::Volume, id: record.object }, record.until)
+        .await
+        .map_err(io_error)?;
+    Ok(match session.files(record).await.map_err(io_error)?.pop() {
+        Some(disk) => session.extents(disk, cursor).map_err(io_error).boxed(),
+        None => futures::stream::empty().boxed(),
+    })
+}
+
+fn io_error(error: VaultError) -> io::Error {
+    match error {
+        VaultError::Unreachable(why) => io::Error::new(io::ErrorKind::HostUnreachable, why),
+        VaultError::Failed(why) => io::Error::other(why),
+    }
+}
+
+/// Also true for a volume that is being filled in place.
+fn is_lost(state: &State, id: ResourceId) -> bool {
+    state.storage.databases.get(&id).is_some_and(|it| it.is_lost())
+        || state
+            .storage
+            .volumes
+            .get(&id)
+            .is_some_and(|it| it.is_lost() || it.fill.is_some_and(|fill| !fill.is_new))
+}
+
 impl Run {
     pub(super) async fn restore(&mut self, to: Option<Timestamp>) -> Result<(), VaultError> {
         let stored = self.link.list(to).await?.newest;
         let stored: BTreeMap<ResourceId, StoredBackup> =
             stored.iter().map(|it| (it.record.object, *it)).collect();
-        let state = self.state();
-        let (volumes, databases) = (&state.storage.volumes, &state.storage.databases);
+        let (state, choice) = (self.state(), RecoveryChoice { to, from: None });
         // Databases first: they recover while the volumes are fetched.
         let mut lost: Vec<&Resource> = state.each::<Database>().map(|(it, _)| it).collect();
-        lost.retain(|it| databases.get(&it.id).is_some_and(|status| status.is_lost()));
-        for (resource, _) in state.each::<Volume>() {
-            lost.extend(volumes.get(&resource.id).is_some_and(|status| status.is_lost()).then_some(resource));
-        }
+        lost.extend(state.each::<Volume>().map(|(it, _)| it));
+        lost.retain(|it| is_lost(&state, it.id));
+        let recovered = self.recover(&choice).await;
+        let plan = self.state().recovery_plan(&choice);
         for resource in lost {
+            let subject = Subject::Resource(resource.key());
+            let is_in_target = recovered.is_some()
+                && plan
+                    .iter()
+                    .any(|it| it.subject == subject && !matches!(it.source, RecoverySource::Missing));
             let restored = async {
+                if !is_lost(&self.state(), resource.id) {
+                    return Ok(());
+                }
+                // A generation is older than any backup in the target.
+                if is_in_target {
+                    return Err(failed("the recovery has not restored it. See why: scpctl restore city"));
+                }
                 let missing = || failed("the vault has no backup of it from that time or before");
                 let backup = stored.get(&resource.id).ok_or_else(missing)?;
                 if to.is_none() {
@@ -89,29 +138,127 @@ impl Run {
                 self.restore_one(resource, backup.record).await
             };
             let restored = restored.await;
-            self.count(Subject::Resource(resource.key()), restored)?;
+            self.count(subject, restored)?;
         }
-        Ok(())
+        recovered.unwrap_or(Ok(()))
     }
 
-    async fn restore_one(&self, resource: &Resource, record: Record) -> Result<(), VaultError> {
+    /// Runs the recovery. None: no target has a lost volume or database.
+    async fn recover(&self, choice: &RecoveryChoice) -> Option<Result<(), VaultError>> {
+        let state = self.state();
+        let has_backup = state
+            .recovery_plan(choice)
+            .iter()
+            .any(|it| matches!((it.subject, &it.source), (Subject::Resource(_), RecoverySource::Backup(_))));
+        let Some(running) = state.running_recovery() else {
+            if !has_backup && state.backups.lineage.recovery.is_none() {
+                return None;
+            }
+            return Some(
+                self.operate(RECOVERY_KIND, Subject::City, RECOVERY_KIND.into(), json!(choice).to_string())
+                    .await,
+            );
+        };
+        let Work::Workflow(work) = &running.work else { return None };
+        let chosen = serde_json::from_str::<RecoveryChoice>(&work.parameters).ok().and_then(|it| it.to);
+        let chosen = chosen.or(state.backups.lineage.ancestors.last().and_then(|it| it.restored_to));
+        if choice.to.is_some() && choice.to != chosen {
+            let why = format!(
+                "a recovery to another time is running. Cancel it: scpctl operation cancel {}",
+                running.id
+            );
+            return Some(Err(failed(why)));
+        }
+        Some(self.await_operation(running.id).await)
+    }
+
+    /// Starts an operation as this server's root, unless one with this lock is running, and waits for its end.
+    async fn operate(
+        &self,
+        kind: &str,
+        subject: Subject,
+        lock: String,
+        parameters: String,
+    ) -> Result<(), VaultError> {
+        let (state, runner) = (self.state(), self.proposer().me());
+        let work = Work::Workflow(Workflow {
+            kind: kind.into(),
+            project: None,
+            subject,
+            name: state.name_of(subject).cloned().ok_or_else(|| failed("it is deleted"))?,
+            lock: Some(lock),
+            parameters,
+            files: Vec::new(),
+            wait_s: 0,
+            target: None,
+        });
+        if let Some(running) = state.operations.rival_of(&work) {
+            return self.await_operation(running.id).await;
+        }
+        let id = OperationId(uuid::Uuid::now_v7());
+        let start = ChangeOperation { id, subject, change: OperationChange::Start { work, runner } };
+        self.commit(Actor::Local(runner), Command::ChangeOperation(Box::new(start))).await?;
+        self.await_operation(id).await
+    }
+
+    /// An operation without progress ends by itself.
+    async fn await_operation(&self, id: OperationId) -> Result<(), VaultError> {
+        loop {
+            let phase = self.state().operations.get(id).map(|it| it.phase.clone());
+            let problem = match phase {
+                Some(OperationPhase::Succeeded) => return Ok(()),
+                Some(OperationPhase::Running) => {
+                    tokio::time::sleep(INTERVAL).await;
+                    continue;
+                }
+                Some(OperationPhase::Failed(OperationError::Step(json))) => {
+                    serde_json::from_str::<Problem>(&json).ok()
+                }
+                Some(_) | None => None,
+            };
+            let why = problem.map_or_else(
+                || "the operation has not succeeded".to_owned(),
+                |it| it.reason.unwrap_or(it.detail),
+            );
+            return Err(failed(format!("{why}. See: scpctl operation show {id}")));
+        }
+    }
+
+    async fn restore_one(&mut self, resource: &Resource, record: Record) -> Result<(), VaultError> {
         let session = self.session(resource.key(), record.until).await?;
         let files = session.files(record).await?;
         match Database::of(&resource.spec) {
             Some(database) => self.restore_database(&session, resource, database, files).await,
-            None => self.restore_volume(&session, files.into_iter().next()).await,
+            None => self.restore_volume(resource, record, files.first()).await,
         }
     }
 
     /// No file: nothing was ever written to the volume.
-    async fn restore_volume(&self, session: &Session, disk: Option<File>) -> Result<(), VaultError> {
-        let mut image = None;
-        if let Some(disk) = disk.filter(|it| it.chunks.iter().any(Option::is_some)) {
-            let (id, cause) = (ImageId(uuid::Uuid::now_v7()), Cause::default());
-            let taken = self.runner.cluster.take_disk(id, download(session, disk, &cause)).await;
-            image = Some((id, taken.map_err(|error| explained(&cause, error))?));
+    async fn restore_volume(
+        &mut self,
+        resource: &Resource,
+        record: Record,
+        disk: Option<&File>,
+    ) -> Result<(), VaultError> {
+        let size_bytes = disk.map_or(0, |it| it.bytes);
+        let data_bytes = disk.map_or(0, |it| (it.chunks.iter().flatten().count() * CHUNK_BYTES) as u64);
+        let (id, size_mib) = (resource.id, size_bytes.div_ceil(1 << 20));
+        // The volume has grown after the backup of the state.
+        if let Some(volume) = Volume::of(&resource.spec).filter(|it| it.size_mib < size_mib) {
+            let change = ChangeResource {
+                id,
+                basis: resource.generation,
+                spec: Spec::Volume(Volume { size_mib, ..*volume }),
+            };
+            self.commit(Actor::Leader(self.proposer().me()), Command::ChangeResource(Box::new(change)))
+                .await?;
         }
-        self.report(VaultReport::VolumeRestored { volume: session.object, image }).await
+        let parameters =
+            json!(VaultVolume { partner: self.link.partner.clone(), record, size_bytes, data_bytes });
+        let subject = Subject::Resource(resource.key());
+        self.operate(VAULT_RESTORE_KIND, subject, format!("restore {id}"), parameters.to_string()).await?;
+        self.result.bytes += data_bytes;
+        Ok(())
     }
 
     async fn restore_database(
@@ -121,14 +268,16 @@ impl Run {
         spec: &Database,
         files: Vec<File>,
     ) -> Result<(), VaultError> {
+        let missing = || failed("the server that runs the backups has no support for databases");
+        let databases = self.backups.engines.databases.as_ref().ok_or_else(missing)?;
         // The restored database would take those for its own history, and neither archive its log nor make a full backup.
-        if self.databases()?.newest_backup(key_name(resource), spec).await.map_err(failed)?.is_some() {
+        if databases.has_backup(resource.id, spec).await {
             return Err(failed(format!(
                 "this city still has its backups, which are at least as new. Restore those: scpctl db restore {} --as NAME --wait",
                 resource.name
             )));
         }
-        let fetched = self.databases()?.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
+        let fetched = databases.fetch_backup(key_name(resource), spec, fetched_id(resource.id));
         let (fetched, cause) = (fetched.map_err(failed)?, Cause::default());
         let mut outcome = Ok(());
         for file in files {

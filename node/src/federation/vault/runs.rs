@@ -1,4 +1,4 @@
-//! Starts the backups and restores that are due, on the [node that runs them](scp_state::State::vault_runner).
+//! Starts the backups and restores of vaults that are due, on the [node that runs them](scp_state::State::vault_runner).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,60 +10,58 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use scp_backup::vault::session::{Partner, Session, unexpected};
-use scp_cluster::{
-    Cluster,
-    vault::{Listing, VaultReply, VaultRequest},
-};
-use scp_database::Databases;
-use scp_keys::Custody;
+use scp_cluster::vault::{Listing, VaultReply, VaultRequest};
 use scp_model::{
-    Actor, Command, Name, Rejection, ResourceKey, Subject, Timestamp,
+    Actor, Command, Level, Name, Rejection, ResourceKey, Subject, Timestamp,
     keys::KeyName,
     outside::CopyPlace,
     resource::Resource,
-    vault::{FAILURES_MAX, ReportVault, VaultFailure, VaultReport, VaultRun},
+    vault::{FAILURES_MAX, ReportVault, Vault, VaultFailure, VaultReport, VaultRun},
 };
 use scp_state::State;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{VaultError, Vaults, crypto, failed};
-use crate::{encryption, proposer::Proposer, services::Service};
+use super::{VaultError, Vaults, failed};
+use crate::{backups::Backups, proposer::Proposer, services::Service};
 
-const INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const INTERVAL: Duration = Duration::from_millis(500);
 /// After a run whose result was not recorded, and between two questions about expired backups.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// What a node needs for runs.
-#[derive(Clone)]
-pub struct Runner {
-    pub vaults: Arc<Vaults>,
-    pub cluster: Arc<dyn Cluster>,
-    pub custody: Arc<Custody>,
-    pub databases: Option<Arc<Databases>>,
-}
-
 /// The service. A partner has one run at a time, and one question about its expired backups.
 pub struct VaultRuns {
-    runner: Runner,
+    backups: Backups,
+    /// The vaults without a target for which this process has started a run.
+    tried: BTreeSet<Name>,
     runs: BTreeMap<Name, AbortOnDropHandle<()>>,
     checks: BTreeMap<Name, AbortOnDropHandle<()>>,
 }
 
-impl Runner {
-    pub fn into_service(self) -> VaultRuns {
-        VaultRuns { runner: self, runs: BTreeMap::new(), checks: BTreeMap::new() }
+impl VaultRuns {
+    pub fn new(backups: Backups) -> Self {
+        Self { backups, tried: BTreeSet::new(), runs: BTreeMap::new(), checks: BTreeMap::new() }
     }
+}
 
-    fn run(&self, partner: &Name) -> Run {
-        let started_at = self.vaults.proposer.clock.now();
-        Run {
-            link: Link { vaults: self.vaults.clone(), partner: partner.clone(), bytes: Arc::default() },
-            runner: self.clone(),
-            result: VaultRun { started_at, ..VaultRun::default() },
-        }
-    }
+/// A vault also records the runs that its target starts. A rebuilt city makes no backup before its recovery.
+fn is_backup_due(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
+    state.backups.lineage.recovery.is_none()
+        && (vault.is_backup_due(now) || has_new_turn(state, partner, vault, now))
+}
+
+/// Whether the target has started a run since the vault's last one ended.
+pub(super) fn has_new_turn(state: &State, partner: &Name, vault: &Vault, now: Timestamp) -> bool {
+    let both = state.target_in(partner).zip(vault.last_backup.as_ref());
+    both.is_some_and(|((_, target), last)| target.turn(now) > last.ended_at)
+}
+
+fn lacks_target(state: &State, partner: &Name) -> bool {
+    state.level >= Level::FOURTH
+        && state.backups.lineage.recovery.is_none()
+        && state.target_in(partner).is_none()
 }
 
 impl Service for VaultRuns {
@@ -72,7 +70,7 @@ impl Service for VaultRuns {
     async fn reconcile(&mut self) -> anyhow::Result<()> {
         self.runs.retain(|_, task| !task.is_finished());
         self.checks.retain(|_, task| !task.is_finished());
-        let proposer = &self.runner.vaults.proposer;
+        let proposer = &self.backups.proposer;
         let (state, now) = (proposer.published.state(), proposer.clock.now());
         let is_unused =
             state.residency.vaults.is_empty() && state.resources_of(scp_model::Kind::Treaty).next().is_none();
@@ -80,10 +78,13 @@ impl Service for VaultRuns {
             return Ok(());
         }
         for (partner, vault) in &state.residency.vaults {
-            if !self.runs.contains_key(partner)
-                && (vault.restore_request.is_some() || vault.is_backup_due(now))
-            {
-                let task = tokio::spawn(self.runner.run(partner).execute());
+            if self.runs.contains_key(partner) {
+                continue;
+            }
+            // After an upgrade, the target is added without waiting for the interval.
+            let is_first = lacks_target(&state, partner) && self.tried.insert(partner.clone());
+            if is_first || vault.restore_request.is_some() || is_backup_due(&state, partner, vault, now) {
+                let task = tokio::spawn(Run::new(&self.backups, partner).execute());
                 self.runs.insert(partner.clone(), AbortOnDropHandle::new(task));
             }
         }
@@ -92,7 +93,8 @@ impl Service for VaultRuns {
             _ => None,
         });
         for partner in expired.collect::<BTreeSet<_>>() {
-            let check = || AbortOnDropHandle::new(tokio::spawn(self.runner.run(partner).confirm_removal()));
+            let check =
+                || AbortOnDropHandle::new(tokio::spawn(Run::new(&self.backups, partner).confirm_removal()));
             self.checks.entry(partner.clone()).or_insert_with(check);
         }
         Ok(())
@@ -103,12 +105,12 @@ impl Service for VaultRuns {
     }
 }
 
-/// One run's connection to a vault.
+/// One run's connection to a vault. It only reads.
 #[derive(Clone)]
 pub(super) struct Link {
     vaults: Arc<Vaults>,
     pub(super) partner: Name,
-    /// Bytes of the pieces that were sent or fetched.
+    /// Bytes of the pieces that were fetched.
     bytes: Arc<AtomicU64>,
 }
 
@@ -125,15 +127,9 @@ impl Link {
 
 #[async_trait]
 impl Partner for Link {
-    async fn ask(&self, request: VaultRequest, disclosed: &[Subject]) -> Result<VaultReply, VaultError> {
-        let (state, now) = (self.vaults.proposer.published.state(), self.vaults.proposer.clock.now());
-        if let Some(why) = disclosed.iter().find_map(|it| state.bars_from_vault(&self.partner, *it, now)) {
-            return Err(failed(why));
-        }
+    async fn ask(&self, request: VaultRequest, _: &[Subject]) -> Result<VaultReply, VaultError> {
         let reply = self.vaults.ask(&self.partner, &request).await?;
-        if let (VaultRequest::Put(_, piece), VaultReply::Stored)
-        | (VaultRequest::Get(_), VaultReply::Piece(piece)) = (&request, &reply)
-        {
+        if let VaultReply::Piece(piece) = &reply {
             self.bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
         }
         Ok(reply)
@@ -142,12 +138,26 @@ impl Partner for Link {
 
 /// One backup or restore.
 pub(super) struct Run {
-    pub(super) runner: Runner,
+    pub(super) backups: Backups,
     pub(super) link: Link,
     pub(super) result: VaultRun,
 }
 
 impl Run {
+    pub(super) fn new(backups: &Backups, partner: &Name) -> Self {
+        Self {
+            link: Link { vaults: backups.vaults.clone(), partner: partner.clone(), bytes: Arc::default() },
+            backups: backups.clone(),
+            result: VaultRun::default(),
+        }
+    }
+
+    /// Commits a command, and waits until this node has applied it.
+    pub(super) async fn commit(&self, actor: Actor, command: Command) -> Result<(), VaultError> {
+        self.proposer().command(actor, command).boxed().await.map_err(failed)?.result.map_err(failed)?;
+        self.proposer().raft.linearizable().await.map(drop).map_err(failed)
+    }
+
     pub(super) fn proposer(&self) -> &Proposer {
         &self.link.vaults.proposer
     }
@@ -174,16 +184,21 @@ impl Run {
             return Ok(());
         };
         self.result.started_at = self.now();
+        let (state, partner) = (self.state(), &self.link.partner);
+        let is_due = lacks_target(&state, partner) || is_backup_due(&state, partner, &vault, self.now());
         let ended = match vault.restore_request {
-            Some(request) => self.restore(request.to).await,
-            None if vault.is_backup_due(self.now()) => self.back_up(vault.settings.until(self.now())).await,
-            None => return Ok(()),
+            None if !is_due => return Ok(()),
+            _ if state.level < Level::FOURTH => Err(failed(
+                "some servers of this city still run an older release. Upgrade them: scpctl node list",
+            )),
+            Some(request) => self.restore(request.to).boxed().await,
+            None => self.back_up(&vault).boxed().await,
         };
         if let Err(error) = ended {
             self.result.failed += 1;
             self.result.failures.insert(0, VaultFailure { subject: None, why: error.to_string() });
         }
-        let bytes = self.link.bytes.load(Ordering::Relaxed);
+        let bytes = self.result.bytes + self.link.bytes.load(Ordering::Relaxed);
         let run = VaultRun { ended_at: self.now(), bytes, ..self.result.clone() };
         self.report(match vault.restore_request {
             Some(request) => VaultReport::Restored { request: request.index, run },
@@ -248,21 +263,10 @@ impl Run {
             )));
         }
         let name = key_name(state.resources.get(&key).ok_or_else(|| failed("it is deleted"))?);
-        encryption::await_project_key(self.proposer(), &self.runner.custody, name.project).await;
-        let secret = self.runner.custody.keyring().vault_key(name).map_err(failed)?;
-        Ok(Session {
-            partner: Arc::new(self.link.clone()),
-            object: key.id,
-            until,
-            key: secret,
-            salt: crypto::salt(&state),
-            subjects: [subject].into(),
-        })
-    }
-
-    pub(super) fn databases(&self) -> Result<&Databases, VaultError> {
-        let missing = || failed("the server that runs the backups has no support for databases");
-        self.runner.databases.as_deref().ok_or_else(missing)
+        // Waits for the project's key.
+        self.backups.password(Some(name.project)).await.map_err(failed)?;
+        let secret = self.backups.keyring().vault_key(name).map_err(failed)?;
+        Ok(Session { partner: Arc::new(self.link.clone()), object: key.id, until, key: secret })
     }
 }
 

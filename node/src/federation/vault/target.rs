@@ -50,8 +50,8 @@ impl Partner for TargetLink {
         // The released protocol reports a partner's errors only as text.
         self.vaults.ask(&self.partner, &request).await.map_err(|error| match error {
             VaultError::Failed(why) if why.contains(UNKNOWN_REQUEST) => failed(format!(
-                "{0} runs release 0.3, which cannot host a backup target. Until its servers are upgraded, use a vault: \
-                 scpctl backup vault add {0}",
+                "{} runs release 0.3, which cannot store this release's backups. Ask its administrator to upgrade. Until then, back \
+                 up elsewhere: scpctl backup target add --help",
                 self.partner
             )),
             VaultError::Failed(why) if why.contains(NO_QUORUM) || why.contains(HOST_UNREACHABLE) => VaultError::Unreachable(why),

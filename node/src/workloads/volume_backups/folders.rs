@@ -5,7 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use futures::{StreamExt, TryStreamExt, future::join_all};
 use scp_backup::{
     keys,
-    repository::{self, FolderError, Repository},
+    repository::{self, Repository},
 };
 use scp_cluster::{ByteStream, ClusterError, OpenFolder, OpenedFolder, SavedVolume, requests::Request};
 use scp_host::keys::Keyring;
@@ -20,6 +20,7 @@ use tokio::{
 use tokio_util::io::ReaderStream;
 
 use crate::{
+    backups::Backups,
     encryption,
     proposer::Proposer,
     wire::{self, CallError, ListBackups, LookAtFolder, Opening, PrepareFolder},
@@ -70,14 +71,11 @@ async fn here(state: &State, keyring: &Keyring, schedule: ResourceId) -> Result<
 }
 
 /// Sends a backup to whoever asked for it: its length first, so that a missing end is noticed.
-pub async fn send(
-    state: &State,
-    keyring: &Keyring,
-    schedule: ResourceId,
-    backup: SavedVolume,
-) -> Result<Sender, Refusal> {
-    let failed = |error: FolderError| Refusal::new(RefusalKind::Failed, error.to_string());
-    let contents = Box::pin(here(state, keyring, schedule).await?.read(&backup).map_err(failed)?);
+pub async fn send(backups: &Backups, schedule: ResourceId, backup: SavedVolume) -> Result<Sender, Refusal> {
+    let repository = here(&backups.state(), &backups.keyring(), schedule).await?;
+    let workspace =
+        backups.workspace().await.map_err(|error| Refusal::new(RefusalKind::Failed, error.to_string()))?;
+    let contents = repository.read(workspace, &backup);
     Ok(Sender { length: backup.size_bytes, contents })
 }
 
@@ -243,17 +241,13 @@ fn unseen(state: &State, schedule: ResourceId) -> ClusterError {
 
 /// The bytes of a backup, from a server that sees it.
 pub async fn read(
-    proposer: &Proposer,
-    keyring: &Keyring,
+    backups: &Backups,
     schedule: ResourceId,
     backup: SavedVolume,
 ) -> Result<(u64, ByteStream), ClusterError> {
-    let state = proposer.published.state();
-    let length = backup.size_bytes;
-    if let Ok(repository) = here(&state, keyring, schedule).await {
-        let contents = repository.read(&backup);
-        let contents = contents.map_err(|error| ClusterError::Refused { why: error.to_string() })?;
-        return Ok((length, Box::pin(contents)));
+    let (proposer, state, length) = (&backups.proposer, backups.state(), backup.size_bytes);
+    if let Ok(local) = send(backups, schedule, backup.clone()).await {
+        return Ok((length, local.contents));
     }
     for node in servers(proposer, &state).into_iter().skip(1) {
         let opening = wire::pack(&Opening::Backup { schedule, backup: Box::new(backup.clone()) });

@@ -1,11 +1,11 @@
-//! Runs scheduled volume backups.
+//! Runs the schedules of volumes. They capture and save as [targets](crate::backups) do.
 //!
 //! ```text
-//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: read, save, read it back
+//!   due, and the folder is here ─▶ claim: ChangeResource with `run` ─▶ each volume: freeze, save, read it back
 //!                                                                      └▶ record in the schedule ─▶ prune ─▶ done
 //! ```
 //! Each server that sees the folder runs this; the first to commit its claim does the work. A claim ends with the run, or when
-//! its server is down or has restarted. Schedules that share a repository run one after another, because restic finishes and
+//! its server is down or has restarted. Schedules that share a repository run one after another, because restic
 //! removes backups only under an exclusive lock.
 //!
 //! The volumes of one VM are captured at one instant. If that fails, they are saved one after another, and not as a set.
@@ -19,9 +19,10 @@ use std::{
     time::Duration,
 };
 
-use scp_backup::keys;
+use futures::FutureExt;
 pub use scp_backup::repository;
-use scp_cluster::{BackupSet, CapturedDisk, Cluster, ClusterError, SavedVolume};
+use scp_backup::{engine::Tree, keys};
+use scp_cluster::{BackupSet, ClusterError, SavedVolume};
 use scp_host::keys::Keyring;
 use scp_model::{
     Actor, Command, Digest, Kind, Level, NodeId, ProjectId, Rejection, ResourceId, ResourceKey, Timestamp,
@@ -33,11 +34,20 @@ use scp_model::{
     volume::Volume,
 };
 use scp_state::{State, backups_due::DueBackup};
+use scp_volume::FrozenVolume;
 use tokio::task::JoinSet;
 
-use self::repository::{About, FolderError, Progress, Repository, Written};
+use self::repository::{FolderError, Progress, Repository};
 use super::clipped;
-use crate::{proposer::Proposer, services::Service};
+use crate::{
+    backups::{
+        Backups,
+        volumes::{Source, map_of},
+    },
+    proposer::Proposer,
+    services::Service,
+    vm_capture, volume_capture,
+};
 
 /// How often schedules are looked at.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -50,15 +60,15 @@ const UNFREEZE_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct VolumeBackups {
     pub proposer: Proposer,
-    pub cluster: Arc<dyn Cluster>,
+    pub node: Backups,
     pub keys: Keyring,
 }
 
 /// A volume that is to be saved.
 struct Due {
     volume: SavedVolume,
-    /// None: it is read when its turn comes.
-    captured: Option<CapturedDisk>,
+    /// None: it is frozen when its turn comes.
+    captured: Option<FrozenVolume>,
 }
 
 /// The service that starts the runs of [`VolumeBackups`] that are due.
@@ -250,10 +260,10 @@ impl VolumeBackups {
     async fn capture(&self, vm: VmId, group: &mut [Due]) {
         let volumes: Vec<ResourceId> = group.iter().map(|due| due.volume.volume).collect();
         let disks = self.proposer.published.state().volumes_of(vm).count() as u64;
-        match self.cluster.capture_vm(vm, &volumes).await {
+        match vm_capture::freeze(&self.proposer, &self.node.engines, vm, &volumes).boxed().await {
             Ok(capture) => {
                 let set = Some(BackupSet { vm, consistency: capture.consistency, disks });
-                for (due, disk) in group.iter_mut().zip(capture.disks) {
+                for (due, disk) in group.iter_mut().zip(capture.frozen) {
                     (due.volume.at, due.volume.set, due.captured) = (capture.at, set, Some(disk));
                 }
             }
@@ -307,16 +317,20 @@ impl VolumeBackups {
         if let Some(forbidden) = forbidden {
             return Err(FolderError::Failed(format!("it may not be on this server: {forbidden}")));
         }
-        let (at, (size_bytes, contents)) = match due.captured {
-            Some(disk) => (due.volume.at, (disk.size_bytes, disk.contents)),
+        let (at, frozen) = match due.captured {
+            Some(frozen) => (due.volume.at, frozen),
             None => {
-                let (at, read) = (self.proposer.clock.now(), self.cluster.read_volume(id).await);
-                (at, read.map_err(|error| FolderError::Failed(error.to_string()))?)
+                let captured = volume_capture::freeze(&self.proposer, &self.node.engines, id).boxed().await;
+                captured.map(|it| (it.at, it.frozen)).map_err(failed)?
             }
         };
-        let volume = SavedVolume { size_bytes, ..due.volume.clone() };
-        let about = About { schedule, volume: &volume };
-        let Written { added_bytes, .. } = repository.save(&about, contents).await?;
+        let (size_bytes, workspace) = (frozen.size_bytes(), self.node.workspace().await.map_err(failed)?);
+        let volume = SavedVolume { at, size_bytes, ..due.volume };
+        let parent = repository.parent(&volume).await?;
+        let map = map_of(&repository.engine(workspace), parent, id, &frozen).await.map_err(failed)?;
+        let mut tree = Tree::new(serde_json::Value::Null);
+        tree.add_volume(id, map, Arc::new(Source(frozen)))?;
+        let added_bytes = repository.save(workspace, schedule, &volume, tree, parent).boxed().await?;
         Ok(VolumeBackup { at, node: self.me(), size_bytes, added_bytes })
     }
 
@@ -404,6 +418,10 @@ fn to_save(resource: &Resource, volume: &Volume, at: Timestamp) -> Option<SavedV
         boots: volume.is_root,
         set: None,
     })
+}
+
+fn failed(error: impl std::fmt::Display) -> FolderError {
+    FolderError::Failed(format!("{error:#}"))
 }
 
 fn failure(at: Timestamp, why: &str) -> BackupFailure {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use futures::TryStreamExt;
 use scp_cluster::{
     ByteStream, Consistency, LiveNode,
-    restore::{BackupReader, OpenBackup, Restores, VolumeSize},
+    restore::{BackupReader, Extents, OpenBackup, Restores, VolumeSize},
 };
 use scp_model::{
     Command, Digest, DiskId, Epoch, ImageId, Kind, NodeId, ResourceId, Subject, Timestamp, VmId,
@@ -79,7 +79,7 @@ fn image_path(digest: Digest) -> String {
     format!("images/{digest}")
 }
 
-fn restores(call: &Call) -> Result<Arc<dyn Restores>, Problem> {
+pub(super) fn restores(call: &Call) -> Result<Arc<dyn Restores>, Problem> {
     let restores = call.server.shared.options.restores.clone();
     restores.ok_or_else(|| Problem::new(Code::WrongState, "this server cannot read backup targets"))
 }
@@ -155,8 +155,24 @@ pub async fn fill_volume(
 ) -> Result<(), Problem> {
     let size = source.backup.volumes().get(&saved).copied();
     let size = size.ok_or_else(|| unreadable(io::Error::other(format!("it lacks volume {saved}"))))?;
+    let hash = Sha256::new_with_prefix(source.entry.snapshot.0).chain_update(saved.0.as_bytes());
+    let read = |cursor: u64| source.backup.volume(saved, cursor);
+    fill_from(run, id, Digest(hash.finalize().into()), size, &read).await
+}
+
+/// Returns the amount of data before a cursor, and the data from there on.
+type ReadFrom<'a> = &'a (dyn Fn(u64) -> io::Result<(u64, Extents)> + Sync);
+
+/// Fills a new or lost volume. `source` identifies the bytes that `read` returns.
+pub(super) async fn fill_from(
+    run: &mut Run,
+    id: ResourceId,
+    source: Digest,
+    size: VolumeSize,
+    read: ReadFrom<'_>,
+) -> Result<(), Problem> {
     let counted_before = run.live.borrow().progress.done_bytes;
-    let fill = VolumeFill { source, saved, id, size, counted_before };
+    let fill = VolumeFill { source, read, id, size, counted_before };
     let outcome = fill.complete(run).await;
     if outcome.as_ref().is_err_and(|it| !is_temporary(it)) {
         // The end of the operation also abandons the fill.
@@ -167,8 +183,8 @@ pub async fn fill_volume(
 }
 
 struct VolumeFill<'a> {
-    source: &'a Source,
-    saved: ResourceId,
+    source: Digest,
+    read: ReadFrom<'a>,
     id: ResourceId,
     size: VolumeSize,
     /// The operation's progress without this volume.
@@ -206,14 +222,11 @@ impl VolumeFill<'_> {
 
     /// Writes the rest of the data through a new head.
     async fn write(&self, run: &mut Run) -> Result<(), Problem> {
-        let hash =
-            Sha256::new_with_prefix(self.source.entry.snapshot.0).chain_update(self.saved.0.as_bytes());
-        let (source, data_bytes) = (Digest(hash.finalize().into()), self.size.data_bytes);
+        let (source, data_bytes) = (self.source, self.size.data_bytes);
         self.step(run, FillStep::Begin { source, data_bytes }).await?;
         let (head, cursor) = self.await_head(run).await?;
         let mut sink = restores(&run.call)?.write_volume(self.id, head).await.map_err(unwritable)?;
-        let (mut done_bytes, mut extents) =
-            self.source.backup.volume(self.saved, cursor).map_err(unreadable)?;
+        let (mut done_bytes, mut extents) = (self.read)(cursor).map_err(unreadable)?;
         let mut advanced_at = Instant::now();
         while let Some((offset, bytes)) = extents.try_next().await.map_err(unreadable)? {
             sink.write(offset, &bytes).await.map_err(unwritable)?;

@@ -22,6 +22,7 @@ mod load;
 pub(crate) mod proof;
 mod select;
 mod verify;
+pub(crate) mod volume;
 
 use scp_model::{
     Name, ProjectId, Subject, Timestamp,

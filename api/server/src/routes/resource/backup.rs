@@ -1,13 +1,13 @@
 //! Routes for backup schedules and existing backups.
 
-use axum::extract::Path;
+use axum::{extract::Path, http::StatusCode};
 use scp_cluster::{OpenFolder, OpenedFolder, SavedVolume};
 use scp_model::{
-    Command, Kind, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    Command, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
     backup::{BackupSchedule, Every},
     command::{Access, ChangeResource, CreateResource},
     keys::KeyName,
-    operation::BackupReference,
+    operation::{BackupReference, Workflow},
     resource::{Of, Resource, Spec},
 };
 use scp_state::State;
@@ -18,8 +18,9 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     invalid::{Invalid, Unusable, valid},
+    operations::{Prefer, restore::volume::SCHEDULE_RESTORE_KIND, workflow},
     v1::{self, Problem},
-    view::node_reference,
+    view::{self, node_reference},
 };
 
 const KEEP: u16 = 7;
@@ -230,6 +231,41 @@ pub(crate) async fn list_backups(
         saved.into_iter().filter(|saved| is_readable(&call, schedule.project, saved)).collect();
     saved.sort_by_key(|saved| std::cmp::Reverse(saved.at));
     call.ok(&v1::BackupList { items: saved.iter().map(|it| shown(it, &saved)).collect() })
+}
+
+/// Restore a backup into a new volume of the schedule's project. The response does not wait for the operation.
+#[utoipa::path(post, path = "/v1/backup-schedules/{name}/restore", tag = "resources", request_body = v1::BackupScheduleRestore,
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 202, body = v1::Operation),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn restore_scheduled_backup(
+    mut call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+    Body(body): Body<v1::BackupScheduleRestore>,
+) -> Answer {
+    let schedule = call.find_resource(Kind::BackupSchedule, &name, query.project.as_deref())?;
+    let (key, project) = (schedule.key(), call.made(schedule.project)?);
+    call.may(Action::ResourceManage, Scope::Project(project))?;
+    call.needs_level(Level::FOURTH)?;
+    let backup =
+        body.backup.parse().map_err(|_| Problem::invalid_field("backup", "is not the id of a backup"))?;
+    let new = Name::new(body.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
+    call.may_read(Access::Content, Subject::Resource(key)).await?;
+    let (id, lock) = (workflow::id(&call), Some(format!("restore {project} volume {new}")));
+    let work =
+        Workflow { lock, ..workflow::new(&call, SCHEDULE_RESTORE_KIND, Subject::Project(project), new) };
+    let reference = BackupReference { schedule: key.id, backup };
+    let started = workflow::perform(&mut call, work, &reference, Prefer::RespondAsync).await;
+    // The error of an operation that has failed immediately is in its record.
+    if call.state.operations.get(id).is_none() {
+        started?;
+    }
+    call.answer(
+        StatusCode::ACCEPTED,
+        &view::operation::operation(&call, call.made(call.state.operations.get(id))?),
+    )
 }
 
 /// Several projects may have backups in one folder. Those of a project that this city does not know, because it was deleted or

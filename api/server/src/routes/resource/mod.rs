@@ -203,6 +203,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(database::upgrade::upgrade_database))
         .routes(routes!(alert::test))
         .routes(routes!(backup::run_backups))
+        .routes(routes!(backup::restore_scheduled_backup))
         .routes(routes!(backup::list_backups))
 }
 

@@ -60,6 +60,14 @@ impl Export {
         Ok(Some(Self { source, files, stored_at }))
     }
 
+    /// The number of backups of the city's state.
+    pub(super) fn states(&self) -> usize {
+        self.files
+            .iter()
+            .filter(|(it, _)| *it == RepositoryName::City.file(FileKind::Snapshot, it.name))
+            .count()
+    }
+
     pub(super) fn length(&self) -> u64 {
         let entries =
             self.files.iter().map(|(_, size, _)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));

@@ -36,6 +36,8 @@ SCALAR_FIELD = 2**252 + 27742317777372353535851937790883648493
 # In a Raft entry, a wrapped key or a salt is at most so far behind its owner's id.
 NEAR = 512
 UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+# The resource in the name of a key that belongs to a whole project.
+OF_PROJECT = uuid.UUID("5ec2e750f7e0c17a9b3d41d68f0277c1")
 ZSTD = b"\x28\xb5\x2f\xfd"
 
 
@@ -216,21 +218,18 @@ def restic_pack(key, pack):
     yield decompressed(b"".join(compressed))
 
 
-def vault_piece(path, keys):
-    """A chunk of a backup in a partner city, or the files that a record lists. Only the recovery code opens the city's state."""
-
-    def plain(file, name):
-        secrets = (hashlib.sha256(b"backup" + secret[:32]).digest() for secret in keys.derived(b"vault", file))
-        packed = next(filter(None, (unsealed(key, name, file.read_bytes()[:-32]) for key in secrets)), None)
-        if packed is None:
+def partner_snapshot(path, keys):
+    """The files of a project's backup in a partner city."""
+    repository = path.parents[1]
+    if repository.name not in keys.known["projects"]:
+        raise Unreadable
+    key = bytes.fromhex(keys.known["projects"][repository.name])
+    with tempfile.TemporaryDirectory(dir=keys.notebook.parent) as work:
+        password, root = Path(work, "password"), Path(work, "root")
+        password.write_text(hmac.digest(key, b"backup repository\0" + OF_PROJECT.bytes, "sha512")[:32].hex())
+        if run("restic", "--no-cache", "--no-lock", "-r", repository, "-p", password, "restore", path.name, "-t", root).returncode != 0:
             raise Unreadable
-        return decompressed(packed)
-
-    if "-" not in path.name:
-        yield plain(path, path.name)
-        return
-    for file in json.loads(plain(path, "record " + path.name.split("-")[0])):
-        yield decompressed(b"".join(plain(path.with_name(chunk), chunk) for chunk in file["chunks"] if chunk))
+        yield from (decompressed(file.read_bytes()) for file in root.rglob("*") if file.is_file())
 
 
 def decompressed(data):
@@ -261,8 +260,10 @@ def contents(path, keys, passphrase):
         if plain is None:
             raise Unreadable
         yield True, decompressed(plain)
-    elif path.parent.name == "pieces":
-        yield from ((True, data) for data in vault_piece(path, keys))
+    elif "vaults" in path.parts:
+        # Only the recovery code opens the city's repository.
+        if path.match("target/projects/*/snapshots/*"):
+            yield from ((True, data) for data in partner_snapshot(path, keys))
     elif path.parent.parent.name == "data" and (path.parents[2] / "keys").is_dir():
         yield from ((True, data) for data in restic_pack(keys.of_repository(path.parents[2], passphrase), path.read_bytes()))
 

@@ -248,18 +248,19 @@ records_without_platform() {
 # Backups in Manchester, and a new Águeda.
 
 host_vault() { scpctl backup vault host agueda --quota 2GiB; }
-add_vault() { scpctl backup vault add manchester --keep 30d --wait; }
+add_vault() {
+    scpctl backup vault add manchester --keep 30d --wait
+    date -u +%FT%T.%3NZ >backed-up
+}
 hand_over() {
-    scpctl backup vault export agueda agueda.backup
+    scpctl backup vault export agueda agueda.backup --to "$(<backed-up)"
     scpctl federate leave agueda --yes
     rm treaty.txt treaty.signed.txt
 }
-init_from_backup() { scpctl init --from-backup agueda.backup --recovery-code-file recovery-code; }
-# A vault has no packages.
+init_from_backup() { scpctl init --from-backup agueda.backup --recovery-code-file recovery-code --to "$(<backed-up)"; }
 restore_from_vault() {
     scpctl backup vault restore manchester --wait
     rm n1-apps.pem
-    scpctl app push shop --db shop
 }
 
 # Two people.

@@ -1,0 +1,123 @@
+//! Operations that fill one volume from outside a target: a new one from a schedule's folder, or a lost one from a vault's generation.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, future::ready, stream};
+use scp_cluster::{
+    ByteStream,
+    restore::{Extents, VolumeSize},
+};
+use scp_model::{
+    Digest, Kind, ResourceId, ResourceKey, Subject,
+    operation::{BackupReference, Workflow},
+    vault::VaultVolume,
+};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use tokio::{io::AsyncReadExt, time::timeout};
+use tokio_util::io::StreamReader;
+
+use super::data::{fill_from, renew, restores};
+use crate::{
+    authorize::{Action, Scope},
+    operations::{Run, host, run::STALLED_AFTER, workflow},
+    routes::resource::backup,
+    v1::{self, Problem},
+};
+
+pub(crate) const SCHEDULE_RESTORE_KIND: &str = "volume_restore";
+const BLOCK_BYTES: u64 = 1 << 20;
+
+/// Returns a reference to the new volume.
+pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    let reference: BackupReference = workflow::open(run.call.cluster(), work.project, &work.parameters)?;
+    let saved = backup::find(&run.call, reference).await?.backup;
+    if created_volume(run).is_none() {
+        let create = v1::VolumeCreate {
+            name: work.name.to_string(),
+            project: work.project.map(|it| it.to_string()),
+            size_mib: Some(saved.size_bytes.div_ceil(1 << 20)),
+            ..v1::VolumeCreate::default()
+        };
+        let client = host::client(run, run.step().filling())?;
+        client.create_resource::<v1::Volume>(&create).await.map_err(scp_workflow::Error::from)?;
+        renew(run).await?;
+    }
+    let (id, cluster) = (run.call.made(created_volume(run))?, run.call.server.shared.cluster.clone());
+    // A folder's listing does not have the amount of data.
+    let (source, size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
+    let read = move |cursor: u64| {
+        let (cluster, saved) = (cluster.clone(), saved.clone());
+        let open = async move {
+            let read = cluster.read_backup(reference.schedule, saved).await;
+            read.map(|(length, bytes)| without_zeros(bytes, cursor, length)).map_err(io::Error::other)
+        };
+        io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
+    };
+    fill_from(run, id, source, size, &read).await?;
+    Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
+}
+
+pub(crate) async fn from_vault(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
+    run.call.may(Action::TreatyManage, Scope::City)?;
+    let volume: VaultVolume = workflow::open(run.call.cluster(), None, &work.parameters)?;
+    let (id, node) = (volume.record.object, restores(&run.call)?);
+    let size = VolumeSize { size_bytes: volume.size_bytes, data_bytes: volume.data_bytes };
+    let read = move |cursor: u64| {
+        let (node, volume) = (node.clone(), volume.clone());
+        let open = async move { node.read_vault(&volume, cursor).await };
+        io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
+    };
+    run.expect_bytes(size.data_bytes);
+    fill_from(run, id, Digest(Sha256::digest(&work.parameters).into()), size, &read).await?;
+    Ok(Value::Null)
+}
+
+fn created_volume(run: &Run) -> Option<ResourceId> {
+    run.record()?.created.iter().find_map(|it| match it {
+        Subject::Resource(ResourceKey { kind: Kind::Volume, id }) => Some(*id),
+        _ => None,
+    })
+}
+
+/// The blocks of a disk that have data and end after `cursor`. Fails unless the disk has `length` bytes.
+fn without_zeros(bytes: ByteStream, cursor: u64, length: u64) -> Extents {
+    let blocks =
+        stream::try_unfold((StreamReader::new(bytes), 0_u64), move |(mut reader, offset)| async move {
+            // The last read finds the end, or an error after the last byte.
+            let mut block = Vec::with_capacity(BLOCK_BYTES as usize);
+            let mut part = (&mut reader).take(BLOCK_BYTES);
+            let read = timeout(STALLED_AFTER, part.read_to_end(&mut block)).await?? as u64;
+            if read != length.saturating_sub(offset).min(BLOCK_BYTES) {
+                return Err(io::Error::other(format!("it does not have the {length} bytes that were saved")));
+            }
+            // The zeros of a hole arrive without any wait.
+            tokio::task::yield_now().await;
+            Ok((read > 0).then(|| ((offset, Bytes::from(block)), (reader, offset + read))))
+        });
+    let wanted = blocks.try_filter(move |(offset, block): &(u64, Bytes)| {
+        let has_data = block[0] != 0 || !block.starts_with(&block[1..]);
+        ready(has_data && offset + block.len() as u64 > cursor)
+    });
+    wanted.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn offsets(cursor: u64, length: u64) -> io::Result<Vec<u64>> {
+        let pieces = [vec![1_u8], vec![0; 2 * BLOCK_BYTES as usize], vec![2]]
+            .map(|it| io::Result::Ok(Bytes::from(it)));
+        without_zeros(Box::pin(stream::iter(pieces)), cursor, length).map_ok(|it| it.0).try_collect().await
+    }
+
+    #[tokio::test]
+    async fn a_fill_skips_zeros_and_what_it_has_written_and_refuses_another_length() {
+        let last = 2 * BLOCK_BYTES;
+        assert_eq!(offsets(0, last + 2).await.expect("reads"), [0, last]);
+        assert_eq!(offsets(BLOCK_BYTES, last + 2).await.expect("reads"), [last]);
+        assert!(offsets(0, last + 3).await.is_err() && offsets(0, last).await.is_err());
+    }
+}

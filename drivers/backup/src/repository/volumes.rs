@@ -1,0 +1,114 @@
+//! Saves and reads the volumes of a schedule with the engine.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use scp_model::{Digest, ResourceId, backup::SavedVolume, backup_target::DAY_MS};
+
+use super::{NAME, Repository, Result, consistency_tag, dump::Dump, failed, unreadable};
+use crate::{
+    engine::{self, Backup, ByteStream, SaveOptions, Tree, Workspace},
+    keys::Hint,
+};
+
+/// The digests that detect changes are not cryptographic, so the first backup in each such period reads everything.
+const REREAD_MS: u64 = 30 * DAY_MS;
+const ZEROS_BYTES: usize = 1 << 20;
+
+impl Repository {
+    pub fn engine(&self, workspace: &Workspace) -> engine::Repository {
+        let hint = if let Hint::Key(key) = &self.hint { Some(key.clone()) } else { None };
+        engine::Repository::in_folder(&self.folder, NAME, &self.key, hint, workspace)
+    }
+
+    /// The backup whose unchanged segments the next one reuses.
+    pub async fn parent(&self, next: &SavedVolume) -> Result<Option<Digest>> {
+        let mut all = self.snapshots(Some(&format!("volume:{}", next.volume))).await?;
+        all.retain(|it| it.image_name().is_none() && it.time.0 / REREAD_MS == next.at.0 / REREAD_MS);
+        Ok(all.iter().max_by_key(|it| it.time).and_then(|it| it.id.parse().ok()))
+    }
+
+    /// Saves a tree with one volume, and reads it back. Returns the bytes that it has added.
+    pub async fn save(
+        &self,
+        workspace: &Workspace,
+        schedule: ResourceId,
+        volume: &SavedVolume,
+        tree: Tree,
+        parent: Option<Digest>,
+    ) -> Result<u64> {
+        let engine = self.engine(workspace);
+        let options =
+            SaveOptions { tags: tags(schedule, volume), time: volume.at, parent, ..SaveOptions::default() };
+        let saved = Box::pin(engine.save(tree, &options)).await?;
+        let Err(error) = Box::pin(read_back(&engine, saved.snapshot, volume.volume)).await else {
+            return Ok(saved.added_bytes);
+        };
+        if let Err(error) = engine.forget(&[saved.snapshot]).await {
+            tracing::warn!(%error, snapshot = %saved.snapshot, "an unreadable backup was not forgotten");
+        }
+        Err(failed(format!(
+            "the backup cannot be read back; if the folder is damaged, schedule backups to a new one: {error}"
+        )))
+    }
+
+    /// All bytes of a backup, with zeros for its holes. Nothing is read before the stream is polled.
+    pub fn read(&self, workspace: &Workspace, saved: &SavedVolume) -> ByteStream {
+        let name = saved.name.clone();
+        let opened = stream::once(self.clone().contents(self.engine(workspace), saved.clone()));
+        let contents = opened.map_err(io::Error::other).try_flatten();
+        contents.map_err(move |error| unreadable(&name, &error.to_string())).boxed()
+    }
+
+    async fn contents(self, engine: engine::Repository, saved: SavedVolume) -> Result<ByteStream> {
+        let (snapshot, all) = (saved.id.to_string(), self.snapshots(None).await?);
+        if all.iter().any(|it| it.id == snapshot && it.image_name().is_some()) {
+            return Ok(Dump { repository: self, snapshot, path: format!("/{}.img", saved.name) }
+                .into_stream()
+                .boxed());
+        }
+        with_holes(&Box::pin(engine.open(saved.id)).await?, &saved)
+    }
+}
+
+/// restic verifies the hash of everything that it returns.
+async fn read_back(engine: &engine::Repository, snapshot: Digest, volume: ResourceId) -> engine::Result<()> {
+    let mut extents = engine.open(snapshot).await?.volume(volume, 0)?;
+    while let Some((_, bytes)) = extents.try_next().await? {
+        scp_host::background::spend(bytes.len() as u64).await;
+    }
+    Ok(())
+}
+
+fn with_holes(backup: &Backup, saved: &SavedVolume) -> Result<ByteStream> {
+    let (zeros, mut position) = (Bytes::from(vec![0; ZEROS_BYTES]), 0_u64);
+    let extents = backup.volume(saved.volume, 0)?.chain(stream::iter([Ok((saved.size_bytes, Bytes::new()))]));
+    let pieces = extents.map_err(io::Error::other).map_ok(move |(offset, bytes)| {
+        let (starts, zeros) = ((position..offset).step_by(ZEROS_BYTES), zeros.clone());
+        position = offset + bytes.len() as u64;
+        let hole = starts.map(move |at| zeros.slice(..ZEROS_BYTES.min((offset - at) as usize)));
+        stream::iter(hole.chain((!bytes.is_empty()).then_some(bytes)).map(io::Result::Ok))
+    });
+    Ok(pieces.try_flatten().boxed())
+}
+
+fn tags(schedule: ResourceId, saved: &SavedVolume) -> Vec<String> {
+    let SavedVolume { volume, project, name, size_bytes, boots, set, .. } = saved;
+    let mut tags = vec![
+        format!("schedule:{schedule}"),
+        format!("volume:{volume}"),
+        format!("project:{project}"),
+        format!("name:{name}"),
+        format!("bytes:{size_bytes}"),
+        if *boots { "boots" } else { "data" }.to_owned(),
+    ];
+    if let Some(set) = set {
+        tags.extend([
+            format!("vm:{}", set.vm),
+            format!("disks:{}", set.disks),
+            consistency_tag(set.consistency).to_owned(),
+        ]);
+    }
+    tags
+}

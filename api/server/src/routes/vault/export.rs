@@ -64,7 +64,7 @@ impl Export {
     pub(super) fn states(&self) -> usize {
         self.files
             .iter()
-            .filter(|(it, _)| *it == RepositoryName::City.file(FileKind::Snapshot, it.name))
+            .filter(|(it, ..)| *it == RepositoryName::City.file(FileKind::Snapshot, it.name))
             .count()
     }
 

@@ -10,16 +10,63 @@ use scp_api::cluster::{
     VmCapture,
 };
 use scp_model::{
-    Digest, ImageId, ResourceId, ResourceKey, VmId,
+    Actor, Command, Digest, ImageId, Report, ResourceId, ResourceKey, VmId,
+    command::AssignReplica,
+    fact::ReportBatch,
     image::{CHUNK_BYTES, Firmware, Image, ImageContent, ImageFormat},
     vm_snapshot::SnapshotConsistency,
+    volume_snapshot::{SnapshotOwner, SnapshotReport, TakenSnapshot},
 };
 use sha2::Digest as _;
 
 use crate::cluster::TestCluster;
 
+impl TestCluster {
+    fn report_snapshot(&self, volume: ResourceId, id: ImageId, report: SnapshotReport) {
+        let batch = ReportBatch { node: self.node, reports: vec![Report::Snapshot { volume, id, report }] };
+        self.apply_as(Actor::Node(self.node), Command::Report(batch)).result.expect("the report is accepted");
+    }
+
+    /// Gives each volume a replica and an unfinished snapshot. Volumes without a snapshot are copied.
+    pub fn allow_snapshots(&self) {
+        for (volume, status) in self.snapshot().storage.volumes {
+            let assign = AssignReplica { volume, node: self.node, wanted: true, basis: status.revision };
+            self.apply_as(Actor::Leader(self.node), Command::AssignReplica(assign))
+                .result
+                .expect("the node has the capacity");
+            self.report_snapshot(
+                volume,
+                ImageId::from_u128(u128::MAX),
+                SnapshotReport::Begin(SnapshotOwner::Unclaimed),
+            );
+        }
+    }
+}
+
 #[async_trait]
 impl Storage for TestCluster {
+    async fn take_snapshot(
+        &self,
+        _: Option<VmId>,
+        volumes: &[ResourceId],
+        owner: SnapshotOwner,
+    ) -> Result<Option<TakenSnapshot>, ClusterError> {
+        let (state, id) = (self.snapshot(), ImageId(uuid::Uuid::new_v4()));
+        for &volume in volumes {
+            let Some(status) = state.storage.volumes.get(&volume).filter(|it| !it.snapshots.is_empty())
+            else {
+                return Ok(None);
+            };
+            self.report_snapshot(volume, id, SnapshotReport::Begin(owner));
+            self.report_snapshot(
+                volume,
+                id,
+                SnapshotReport::Taken { head: status.epoch, holders: [self.node].into() },
+            );
+        }
+        Ok(Some(TakenSnapshot { id, at: self.now(), consistency: SnapshotConsistency::Crash }))
+    }
+
     async fn take_image(&self, image: ImageId, mut body: ByteStream) -> Result<ImageContent, ClusterError> {
         let mut bytes = Vec::new();
         while let Some(chunk) = body.next().await {

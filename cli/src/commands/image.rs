@@ -394,7 +394,7 @@ fn state(image: &v1::Image) -> String {
 }
 
 fn size(image: &v1::Image) -> String {
-    if image.in_replicas { "-".into() } else { bytes(image.size_bytes) }
+    bytes(image.snapshot_mib.filter(|_| image.in_replicas).map_or(image.size_bytes, |mib| mib << 20))
 }
 
 fn format(image: &v1::Image) -> &'static str {

@@ -170,7 +170,7 @@ impl Round<'_> {
     /// What a VM has to wait for before it can use its volumes.
     pub(crate) fn unready_volume(&self, vm: VmId) -> Option<String> {
         if let Some((volume, _)) = self.state.volumes_of(vm).find(|(it, _)| self.state.is_reverting(it.id)) {
-            return Some(format!("waits for volume {}, which is being reverted", volume.name));
+            return Some(format!("waits for volume {}, whose data is being written", volume.name));
         }
         let is_ready = |id: ResourceId, size_mib: u64| {
             let epoch = self.state.grant(Unit::Head(id), self.me);

@@ -16,8 +16,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId, fill::Fill, sandbox::Placement,
-    volume_snapshot::VolumeSnapshot,
+    DiskId, Epoch, ImageId, NodeId, ResourceId, Since, Timestamp, VmId,
+    fill::Fill,
+    sandbox::Placement,
+    volume_snapshot::{Revert, RevertFault, VolumeSnapshot},
 };
 
 /// The most replicas: a fourth would cost every write more than it could ever save.
@@ -138,15 +140,20 @@ pub struct VolumeStatus {
     /// The volume is being restored.
     #[serde(default, with = "Since::<4>")]
     pub fill: Option<Fill>,
-    /// The contents come from a backup with this much data. The replicas then do not use the volume's image.
+    /// The contents come from a backup with this much data, or from a [`Revert`] (0). The replicas do not use the volume's image.
     #[serde(default, with = "Since::<4>")]
     pub restored_mib: Option<u64>,
     /// The oldest first.
     #[serde(default, with = "Since::<4>")]
     pub snapshots: Vec<VolumeSnapshot>,
-    /// The [snapshot](VolumeSnapshot::id) that the volume is being reverted to. Nothing else uses the volume meanwhile.
     #[serde(default, with = "Since::<4>")]
-    pub reverting: Option<ImageId>,
+    pub reverting: Option<Revert>,
+    /// Why the last revert was cancelled, or keeps failing.
+    #[serde(default, with = "Since::<4>")]
+    pub revert_fault: Option<RevertFault>,
+    /// The image that has stayed under the replicas since another one was written over it.
+    #[serde(default, with = "Since::<4>")]
+    pub former_image: Option<ImageId>,
 }
 
 impl Default for VolumeStatus {
@@ -166,6 +173,8 @@ impl Default for VolumeStatus {
             restored_mib: None,
             snapshots: Vec::new(),
             reverting: None,
+            revert_fault: None,
+            former_image: None,
         }
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Epoch, ImageId, NodeId, ResourceId, Timestamp, database::BACKUP_RETENTION_MS};
 
-/// A read of the oldest snapshot consults the file of each newer one.
+/// Bounds a volume's status, and the transfers to a new replica.
 pub const SNAPSHOTS_MAX: usize = 32;
 /// An application keeps the snapshots of this many releases.
 pub const RELEASE_SNAPSHOTS_MAX: usize = 3;
@@ -34,6 +34,8 @@ pub struct VolumeSnapshot {
     pub holders: BTreeSet<NodeId>,
     /// It is removed once its image has a copy of the data.
     pub is_leaving: bool,
+    /// The space that it takes in its first holder, to within an eighth.
+    pub saved_mib: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,13 +73,61 @@ pub enum SnapshotReport {
     /// The node is about to take it. Replicas remove the snapshots that the state does not list.
     Begin(SnapshotOwner),
     /// Ignored if the volume has had a newer head.
-    Taken { head: Epoch, holders: BTreeSet<NodeId> },
+    Taken {
+        head: Epoch,
+        holders: BTreeSet<NodeId>,
+    },
     /// Whether the node's replica of this epoch has it.
-    Held { replica: Epoch, is_held: bool },
+    Held {
+        replica: Epoch,
+        is_held: bool,
+    },
     /// It has failed or expired. Ignored if an image has claimed it.
     Discard,
     /// This head has written and flushed all differences.
-    Reverted { head: Epoch },
+    Reverted {
+        head: Epoch,
+    },
+    /// The revert can read its snapshot, and has the space.
+    RevertChecked {
+        head: Epoch,
+    },
+    /// It cancels a revert that is not checked. Any other is repeated.
+    RevertFailed {
+        head: Epoch,
+        fault: RevertFault,
+    },
+    Sized {
+        saved_mib: u64,
+    },
+}
+
+/// The node of a volume's head replaces the volume's contents. Nothing else uses the volume meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revert {
+    /// A [snapshot](VolumeSnapshot::id), or an image.
+    pub id: ImageId,
+    /// The volume that has the snapshot. None: `id` is an image with a file.
+    pub of: Option<ResourceId>,
+    /// The index of its command. The reverts of one command write only when all of them are checked.
+    pub group: u64,
+    /// Also set from the start if the volume has no contents to return to.
+    pub is_checked: bool,
+    /// The replicas started empty, so zeros need not be written.
+    pub is_blank: bool,
+}
+
+impl Revert {
+    pub fn image(self) -> Option<ImageId> {
+        self.of.is_none().then_some(self.id)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RevertFault {
+    NoSpace,
+    /// The source cannot be read, or the volume cannot be written.
+    Unreachable,
 }
 
 /// A snapshot that the state has recorded for each of its volumes.

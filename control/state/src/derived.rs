@@ -200,6 +200,7 @@ fn volumes(state: &mut State, gathered: &mut Gathered) -> Result<(), String> {
         }
         if let Some(head) = status.head {
             gathered.seats.push((head.node, Unit::Head(*id)));
+            seat_beside(state, Unit::Head(*id), head.node);
         }
         settle_replicas(state, *id);
     }
@@ -320,7 +321,8 @@ fn images_of(state: &State, unit: Unit) -> impl Iterator<Item = ImageId> + use<>
         }
         Unit::Replica(volume) => (state.base_image_of(volume), None),
         Unit::Instance(key) => (None, state.instance(key).map(|instance| instance.archives.clone())),
-        Unit::Head(_) | Unit::Member(_) => (None, None),
+        Unit::Head(volume) => (state.revert_of(volume).and_then(|it| it.image()), None),
+        Unit::Member(_) => (None, None),
     };
     image.into_iter().chain(cd).chain(archives.into_iter().flatten())
 }

@@ -22,7 +22,9 @@ impl State {
 
     /// The image from which a volume's replicas read unwritten blocks.
     pub fn base_image_of(&self, volume: ResourceId) -> Option<ImageId> {
-        self.spec_of::<Volume>(volume)?.base_image().filter(|_| self.restored_mib(volume).is_none())
+        let own =
+            self.spec_of::<Volume>(volume)?.base_image().filter(|_| self.restored_mib(volume).is_none());
+        own.or_else(|| self.storage.volumes.get(&volume)?.former_image)
     }
 
     pub(crate) fn restored_mib(&self, volume: ResourceId) -> Option<u64> {
@@ -36,9 +38,6 @@ impl State {
     }
 
     pub(crate) fn is_not_filling(&self, volume: ResourceId) -> Result<(), Rejection> {
-        if self.is_reverting(volume) {
-            return Err(message::volume_is_reverting(volume).invalid("volume"));
-        }
         self.fill_of(volume)
             .map_or(Ok(()), |it| Err(message::volume_is_restoring(it.operation).invalid("volume")))
     }

@@ -277,7 +277,9 @@ impl State {
     }
 
     pub(crate) fn is_image_used(&self, image: ImageId) -> bool {
-        self.derived.image_users.contains_key(&image) || self.volumes_from(image).next().is_some()
+        self.derived.image_users.contains_key(&image)
+            || self.volumes_from(image).next().is_some()
+            || self.storage.volumes.values().any(|it| it.former_image == Some(image))
     }
 
     /// The project's own images and the city's public ones.

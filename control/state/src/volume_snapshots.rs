@@ -5,8 +5,9 @@ use scp_model::{
     holding::Holding,
     image::{IMAGE_BYTES_MAX, Image, Visibility},
     message,
+    vm::Vm,
     volume::VolumeStatus,
-    volume_snapshot::VolumeSnapshot,
+    volume_snapshot::{Revert, VolumeSnapshot},
 };
 
 use crate::{State, feasibility};
@@ -20,8 +21,54 @@ impl State {
         self.storage.volumes.get(&volume).is_some_and(|it| it.snapshot(id).is_some())
     }
 
+    pub fn revert_of(&self, volume: ResourceId) -> Option<Revert> {
+        self.storage.volumes.get(&volume)?.reverting
+    }
+
     pub fn is_reverting(&self, volume: ResourceId) -> bool {
-        self.storage.volumes.get(&volume).is_some_and(|it| it.reverting.is_some())
+        self.revert_of(volume).is_some()
+    }
+
+    fn reverts(&self) -> impl Iterator<Item = Revert> + '_ {
+        self.storage.volumes.values().filter_map(|it| it.reverting)
+    }
+
+    /// Whether a revert may write. It cannot be cancelled then.
+    pub fn is_committed(&self, revert: Revert) -> bool {
+        self.reverts().all(|it| it.group != revert.group || it.is_checked)
+    }
+
+    /// The nodes from which a revert's data can be read.
+    pub fn revert_sources(&self, revert: Revert) -> Vec<NodeId> {
+        let Some(of) = revert.of else {
+            let holders = self.compute.images.get(&revert.id).into_iter().flat_map(|it| it.holders());
+            return holders.filter(|node| self.nodes.get(node).is_some_and(|it| it.is_up())).collect();
+        };
+        let status = self.storage.volumes.get(&of);
+        status.and_then(|it| Some(self.snapshot_sources(it, it.snapshot(revert.id)?))).unwrap_or_default()
+    }
+
+    /// Whether a revert reads this snapshot of a volume.
+    pub fn is_revert_source(&self, volume: ResourceId, id: ImageId) -> bool {
+        self.reverts().any(|it| it.of == Some(volume) && it.id == id)
+    }
+
+    /// Whether a server that is up has an image's data.
+    pub fn is_image_reachable(&self, image: &Image) -> bool {
+        let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(|it| it.is_up());
+        match self.snapshot_of(image).filter(|_| image.is_in_replicas()) {
+            Some(snapshot) => snapshot.holders.iter().copied().any(is_up),
+            None => image.holders().any(is_up),
+        }
+    }
+
+    /// Whether an image is under an ephemeral disk, or in a CD drive.
+    pub(crate) fn needs_file(&self, image: ImageId) -> bool {
+        let reads = |vm: &Vm| {
+            vm.spec.hardware.cd_drive.image() == Some(image)
+                || vm.spec.base_image() == Some(image) && self.root_of(vm.id).is_none()
+        };
+        self.derived.image_users.contains_key(&image) && self.compute.vms.values().any(reads)
     }
 
     /// Whether a volume's replicas need no process while it has no head. Snapshots are read and copied without one.
@@ -30,10 +77,14 @@ impl State {
             && self.storage.volumes.get(&volume).is_none_or(|it| it.snapshots.is_empty())
     }
 
-    /// An image that would lose its data with the volume's replicas.
+    /// The image of a snapshot that is needed, and would be lost with the volume's replicas.
     pub fn dependent_image(&self, volume: ResourceId) -> Option<&Image> {
-        let snapshots = self.storage.volumes.get(&volume)?.snapshots.iter();
-        snapshots.filter_map(|it| self.compute.images.get(&it.image()?)).find(|it| it.is_in_replicas())
+        let mut held =
+            self.storage.volumes.get(&volume)?.snapshots.iter().filter(|it| !it.holders.is_empty());
+        held.find_map(|it| {
+            let image = self.compute.images.get(&it.image()?)?;
+            (image.is_in_replicas() || self.is_revert_source(volume, it.id)).then_some(image)
+        })
     }
 
     /// The holders that can be read.
@@ -53,9 +104,10 @@ impl State {
     /// The node that is to copy a snapshot into its image; none: no copy is needed or possible.
     pub fn snapshot_copier(&self, status: &VolumeStatus, snapshot: &VolumeSnapshot) -> Option<NodeId> {
         let image = self.compute.images.get(&snapshot.image()?).filter(|it| it.is_in_replicas())?;
-        if !snapshot.is_leaving && image.visibility == Visibility::Private && !self.is_image_used(image.id) {
+        if !snapshot.is_leaving && image.visibility == Visibility::Private && !self.needs_file(image.id) {
             return None;
         }
+        self.can_copy_snapshot(image).ok()?;
         self.snapshot_sources(status, snapshot).into_iter().find(|node| {
             self.nodes
                 .get(node)
@@ -63,15 +115,17 @@ impl State {
         })
     }
 
-    /// Checks that an image whose data is in the replicas can get a copy of it.
-    pub(crate) fn can_copy_snapshot(&self, image: &Image) -> Result<(), Rejection> {
-        if !image.is_in_replicas() {
-            return Ok(());
-        }
-        if self.snapshot_of(image).is_none_or(|it| it.holders.is_empty()) {
+    pub(crate) fn is_no_lost_snapshot(&self, image: &Image) -> Result<(), Rejection> {
+        if image.is_in_replicas() && self.snapshot_of(image).is_none_or(|it| it.holders.is_empty()) {
             return Err(message::snapshot_lost(&image.name).invalid("image"));
         }
-        if image.content.virtual_size_bytes > IMAGE_BYTES_MAX {
+        Ok(())
+    }
+
+    /// Checks that an image whose data is in the replicas can get a copy of it.
+    pub(crate) fn can_copy_snapshot(&self, image: &Image) -> Result<(), Rejection> {
+        self.is_no_lost_snapshot(image)?;
+        if image.is_in_replicas() && image.content.virtual_size_bytes > IMAGE_BYTES_MAX {
             return Err(message::snapshot_too_large(&image.name).invalid("image"));
         }
         Ok(())

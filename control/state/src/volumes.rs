@@ -87,7 +87,9 @@ impl State {
         let status = self.storage.volumes.get(&volume)?;
         let present = status.head.map(|head| Serves { epoch: head.epoch, node: head.node });
         present.or_else(|| {
-            let node = self.holdout(Unit::Head(volume))?.id;
+            // The head of discarded contents may still be writing a revert.
+            let is_new = status.contents == Contents::Untouched && self.level >= scp_model::Level::FOURTH;
+            let node = self.holdout(Unit::Head(volume)).filter(|_| !is_new)?.id;
             Some(Serves { epoch: status.epoch, node })
         })
     }

@@ -96,6 +96,17 @@ impl VolumeWriter {
         Ok(())
     }
 
+    /// One request is in flight at a time, because snapshots may have to save its range.
+    pub(crate) async fn zero(&mut self, range: std::ops::Range<u64>) -> io::Result<()> {
+        for offset in range.clone().step_by(scp_store::REGION_BYTES as usize) {
+            self.wait_until(0).await?;
+            let (pipeline, length) =
+                (self.pipeline.clone(), scp_store::REGION_BYTES.min(range.end - offset) as u32);
+            self.requests.spawn(async move { pipeline.call(Kind::Zero, offset, length, Bytes::new()).await });
+        }
+        Ok(())
+    }
+
     /// Makes all earlier writes durable on every replica in sync.
     pub async fn flush(&mut self) -> io::Result<()> {
         self.wait_until(0).await?;

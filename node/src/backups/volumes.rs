@@ -136,7 +136,12 @@ fn written_volumes(state: &State, item: Subject) -> Result<Vec<ResourceId>> {
         _ => Vec::new(),
     };
     for id in &ids {
-        if state.storage.volumes.get(id).is_some_and(|it| it.is_lost() || it.fill.is_some()) {
+        if state
+            .storage
+            .volumes
+            .get(id)
+            .is_some_and(|it| it.is_lost() || it.fill.is_some() || it.reverting.is_some())
+        {
             bail!("a volume is lost or is being restored. See it: scpctl volume show {id}");
         }
     }

@@ -382,7 +382,8 @@ impl Storage for ClusterAccess {
         id: ImageId,
         offset: u64,
     ) -> Result<(u64, ByteStream), ClusterError> {
-        crate::snapshots::Snapshots::new(&self.proposer, &self.engines).read(volume, id, offset).await
+        let snapshots = crate::snapshots::Snapshots::new(&self.proposer, &self.engines);
+        Ok(snapshots.open(volume, id).await?.into_contents_from(offset))
     }
 
     async fn take_snapshot(

@@ -27,6 +27,7 @@ played! {
         RegisterImage FillImage ChangeImage RetireImage ChangeDirectory
         MoveToTrash RestoreFromTrash PurgeFromTrash SetTrashRetention SetProtection
         CreateArchive RunTask CancelTask EndSession SetTotp UseSecondFactor;
+    // The reports about snapshots in the replicas are not simulated: the state's tests play them, and the table `snapshots`.
     city: InitCity AdmitNode UpdateNode MarkNodeDown MarkNodeUp BindVm EvacuateVm AssignImage AssignReplica AssignMember Report
         CorrectTime RemoveNode SetDormant StepApp DeleteArchive ServeShare MoveRouterAddress HoldEvacuation;
     // The simulation in `scp-keys` plays these, with the real cryptography.

@@ -108,6 +108,15 @@ impl Client {
         self.download(&["v1", "volumes", volume, "content"], query.into_iter().collect()).await
     }
 
+    /// The disk of an image that is [`in_replicas`](Image::in_replicas), from an offset on, with the remaining length.
+    pub async fn image_content(
+        &self,
+        image: &str,
+        offset: u64,
+    ) -> Result<(u64, impl Stream<Item = Result<Bytes>> + use<>)> {
+        self.download(&["v1", "images", image, "content"], vec![("offset".into(), offset.to_string())]).await
+    }
+
     /// The length and the bytes of an answer that is not held in memory.
     pub(super) async fn download(
         &self,

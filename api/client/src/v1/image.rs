@@ -113,10 +113,13 @@ pub struct Image {
     /// Why it has no data: `queued`, `saving`, or `failed: ` and a reason. Its phase is `unavailable` then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<String>,
-    /// It is a snapshot whose data is only in its volume's replicas. It has no file, digest or pieces until it is used, published or
+    /// It is a snapshot whose data is only in its volume's replicas. It has no file, digest or pieces until it is published or
     /// made standalone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_replicas: bool,
+    /// About how much space it takes in each of its volume's replicas. Data that snapshots share counts for one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_mib: Option<u64>,
     /// It cannot be deleted.
     #[serde(default)]
     pub protected: bool,

@@ -361,6 +361,9 @@ pub struct Volume {
     /// It is being restored from a backup or a snapshot, and cannot be used yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
+    /// About how much space its snapshots take in each replica. Absent: it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots_mib: Option<u64>,
 }
 
 /// A copy of a volume.

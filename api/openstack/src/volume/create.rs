@@ -116,7 +116,11 @@ fn start(os: &Os, source: Source, annotations: AnnotationChange) -> Result<Start
 }
 
 pub(crate) fn is_untouched(os: &Os, id: ResourceId) -> bool {
-    os.state.storage.volumes.get(&id).is_some_and(|status| status.contents == Contents::Untouched)
+    os.state
+        .storage
+        .volumes
+        .get(&id)
+        .is_some_and(|status| status.contents == Contents::Untouched && status.reverting.is_none())
 }
 
 /// A volume with everything looked up.

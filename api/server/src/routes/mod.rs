@@ -209,6 +209,7 @@ fn compute() -> OpenApiRouter<Server> {
         .routes(routes!(flavor::show, flavor::delete, label::flavor))
         .routes(routes!(image::list))
         .routes(routes!(pull::piece))
+        .routes(routes!(pull::snapshot_content))
         .routes(routes!(image::change_image))
         .routes(routes!(image::conversion))
         .routes(routes!(upload::show_upload, upload::resume_upload))

@@ -79,6 +79,33 @@ pub(crate) async fn piece(
     Ok(call.stamp(bytes.into_response()))
 }
 
+/// The raw disk of a snapshot that is in its volume's replicas. Other images have pieces.
+#[utoipa::path(get, path = "/v1/images/{image}/content", tag = "images",
+    params(("image", description = "id or name"), v1::FileQuery),
+    responses(
+        (status = 200, body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn snapshot_content(
+    call: Call,
+    Path(image): Path<String>,
+    Params(query): Params<v1::FileQuery>,
+) -> Answer {
+    let image: &Image = call.find(Action::ImageRead, &image, None)?;
+    call.may(Action::ImageManage, Scope::Project(image.project))?;
+    call.may_copy(image.id)?;
+    call.may_pass_here(Subject::Image(image.id))?;
+    let Some((source, snapshot)) = image.source.zip(call.state.snapshot_of(image)) else {
+        return Err(Problem::invalid_field(
+            "image",
+            "is not in the replicas of a volume; download its pieces",
+        ));
+    };
+    call.export(Subject::Image(image.id)).await?;
+    let (length, bytes) =
+        call.cluster().read_snapshot(source.volume, snapshot.id, query.offset.unwrap_or(0)).await?;
+    Ok(call.bytes(length, bytes))
+}
+
 /// An image of another city, and how it is asked for there.
 struct Source {
     call: Call,

@@ -115,6 +115,13 @@ pub(crate) async fn revert_vm(
     let snapshot =
         Name::new(body.snapshot).map_err(|error| Problem::invalid_field("snapshot", error.to_string()))?;
     call.commit(Command::RevertVm(RevertVm { vm, snapshot: snapshot.clone() })).await?;
+    let volumes: Vec<_> = call
+        .state
+        .vm_snapshot(vm, &snapshot)
+        .iter()
+        .filter_map(|(_, part)| Some(call.state.volume_to_revert(vm, &part.source)?.0.id))
+        .collect();
+    super::resource::reverts::wait(&mut call, &volumes).await?;
     call.ok(&call.made(view(&call.state, vm, &snapshot))?)
 }
 

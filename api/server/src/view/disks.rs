@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use scp_cluster::{LiveNode, full_disks::percent_full};
-use scp_model::{DiskId, Kind, NodeId, disk::Disk, message, resource::Resource, volume::Defect};
+use scp_model::{
+    DiskId, Kind, NodeId, disk::Disk, message, resource::Resource, volume::Defect,
+    volume_snapshot::RevertFault,
+};
 use scp_state::State;
 
 use super::{
@@ -61,6 +64,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     data_loss(state, seen, out);
     restoring(state, seen, out);
     snapshots(state, seen, out);
+    blocked_reverts(state, seen, out);
     damaged_blocks(state, seen, out);
     for volume in state.resources_of(Kind::Volume).filter(|volume| state.data_loss(volume.id).is_none()) {
         match copies(state, volume) {
@@ -156,16 +160,26 @@ fn snapshots(state: &State, seen: &Seen, out: &mut Warnings) {
         let remedy = "Wait: they are being copied. If it stays, check the free space: scpctl storage list";
         out.add_coded("snapshot_under_replicated", &message::snapshots_on_one_server(named(&alone)), remedy);
     }
+}
+
+fn blocked_reverts(state: &State, seen: &Seen, out: &mut Warnings) {
     let blocked = state.resources_of(Kind::Volume).filter_map(|volume| {
         let status = state.storage.volumes.get(&volume.id)?;
-        let sources = state.snapshot_sources(status, status.snapshot(status.reverting?)?);
-        sources.is_empty().then(|| seen.names.of(&volume.name, volume.id))
+        let lacks_source = state.revert_sources(status.reverting.filter(|it| it.is_checked)?).is_empty();
+        Some((volume, lacks_source.then_some(RevertFault::Unreachable).or(status.revert_fault)?))
     });
-    let blocked: Vec<String> = blocked.collect();
-    if !blocked.is_empty() {
-        let remedy =
-            "Bring back their servers, revert to another snapshot, or restore a backup: scpctl backup list";
-        out.add_coded("revert_blocked", &message::reverts_blocked(named(&blocked)), remedy).critical();
+    for (volume, fault) in blocked.take(WARNINGS_EACH) {
+        let (name, id) = (seen.names.of(&volume.name, volume.id), volume.id);
+        let (text, cure) = match fault {
+            RevertFault::NoSpace => {
+                (message::revert_lacks_space(name), "there is space; deleting other snapshots frees some")
+            }
+            RevertFault::Unreachable => (message::revert_lacks_source(name), "the servers are back"),
+        };
+        let remedy = format!(
+            "It continues when {cure}. Otherwise restore a backup under a new name, or take another snapshot or image: scpctl volume revert {id} IMAGE"
+        );
+        out.add_coded("revert_blocked", &text, &remedy).critical();
     }
 }
 

@@ -20,7 +20,10 @@ use super::{
     backups::serve_fills,
     footprint::{Changes, UNFINISHED, added, changes, footprint},
     jobs::FakeJobs,
-    kinds::{COPIES, DATABASE_PASSWORD, Kind, Request, WORKFLOWS, add_services, city, with_working_services},
+    kinds::{
+        COPIES, DATABASE_PASSWORD, IN_REPLICAS, Kind, Request, WORKFLOWS, add_services, city,
+        with_working_services,
+    },
 };
 use crate::{
     city::{City, TestCluster},
@@ -157,7 +160,7 @@ impl Baseline {
         let ((kind, result, count), before) = (kind, footprint(&city.cluster, &FakeJobs::new(1)));
         let request = Request::prepare(city, kind).await;
         request.start(city).await;
-        assert_eq!(city.get("admin", "/v1/operations").await.ok()["items"][0]["kind"], kind);
+        assert_eq!(city.get("admin", "/v1/operations").await.ok()["items"][0]["kind"], request.kind);
         let started = city.cluster.fork();
         let mut run = Run::new(&started);
         assert_eq!(run.finish().await.phase, OperationPhase::Succeeded);
@@ -222,7 +225,7 @@ async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_s
     // Dropping this future stops the API's runners for good.
     assert!(city.api.run_operations(Default::default()).now_or_never().is_none());
     let (furnished, mut failures) = (city.cluster.snapshot(), Vec::new());
-    for kind in COPIES.into_iter().chain(WORKFLOWS) {
+    for kind in COPIES.into_iter().chain(IN_REPLICAS).chain(WORKFLOWS) {
         city.cluster.reset(furnished.clone());
         let Some(baseline) = caught(&mut failures, kind.0, Baseline::new(&city, kind)).await else {
             continue;

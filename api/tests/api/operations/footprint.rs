@@ -39,8 +39,8 @@ fn image(image: &Image) -> String {
         (Some(Pending::Failed { .. }), ..) => return UNFINISHED.into(),
         (None, None, None) if image.is_archive => "archive",
         (None, None, None) => "image",
-        (None, Some(_), None) => "VM snapshot",
-        (None, None, Some(_)) => "volume snapshot",
+        (None, Some(_), None) | (Some(Pending::InReplicas), Some(_), Some(_)) => "VM snapshot",
+        (None | Some(Pending::InReplicas), None, Some(_)) => "volume snapshot",
         _ => "incomplete image",
     };
     format!("{kind} {}", image.name)

@@ -42,6 +42,10 @@ pub const COPIES: [Kind; 5] = [
     ("vm_snapshot", "VM snapshot result", 2),
     ("vm_restore", "VM snapshot result", 2),
 ];
+pub const IN_REPLICAS: [Kind; 2] = [
+    ("instant volume_snapshot", "volume snapshot result", 1),
+    ("instant vm_snapshot", "VM snapshot result", 2),
+];
 pub const WORKFLOWS: [Kind; 12] = [
     ("push", "release", 1),
     ("dump_import", "data in ledger", 1),
@@ -190,6 +194,7 @@ pub struct Request {
 impl Request {
     /// Also uploads the request's files.
     pub async fn prepare(city: &City, kind: &'static str) -> Self {
+        let kind = kind.strip_prefix("instant ").inspect(|_| city.cluster.allow_snapshots()).unwrap_or(kind);
         let backup = format!("nightly:{BACKUP}");
         let to = |target: &str, body: Value| Self { kind, target: target.into(), body };
         let image = |source: &str| to(&format!("/v1/images/{ID}?name=result&{source}"), Value::Null);

@@ -94,6 +94,7 @@ impl Item<'_> {
     /// Differs when a file of an interrupted export no longer matches the description of its object.
     pub fn version(self) -> String {
         match self {
+            Self::Image(it) if it.in_replicas => it.id.clone(),
             Self::Image(it) => it.digest.clone(),
             Self::Volume(it) | Self::Share(it) => format!("{} {}", it.id, it.spec.size_mib),
             Self::Dump(it, _) => it.id.clone(),
@@ -267,10 +268,6 @@ impl Description {
         let (id, notes) = (&self.project.id, &mut self.not_exported);
         for it in self.images.extract_if(.., |it| it.pending.is_some()) {
             notes.push(format!("image {}: it has no data", it.name));
-        }
-        for v1::Image { name, .. } in self.images.extract_if(.., |it| it.in_replicas) {
-            notes
-                .push(format!("snapshot {name}; to include it: scpctl image set {name} --standalone --wait"));
         }
         let is_unreleased = |it: &v1::App| it.release.is_none() && it.next_release.is_none();
         for it in self.apps.extract_if(.., |it| is_unreleased(&it.spec)) {

@@ -112,6 +112,13 @@ async fn convert(scratch: &Path) -> Result<()> {
 
 async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<()> {
     let failed = |error: io::Error| CliError::file(parts, &error);
+    if image.in_replicas {
+        let mut file = Partial::open(partial::path(parts, &[&image.id])).map_err(failed)?;
+        let (client, start) = (app.client().await?, file.offset);
+        let open = |offset| client.image_content(&image.id, offset);
+        copies::receive(start, open, &mut |bytes| file.append(bytes).map_err(failed), app).await?;
+        return file.finish(to).map_err(failed);
+    }
     let mut file = Partial::open(partial::path(parts, &[&image.digest])).map_err(failed)?;
     let client = app.slow_client().await?;
     let piece = async |digest: &str| {

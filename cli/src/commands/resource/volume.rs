@@ -203,6 +203,7 @@ impl Shown for Volume {
             ("image", name_of(self.image.as_ref())),
             ("encrypted", crate::commands::encryption::state_over(self.encryption, image)),
         ];
+        rows.extend(self.snapshots_mib.map(|it| ("snapshots", format!("{} in each replica", mib(it)))));
         rows.extend(super::volume_check::details(self));
         match &self.share {
             Some(it) => rows.extend(share::details(self, it)),

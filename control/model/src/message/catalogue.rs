@@ -181,29 +181,18 @@ catalogue! {
     snapshot_not_taken() = "the volume changed while its snapshot was taken";
     snapshot_unreachable(volume) = "no server that is up has this snapshot: scpctl volume show {volume}";
     snapshot_lost(image) = "no replica has snapshot {image} any more: scpctl image show {image}";
-    snapshot_too_large(image) = "snapshot {image} is larger than 1 TiB, so only its own volume can be reverted to it";
-    snapshot_in_replicas(image) =
-        "{image} is a snapshot in a volume's replicas; copy it first: scpctl image set {image} --standalone --wait";
+    snapshot_too_large(image) =
+        "snapshot {image} is larger than 1 TiB, the limit of a file; create a volume from it: scpctl volume create {image} --from-snapshot {image}";
+    snapshot_in_replicas(image) = "snapshot {image} has no pieces; upgrade scpctl, or request /v1/images/{image}/content";
     snapshot_would_be_lost(volume, image) =
-        "this replaces the replicas of volume {volume}, which hold snapshot {image}; delete the snapshot, or copy it first: scpctl image set {image} --standalone --wait";
+        "the replicas of volume {volume} are down or may not hold this image, and new ones would lack snapshot {image}; bring them back, or give it up: scpctl image delete {image}";
     snapshot_not_copied() = "no other replica has one of its snapshots";
-    volume_is_reverting(volume) = "the volume is being reverted to a snapshot: scpctl volume show {volume}";
+    volume_is_reverting(volume) = "the volume is being written from a snapshot or an image: scpctl volume show {volume}";
     revert_needs_stop(vm) = "vm {vm} is about to start: scpctl vm stop {vm} --wait";
     snapshots_lost(images) = "no replica has these snapshots any more, after a full disk, damage or the loss of a server: {images}";
     snapshots_on_one_server(images) = "these snapshots are on one server only: {images}";
-    reverts_blocked(volumes) = "these volumes are partly reverted, and no server that is up has their snapshots: {volumes}";
-
-    // Logins from directories.
-    provider_changed(directory) = "the directory {directory} or this user was changed meanwhile; repeat the request";
-    too_many_providers(limit) = "directories: at most {limit}";
-    managed_by_provider(user, directory) =
-        "the password, roles and details of {user} come from a directory: scpctl directory show {directory}";
-    last_local_admin() = "is the last local administrator, whom the city needs when its directory is down";
-    email_taken(user) = "is already the address of {user}";
-    approver_needs_totp(user) =
-        "a directory's administrators can log in as {user}; name a local user, or an LDAP user with TOTP";
-    set_provider(directory, settings) = "accept logins from the directory {directory} with {settings}";
-    remove_provider(directory) = "remove the directory {directory}, and disable its users";
+    revert_lacks_space(volume) = "volume {volume} is closed: its revert is incomplete, and a replica's disk lacks the space";
+    revert_lacks_source(volume) = "volume {volume} is closed: its revert is incomplete, and its snapshot, image or replicas cannot be reached";
 
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";

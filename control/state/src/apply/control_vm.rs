@@ -186,10 +186,10 @@ impl Change<'_> {
         image_fits(state, &VmSpec { image, ..(*vm.spec).clone() })?;
         let known = state.compute.images.get(&image).expect("the image was checked above");
         let name = known.name.clone();
-        if known.is_in_replicas() {
-            return Err(scp_model::message::snapshot_in_replicas(&name).invalid("image"));
+        if state.root_of(vm.id).is_none() {
+            state.can_copy_snapshot(known)?;
         }
-        if !known.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+        if !state.is_image_reachable(known) {
             let why = format!("no server that is up has image {name}; see: scpctl image show {name}");
             return Err(invalid("image", why));
         }

@@ -80,6 +80,9 @@ impl Create for CreateVm {
             }
             Some(_) | None => {
                 image_fits(change.state, spec)?;
+                if !matches!(&self.attachments, Some(VmAttachments { disk: VmDisk::Volume { .. }, .. })) {
+                    change.state.can_copy_snapshot(change.state.usable_image(spec.image, spec.project)?)?;
+                }
                 may_exist(change.state, spec)?;
             }
         }

@@ -55,6 +55,10 @@ impl Change<'_> {
         if self.state.storage.volumes[&id].contents != Contents::Untouched {
             return Err(message::volume_not_lost(&volume.name).invalid("volume"));
         }
+        if self.state.is_reverting(id) {
+            // The backup takes the place of the snapshot that the volume names.
+            self.begin_anew(id);
+        }
         self.set_fill(id, Some(Fill { operation, is_new: true, node: None, source: None, cursor: 0 }));
         Ok(())
     }

@@ -172,7 +172,7 @@ impl State {
         let image = self.compute.images.get(&id).filter(|image| image.is_open_to(project));
         let image = image.ok_or(Rejection::NotFound { subject: Subject::Image(id) })?;
         let name = &image.name;
-        self.can_copy_snapshot(image)?;
+        self.is_no_lost_snapshot(image)?;
         if image.pending.is_some() && !image.is_in_replicas() {
             return Err(invalid("image", format!("{name} has no data; see: scpctl image show {id}")));
         }

@@ -107,6 +107,7 @@ mod vm;
 mod vm_devices;
 mod vm_snapshot;
 mod volume;
+mod volume_revert;
 mod volume_snapshot;
 
 use scp_model::{

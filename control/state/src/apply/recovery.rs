@@ -33,7 +33,10 @@ impl State {
             return;
         }
         let volumes = former.storage.volumes.iter().filter(|(_, it)| {
-            it.contents == Contents::Untouched && it.fill.is_none() && it.began_as.is_none()
+            it.contents == Contents::Untouched
+                && it.fill.is_none()
+                && it.reverting.is_none()
+                && it.began_as.is_none()
         });
         let databases = former.storage.databases.iter().filter(|(id, it)| {
             it.generation == 0 && former.spec_of::<Database>(**id).is_some_and(|it| it.from.is_none())

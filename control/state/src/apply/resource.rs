@@ -223,9 +223,12 @@ impl Change<'_> {
     /// It has another spec from now on, which was checked.
     pub(super) fn respec(&mut self, key: ResourceKey, spec: Spec) {
         let before = self.state.resources.get(&key).and_then(|before| Volume::of(&before.spec)).copied();
+        let class = before
+            .and_then(|_| self.state.dependent_image(key.id))
+            .and_then(|_| self.state.class_of_copy(key.id));
         if let Some((volume, before)) = Volume::of(&spec).zip(before) {
             if volume.is_reverted_from(&before) {
-                self.begin_anew(key.id);
+                self.start_from(key.id, volume.image);
             }
             before.vm.into_iter().chain(volume.vm).for_each(|vm| self.record_disk_slots(vm));
         }
@@ -244,7 +247,15 @@ impl Change<'_> {
         index.add(resource).expect("what a changed resource is given was free");
         self.event(Subject::Resource(key), before.project, EventKind::ResourceChanged);
         match &before.spec {
-            Spec::Volume(volume) => self.change_volume(key.id, volume),
+            Spec::Volume(volume) => {
+                // The snapshots still have the data of the former image.
+                if let Some(class) =
+                    class.filter(|it| self.state.class_of_copy(key.id).is_some_and(|now| now < *it))
+                {
+                    self.state.residency.data_classes.insert(Subject::Resource(key), class);
+                }
+                self.change_volume(key.id, volume);
+            }
             Spec::Database(database) => self.change_database(key.id, database),
             Spec::App(_) => self.change_app(key.id),
             Spec::AppSettings(before)

@@ -6,7 +6,6 @@ use scp_model::{
     EventKind, ImageId, Name, ProjectId, Rejection, ResourceId, Subject, VmId,
     command::{RecordVmSnapshot, RevertVm},
     image::Image,
-    message,
     resource::Spec,
     vm_snapshot::SnapshotPart,
     volume::Volume,
@@ -99,6 +98,7 @@ impl Effect for RevertVm {
                 let spec = resources::complete(change.state, &draft, spec)?;
                 change.respec(resource.key(), spec);
             }
+            change.join_reverts(&reverted);
             change.event(Subject::Vm(self.vm), Some(project), EventKind::VmReverted { name: name.clone() });
             Ok(())
         })
@@ -116,10 +116,7 @@ fn missing_volume(vm: &Name, image: &Image, part: &SnapshotPart) -> Rejection {
 
 /// A revert discards the replicas first, so the image must be readable.
 fn is_reachable(state: &State, image: &Image) -> Verdict {
-    if image.is_in_replicas() {
-        return Err(message::snapshot_in_replicas(&image.name).invalid("snapshot"));
-    }
-    if image.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+    if state.is_image_reachable(image) {
         return Ok(());
     }
     let name = &image.name;

@@ -168,6 +168,7 @@ impl Change<'_> {
     /// A new volume is nowhere yet.
     pub(super) fn begin_volume(&mut self, id: ResourceId) {
         self.state.storage.volumes.insert(id, VolumeStatus::default());
+        self.fill_if_snapshot(id, self.state.spec_of::<Volume>(id).and_then(|it| it.image));
         derived::settle_replicas(self.state, id);
     }
 
@@ -177,7 +178,7 @@ impl Change<'_> {
         self.status(id, |status| (status.contents, status.began_as) = (Contents::Untouched, None));
         self.status(id, |status| (status.mark, status.opened_as) = (Mark::EMPTY, None));
         self.status(id, |status| (status.fill, status.restored_mib) = (None, None));
-        self.status(id, |status| (status.snapshots, status.reverting) = (Vec::new(), None));
+        self.forget_snapshots(id);
     }
 
     fn drop_contents(&mut self, id: ResourceId) {
@@ -190,8 +191,10 @@ impl Change<'_> {
     /// Its record goes in a moment.
     pub(super) fn end_volume(&mut self, id: ResourceId) {
         self.drop_contents(id);
-        self.state.storage.volumes.remove(&id);
         self.state.derived.volumes_to_adjust.remove(&id);
+        if let Some(status) = self.state.storage.volumes.remove(&id) {
+            self.release_sources(status.reverting, status.former_image);
+        }
     }
 
     /// What was asked for is `volume` from now on, and was `before`.
@@ -211,6 +214,7 @@ impl Change<'_> {
             let nodes: Vec<NodeId> = self.state.storage.volumes[&id].replicas.keys().copied().collect();
             nodes.into_iter().for_each(|node| derived::stop_using_image(self.state, image, node));
         }
+        self.settle_former_image(id, &volume);
         if volume.limits != before.limits {
             // A head gets a new order for each revision.
             self.status(id, |_| ());
@@ -465,7 +469,8 @@ fn place_of_head(state: &State, id: ResourceId, status: &VolumeStatus) -> Option
     }
     if let Some(vm) = state.spec_of::<Volume>(id)?.vm {
         let node = state.compute.vms.get(&vm)?.node();
-        if node.is_some() || status.reverting.is_none() {
+        // A guest that is still being removed would connect to the head of a revert.
+        if node.is_some() || status.reverting.is_none() || state.holdout(vm).is_some() {
             return node;
         }
     }

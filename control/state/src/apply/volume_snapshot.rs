@@ -1,19 +1,16 @@
-//! The life cycle of [snapshots in the replicas](scp_model::volume_snapshot), and reverts to them.
+//! The life cycle of [snapshots in the replicas](scp_model::volume_snapshot).
 //!
 //! # Guarantees
 //! - A snapshot counts only if its volume had no newer head than the one that held writes.
-//! - A revert starts with a new head, and only the current head's node ends it. Nothing else uses the volume meanwhile.
 //! - A deleted volume keeps its replicas while an image has its data only there.
 
 use std::collections::BTreeSet;
 
 use scp_model::{
-    EventKind, ImageId, Kind, NodeId, ResourceId, ResourceKey, Subject,
+    ImageId, Kind, NodeId, ResourceId, ResourceKey, Subject,
     command::RetireImage,
     image::{Firmware, Image, ImageSource},
     message,
-    resource::Resource,
-    sandbox::Power,
     volume::Volume,
     volume_snapshot::{
         EXPORT_SNAPSHOTS_MAX, RELEASE_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotOwner, SnapshotReport,
@@ -22,7 +19,7 @@ use scp_model::{
 };
 
 use super::{Change, Effect, Verdict};
-use crate::{State, resources};
+use crate::State;
 
 fn key_of(id: ResourceId) -> ResourceKey {
     ResourceKey { kind: Kind::Volume, id }
@@ -82,7 +79,11 @@ impl State {
                 exports > EXPORT_SNAPSHOTS_MAX
             }
             SnapshotOwner::Image(id) => self.compute.images.get(&id).is_none_or(|image| {
-                !image.is_in_replicas() && (it.is_leaving || image.is_deleted || it.holders.is_empty())
+                if image.is_in_replicas() {
+                    image.is_deleted && !self.needs_file(id)
+                } else {
+                    it.is_leaving || image.is_deleted || it.holders.is_empty()
+                }
             }),
             SnapshotOwner::Release { app, .. } => {
                 let is_old = releases >= RELEASE_SNAPSHOTS_MAX;
@@ -120,9 +121,12 @@ impl Change<'_> {
                     is_taken: false,
                     holders,
                     is_leaving: false,
+                    saved_mib: 0,
                 });
             }
-            (SnapshotReport::Taken { head, holders }, Some(index)) if is_whole && status.epoch == *head => {
+            (SnapshotReport::Taken { head, holders }, Some(index))
+                if is_whole && status.epoch == *head && !status.snapshots[index].is_taken =>
+            {
                 let holders = holders.iter().copied().filter(|it| status.is_current(*it)).collect();
                 let snapshot = &mut status.snapshots[index];
                 (snapshot.holders, snapshot.at) = (holders, at);
@@ -136,49 +140,35 @@ impl Change<'_> {
                 holders.remove(&node);
                 holders.extend(is_held.then_some(node));
             }
-            (SnapshotReport::Discard, Some(_)) if status.reverting != Some(id) => {
+            (SnapshotReport::Discard, Some(_)) if status.reverting.is_none_or(|it| it.id != id) => {
                 status.snapshots.retain(|it| it.id != id || it.image().is_some());
             }
-            (SnapshotReport::Reverted { head }, _)
-                if status.reverting == Some(id)
-                    && status.head.is_some_and(|it| (it.node, it.epoch) == (node, *head)) =>
+            (&SnapshotReport::Sized { saved_mib }, Some(index)) => {
+                status.snapshots[index].saved_mib = saved_mib
+            }
+            (
+                SnapshotReport::Reverted { head }
+                | SnapshotReport::RevertChecked { head }
+                | SnapshotReport::RevertFailed { head, .. },
+                _,
+            ) if status.reverting.is_some_and(|it| it.id == id)
+                && status.head.is_some_and(|it| (it.node, it.epoch) == (node, *head)) =>
             {
-                self.status(volume, |status| status.reverting = None);
-                // The new head fences a repeated attempt.
-                self.end_server(volume);
-                let subject = Subject::Resource(key_of(volume));
-                self.event(subject, self.state.project_of(subject), EventKind::ResourceChanged);
+                self.revert_seen(volume, report);
             }
             _ => return,
         }
         self.settle_snapshots(volume);
     }
 
-    /// Starts a revert in place. `id` names one of the volume's snapshots, or its image.
-    pub(super) fn begin_revert(&mut self, volume: &Resource, id: ImageId) -> Verdict {
-        let state = &*self.state;
-        let spec = state.spec_of::<Volume>(volume.id).expect("a volume that is reverted is known");
-        resources::is_idle(state, volume.id, spec)?;
-        let vm = spec.vm.and_then(|vm| state.compute.vms.get(&vm));
-        if let Some(vm) = vm.filter(|vm| vm.placement.is_some() && vm.spec.power == Power::Running) {
-            return Err(message::revert_needs_stop(&vm.spec.name).invalid("volume"));
-        }
-        let status = &state.storage.volumes[&volume.id];
-        let snapshot = status.snapshot(id).filter(|it| !state.snapshot_sources(status, it).is_empty());
-        let id = snapshot.ok_or_else(|| message::snapshot_unreachable(&volume.name).invalid("image"))?.id;
-        self.status(volume.id, |status| status.reverting = Some(id));
-        self.end_server(volume.id);
-        self.event(Subject::Resource(volume.key()), volume.project, EventKind::ResourceChanged);
-        Ok(())
-    }
-
     /// Removes the snapshots that nothing needs, and a purged volume with its last one.
-    fn settle_snapshots(&mut self, volume: ResourceId) {
+    pub(super) fn settle_snapshots(&mut self, volume: ResourceId) {
         let Some(status) = self.state.storage.volumes.get(&volume) else { return };
-        let (surplus, reverting) = (self.state.surplus_snapshots(&status.snapshots), status.reverting);
+        let mut surplus = self.state.surplus_snapshots(&status.snapshots);
+        surplus.retain(|id| !self.state.is_revert_source(volume, *id));
         if !surplus.is_empty() {
             let status = self.state.storage.volumes.get_mut(&volume).expect("the volume was found above");
-            status.snapshots.retain(|it| !surplus.contains(&it.id) || reverting == Some(it.id));
+            status.snapshots.retain(|it| !surplus.contains(&it.id));
         }
         let is_purged = self.state.resources.get(&key_of(volume)).is_some_and(|it| it.is_purged());
         if is_purged && self.state.dependent_image(volume).is_none() {
@@ -205,6 +195,11 @@ impl Change<'_> {
                 .settings
                 .is_protected = false;
             RetireImage { id }.apply(self).expect("the image is not protected");
+        }
+        // Some were only under the lost replicas.
+        let deleted = self.state.compute.images.values().filter(|it| it.is_deleted && !it.is_archive);
+        for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
+            self.release_image(id);
         }
         for volume in self.state.storage.volumes.keys().copied().collect::<Vec<_>>() {
             self.settle_snapshots(volume);

@@ -9,6 +9,7 @@ use scp_model::{
     message,
     node::Node,
     resource::Resource,
+    sandbox::Power,
     vm::VmPhase,
     volume::{REPLICAS_MAX, SIZE_MIB_MAX, Share, Volume},
 };
@@ -82,35 +83,33 @@ pub(super) fn volume(state: &State, draft: &Draft<'_>, asked: Volume) -> Result<
     has_room_to_grow(state, draft.id, disk_mib)?;
     let flattening = state.next_flattening(draft.project, draft.id, before, &asked)?;
     let volume = Volume { share: share(state, draft, &asked)?, flattening, ..asked };
-    before.map_or(Ok(()), |before| may_change_now(state, draft.id, before, volume))?;
+    if before.is_some_and(|it| *it != Volume { replicas: it.replicas, limits: it.limits, ..volume }) {
+        state.is_not_filling(draft.id)?;
+    }
     Ok(volume)
 }
 
-/// Only replicas and limits change during a fill or a revert. A revert whose snapshot is lost can be replaced by another.
-fn may_change_now(state: &State, id: ResourceId, before: &Volume, after: Volume) -> Result<(), Rejection> {
-    let is_harmless = *before == Volume { replicas: before.replicas, limits: before.limits, ..after };
-    if is_harmless || state.is_reverting(id) && after.is_reverted_from(before) {
-        Ok(())
-    } else {
-        state.is_not_filling(id)
-    }
-}
-
-/// A revert to an image discards the replicas first.
+/// Replicas with snapshots stay when their volume gets another image, so they must be able to take its data.
 fn loses_no_snapshot(state: &State, draft: &Draft<'_>, asked: &Volume) -> Result<(), Rejection> {
-    if let Some(image) =
-        asked.image.and_then(|id| state.compute.images.get(&id)).filter(|it| it.is_in_replicas())
-    {
-        return Err(message::snapshot_in_replicas(&image.name).invalid("image"));
+    let Some((image, project)) = state.dependent_image(draft.id).zip(draft.project) else { return Ok(()) };
+    let (status, parts) = (&state.storage.volumes[&draft.id], state.volume_parts(project, draft.id, asked));
+    let mut nodes = status.replicas.keys().filter_map(|node| state.nodes.get(node));
+    let is_writable = state.openable(status).any(|node| status.is_current(node))
+        && nodes.all(|node| state.forbids_parts(&parts, state.location(node), state.time).is_none());
+    if !is_writable || asked.image.is_none() {
+        return Err(message::snapshot_would_be_lost(draft.name, &image.name).invalid("image"));
     }
-    let lost = state.dependent_image(draft.id);
-    lost.map_or(Ok(()), |it| Err(message::snapshot_would_be_lost(draft.name, &it.name).invalid("image")))
+    is_idle(state, draft.id, asked)
 }
 
-/// Checks that no export, guest or application uses a volume.
+/// Checks that no export, guest or application uses a volume, or is about to.
 pub(crate) fn is_idle(state: &State, id: ResourceId, volume: &Volume) -> Result<(), Rejection> {
     super::iscsi::is_not_exported(state, id)?;
     volume.vm.into_iter().try_for_each(|vm| is_stopped(state, id, vm))?;
+    let vm = volume.vm.and_then(|vm| state.compute.vms.get(&vm));
+    if let Some(vm) = vm.filter(|vm| vm.placement.is_some() && vm.spec.power == Power::Running) {
+        return Err(message::revert_needs_stop(&vm.spec.name).invalid("volume"));
+    }
     has_no_running_app(state, id)
 }
 

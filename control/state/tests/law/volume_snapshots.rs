@@ -80,9 +80,12 @@ fn a_revert_keeps_the_replicas_and_only_its_own_head_ends_it() {
     let (id, old) = (volume(&world), head(&world));
     assert!(revert(&mut world, "monday").is_err(), "the VM runs");
     ok(&mut world, "report a running web\n stop web\n report a stopped web");
-    assert!(revert(&mut world, "debian").is_err(), "the snapshot would be lost");
+
     revert(&mut world, "monday").unwrap();
-    ok(&mut world, "report a head-gone web");
+    ok(&mut world, "report a head-gone web\n instant monday web full");
+    assert!(!world.state.is_reverting(id), "nothing was written");
+    revert(&mut world, "monday").unwrap();
+    ok(&mut world, "report a head-gone web\n instant monday web checked\n instant monday web full");
     report(&mut world, SnapshotReport::Reverted { head: old });
     assert!(world.state.is_reverting(id));
     let head = head(&world);
@@ -101,4 +104,32 @@ fn a_deleted_volume_stays_hidden_until_its_last_snapshot_is_deleted() {
         ok(&mut world, "delete-image monday");
         assert!(world.state.storage.volumes.is_empty());
     }
+}
+
+#[test]
+fn another_image_is_written_over_replicas_with_snapshots() {
+    let mut world = with_snapshot();
+    let id = volume(&world);
+    let base = world.state.base_image_of(id);
+    ok(&mut world, "report a running web\n stop web\n report a stopped web\n create-image other");
+    revert(&mut world, "other").unwrap();
+    assert!(world.state.is_reverting(id));
+    ok(&mut world, "report a head-gone web\n instant other web reverted");
+    assert!(!world.state.is_reverting(id) && world.state.dependent_image(id).is_some());
+    assert_eq!(world.state.base_image_of(id), base);
+}
+
+#[test]
+fn a_deleted_snapshot_stays_until_a_new_volume_has_its_data() {
+    let mut world = with_snapshot();
+    let id = volume(&world);
+    let size = world.state.spec_of::<Volume>(id).unwrap().size_mib;
+    ok(
+        &mut world,
+        &format!("create volume heir size={size} image=monday\n copy heir b\n delete-image monday"),
+    );
+    let status = &world.state.storage.volumes[&id];
+    assert_eq!(world.state.snapshot_copier(status, &status.snapshots[0]), None);
+    ok(&mut world, "instant monday heir reverted");
+    assert!(world.state.storage.volumes[&id].snapshots.is_empty());
 }

@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr};
 
 use futures::future::join_all;
 use scp_host::{patience, process};
-use scp_model::{NodeId, ResourceId};
+use scp_model::{Digest, NodeId, ResourceId, image::ImageFormat};
 use tokio::time::timeout;
 
 use super::Volumes;
@@ -16,7 +16,7 @@ use crate::{
     native::{self, Status},
     nbd::pipeline::REPLY_TIMEOUT,
     snapshots::{
-        HeldSnapshot, Peer, Revert, SnapshotTag, WantedSnapshot,
+        Destination, HeldSnapshot, Peer, Revert, SnapshotTag, WantedSnapshot,
         protocol::{self, Call},
         transfer, unsupported,
     },
@@ -109,6 +109,26 @@ impl Volumes {
             return FrozenVolume::open_snapshot(stream, lineage, id).await;
         }
         protocol::read(&self.config.identity, self.config.gate.port(), from, lineage, id).await
+    }
+
+    /// Replaces a volume's contents with a snapshot of another volume, and flushes.
+    pub async fn write_snapshot(&self, to: Destination, source: &FrozenVolume) -> io::Result<()> {
+        transfer::write_snapshot(self.paths(), to, source).await
+    }
+
+    /// Replaces a volume's contents with an image that this node has, and flushes.
+    pub async fn write_image(&self, to: Destination, format: ImageFormat, digest: Digest) -> io::Result<()> {
+        let (paths, file) = (self.paths().clone(), self.config.bases.join(format!("{digest}.img")));
+        let raw =
+            tokio::task::spawn_blocking(move || native::open_raw(&paths, &file, format, digest)).await??;
+        transfer::write_file(self.paths(), to, raw.into()).await
+    }
+
+    /// Fails as [`Self::revert`] would before its first write, and writes nothing.
+    pub async fn check_revert(&self, revert: Revert) -> io::Result<()> {
+        let lineage = Lineage { volume: revert.volume, ..Lineage::default() };
+        let source = self.read_snapshot(lineage, revert.id, revert.from).await?;
+        transfer::plan_revert(self.paths(), revert, &source, &|_| ()).await.map(drop)
     }
 
     /// Writes the chunks that differ from the snapshot through the head on this node, and flushes. Returns their bytes. After a

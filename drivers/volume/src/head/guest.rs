@@ -14,6 +14,7 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter},
     net::{UnixListener, UnixStream},
     sync::{Semaphore, mpsc, watch},
+    task::JoinSet,
     time::Instant,
 };
 
@@ -31,6 +32,9 @@ const BUFFER_BYTES: usize = 80 << 10;
 /// A guest that asks for nothing for so long is at rest.
 const AT_REST: Duration = Duration::from_millis(10);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
+/// A trim under a snapshot copies its data. Larger trims take turns, in pieces, or a replica would seem stuck.
+const SMALL_ZERO_BYTES: u64 = 1 << 20;
+const ZERO_PIECE_BYTES: u64 = scp_store::REGION_BYTES;
 /// `EINVAL` of `errno.h`.
 const INVALID: Errno = 22;
 
@@ -144,6 +148,8 @@ async fn ask(
     answers: Answers,
 ) -> io::Result<()> {
     let mut from = BufReader::with_capacity(BUFFER_BYTES, from);
+    // They end with the connection: a later piece could erase what the next connection has written.
+    let (mut trims, turn) = (JoinSet::new(), Arc::new(Semaphore::new(1)));
     loop {
         let mut head = [0; 28];
         from.read_exact(&mut head).await?;
@@ -175,6 +181,11 @@ async fn ask(
             | Kind::RecordWitnesses => None,
         };
         match command {
+            Some(Command::Zero(range)) if u64::from(bytes) > SMALL_ZERO_BYTES => {
+                limits::wait(0).await;
+                while trims.try_join_next().is_some() {}
+                trims.spawn(zero_in_pieces(range, turn.clone(), events.clone(), answers.clone(), handle));
+            }
             Some(command) => {
                 if kind == Kind::Read {
                     traffic::READS.count(bytes.into());
@@ -192,6 +203,29 @@ async fn ask(
             None => answers.give(handle, Err(INVALID)),
         }
     }
+}
+
+/// Gives no answer if the head closes: the guest repeats the request with the next head.
+async fn zero_in_pieces(
+    range: Range,
+    turn: Arc<Semaphore>,
+    events: mpsc::UnboundedSender<Event>,
+    guest: Answers,
+    handle: u64,
+) {
+    let (_turn, mut from) = (turn.acquire().await, range.from);
+    while from < range.to {
+        let to = (from + 1).next_multiple_of(ZERO_PIECE_BYTES).min(range.to);
+        let (answers, mut replies) = Answers::channel();
+        let command = Command::Zero(Range { from, to });
+        drop(events.send(Event::Asked { command, bytes: Bytes::new(), answers, handle }));
+        let Some((reply, _)) = replies.recv().await else { return };
+        if reply.error != 0 {
+            return guest.give(handle, Err(reply.error));
+        }
+        from = to;
+    }
+    guest.give(handle, Ok(Bytes::new()));
 }
 
 /// Reads into memory that is not cleared first.

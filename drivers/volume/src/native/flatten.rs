@@ -19,18 +19,22 @@ use crate::{copy::BASE, paths::Paths, stamp::BASE_LENGTH};
 /// Fails if the image under the replica is damaged: its data would get valid checksums. This blocks while it reads.
 pub(crate) fn verify_image(dir: &Path, order: &EnsureReplica) -> io::Result<()> {
     let Some((_, digest)) = order.base else { return Ok(()) };
+    match has_digest(&dir.join(BASE), digest)? {
+        true => verify_unpacked(dir),
+        false => Err(io::Error::other("the image under the replica does not match its digest")),
+    }
+}
+
+pub(super) fn has_digest(file: &Path, digest: scp_model::Digest) -> io::Result<bool> {
     let mut hash = Sha256::new();
-    let (mut image, mut piece) = (fs::File::open(dir.join(BASE))?, vec![0; 1 << 20]);
+    let (mut image, mut piece) = (fs::File::open(file)?, vec![0; 1 << 20]);
     while let count @ 1.. = io::Read::read(&mut image, &mut piece)? {
         hash.update(&piece[..count]);
         if !scp_store::is_zero(&piece[..count]) {
             scp_host::background::spend_blocking(count as u64);
         }
     }
-    match hash.finalize()[..] == digest.0 {
-        true => verify_unpacked(dir),
-        false => Err(io::Error::other("the image under the replica does not match its digest")),
-    }
+    Ok(hash.finalize()[..] == digest.0)
 }
 
 /// The data of a qcow2 image is read from its unpacked copy.

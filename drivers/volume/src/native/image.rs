@@ -13,7 +13,7 @@ use scp_host::{
     lock,
     program::blocking,
 };
-use scp_model::{image::ImageFormat, op::EnsureReplica};
+use scp_model::{Digest, image::ImageFormat, op::EnsureReplica};
 
 use crate::{copy::BASE, paths::Paths};
 
@@ -53,6 +53,28 @@ pub(super) fn raw(paths: &Paths, order: &EnsureReplica) -> io::Result<Option<Pat
     }
     sync_dir(&dir)?;
     Ok(Some(own))
+}
+
+/// Verifies an image, and opens its disk. This blocks while a qcow2 image is unpacked into a temporary file.
+pub(crate) fn open_raw(
+    paths: &Paths,
+    image: &Path,
+    format: ImageFormat,
+    digest: Digest,
+) -> io::Result<fs::File> {
+    if !super::flatten::has_digest(image, digest)? {
+        return Err(io::Error::other("the image does not match its digest"));
+    }
+    if format != ImageFormat::Qcow2 {
+        return fs::File::open(image);
+    }
+    let _turn = lock(&UNPACKING);
+    make_dir(&shared_dir(paths))?;
+    let raw = shared_dir(paths).join("temporary.raw");
+    unpack(image, &raw)?;
+    let file = fs::File::open(&raw)?;
+    ignore_missing(fs::remove_file(raw))?;
+    Ok(file)
 }
 
 fn unpack(image: &Path, raw: &Path) -> io::Result<()> {

@@ -26,7 +26,7 @@ use scp_store::{
 };
 
 pub(crate) use self::{
-    image::{UNPACKED, remove_unused},
+    image::{UNPACKED, open_raw, remove_unused},
     status::Status,
 };
 use crate::{

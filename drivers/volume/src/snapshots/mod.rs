@@ -63,6 +63,16 @@ pub struct Revert {
     pub from: Peer,
 }
 
+/// A volume whose contents are replaced completely. Its snapshots stay.
+#[derive(Debug, Clone, Copy)]
+pub struct Destination {
+    pub volume: ResourceId,
+    /// It is on this node, and has no guest.
+    pub head: Epoch,
+    /// It holds only zeros, and what earlier attempts have written of the same source.
+    pub is_blank: bool,
+}
+
 /// One entry for each id. A damaged snapshot is listed as such until its replacement is complete.
 pub(crate) fn held(mut snapshots: Vec<SnapshotInfo>) -> Vec<HeldSnapshot> {
     snapshots.sort_by_key(|it| (it.spec.id, !it.is_complete));

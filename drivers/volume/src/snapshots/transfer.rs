@@ -5,12 +5,14 @@ use std::{io, ops::Range, time::Duration};
 use bytes::Bytes;
 use futures::future::join_all;
 use scp_store::{CHUNK_BYTES, Replica, SnapshotSpec, UNKNOWN_DIGEST};
+use tokio::io::AsyncReadExt;
 
-use super::{Revert, SnapshotTag};
+use super::{Destination, Revert, SnapshotTag};
 use crate::{
     FrozenVolume, Paths, VolumeWriter,
     head::orders,
     nbd::{Kind, checksums::NUMBERS_MAX},
+    read::{Segment, SegmentMap},
 };
 
 /// One request describes 64 MiB.
@@ -21,7 +23,7 @@ const RUN_CHUNKS_MAX: u64 = 64;
 const HEAD_READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Consecutive chunks that differ.
-struct Run {
+pub(crate) struct Run {
     chunks: Range<u64>,
     is_zero: bool,
 }
@@ -86,18 +88,62 @@ pub(crate) async fn receive(
     replica.finish_receive(&snapshot).await
 }
 
-/// Returns the bytes written.
-pub(crate) async fn revert(
+async fn open_for(
+    paths: &Paths,
+    volume: scp_model::ResourceId,
+    head: scp_model::Epoch,
+    source_bytes: u64,
+) -> io::Result<VolumeWriter> {
+    let writer = VolumeWriter::open(paths, volume, head, HEAD_READY_WITHIN).await?;
+    if source_bytes > writer.size_bytes() {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the source is larger than the volume"));
+    }
+    Ok(writer)
+}
+
+/// The digests of two volumes are not comparable, so all data is written.
+pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &FrozenVolume) -> io::Result<()> {
+    let mut writer = open_for(paths, to.volume, to.head, source.size_bytes()).await?;
+    let segments: Vec<Segment> = source.segments(&SegmentMap::default()).await?.iter().collect();
+    let mut end = 0;
+    for Segment { offset, length, .. } in segments {
+        let data = source.read(offset, length).await?;
+        if to.is_blank {
+            writer.write(offset, &data).await?;
+        } else {
+            writer.zero(end..offset).await?;
+            writer.overwrite(offset, &data).await?;
+        }
+        end = offset + length;
+    }
+    if !to.is_blank {
+        writer.zero(end..writer.size_bytes()).await?;
+    }
+    writer.flush().await
+}
+
+pub(crate) async fn write_file(paths: &Paths, to: Destination, mut raw: tokio::fs::File) -> io::Result<()> {
+    const PIECE_BYTES: u64 = RUN_CHUNKS_MAX * CHUNK_BYTES;
+    let length = raw.metadata().await?.len();
+    let mut writer = open_for(paths, to.volume, to.head, length).await?;
+    for offset in (0..length).step_by(PIECE_BYTES as usize) {
+        let mut data = vec![0_u8; PIECE_BYTES.min(length - offset) as usize];
+        raw.read_exact(&mut data).await?;
+        writer.overwrite(offset, &Bytes::from(data)).await?;
+    }
+    writer.zero(length..writer.size_bytes()).await?;
+    writer.flush().await
+}
+
+/// Finds what a revert has to write, and checks the space for it.
+pub(crate) async fn plan_revert(
     paths: &Paths,
     revert: Revert,
     source: &FrozenVolume,
     progress: &(dyn Fn(u64) + Send + Sync),
-) -> io::Result<u64> {
-    let mut writer = VolumeWriter::open(paths, revert.volume, revert.head, HEAD_READY_WITHIN).await?;
-    let (size_bytes, mut written) = (writer.size_bytes(), 0);
-    if source.size_bytes() > size_bytes {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "the snapshot is larger than the volume"));
-    }
+) -> io::Result<(VolumeWriter, Vec<Run>)> {
+    let mut writer = open_for(paths, revert.volume, revert.head, source.size_bytes()).await?;
+    let size_bytes = writer.size_bytes();
     writer.flush().await?;
     ensure_current(paths, revert).await?;
     let mut runs = Vec::new();
@@ -108,6 +154,18 @@ pub(crate) async fn revert(
         progress(0);
     }
     ensure_space(source, &runs).await?;
+    Ok((writer, runs))
+}
+
+/// Returns the bytes written.
+pub(crate) async fn revert(
+    paths: &Paths,
+    revert: Revert,
+    source: &FrozenVolume,
+    progress: &(dyn Fn(u64) + Send + Sync),
+) -> io::Result<u64> {
+    let (mut writer, runs) = plan_revert(paths, revert, source, progress).await?;
+    let (size_bytes, mut written) = (writer.size_bytes(), 0);
     for run in runs {
         let data = run.read(source, size_bytes).await?;
         writer.overwrite(run.chunks.start * CHUNK_BYTES, &data).await?;

@@ -4,12 +4,13 @@
 //! sync a share ─▶ Begin ─▶ freeze the guest ─▶ hold the heads ─▶ the replicas take it ─▶ release, thaw ─▶ Taken
 //! ```
 
+mod revert;
 mod upkeep;
 
 use std::{io, time::Duration};
 
 use futures::future::{BoxFuture, try_join_all};
-use scp_cluster::{ByteStream, ClusterError};
+use scp_cluster::ClusterError;
 use scp_model::{
     Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Subject, Unit, VmId,
     app::InstanceKey,
@@ -21,6 +22,7 @@ use scp_model::{
 };
 use scp_state::State;
 use scp_volume::{
+    FrozenVolume,
     head::orders::Held,
     snapshots::{Peer, SnapshotTag},
 };
@@ -76,8 +78,9 @@ impl Snapshots {
             return Ok(None);
         }
         for &id in volumes {
-            let status = state.storage.volumes.get(&id).filter(|_| state.is_written(id));
-            let Some(status) = status.filter(|it| it.contents != Contents::Untouched) else {
+            let has_data =
+                |contents| state.is_reverting(id) || state.is_written(id) && contents != Contents::Untouched;
+            let Some(status) = state.storage.volumes.get(&id).filter(|it| has_data(it.contents)) else {
                 return Ok(None);
             };
             if status.snapshots.len() >= SNAPSHOTS_MAX {
@@ -109,12 +112,7 @@ impl Snapshots {
     }
 
     /// Reads from the first holder that answers, which is this node if possible.
-    pub(crate) async fn read(
-        &self,
-        volume: ResourceId,
-        id: ImageId,
-        offset: u64,
-    ) -> Result<(u64, ByteStream), ClusterError> {
+    pub(crate) async fn open(&self, volume: ResourceId, id: ImageId) -> Result<FrozenVolume, ClusterError> {
         let state = self.proposer.published.state();
         let volumes = driver(&self.engines).map_err(|error| ClusterError::refused(error.to_string()))?;
         let status = state.storage.volumes.get(&volume);
@@ -124,7 +122,7 @@ impl Snapshots {
         let mut failure = ClusterError::NotFound { why: "no server that is up has the snapshot".into() };
         for from in peers(&state, &holders) {
             match volumes.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await {
-                Ok(frozen) => return Ok(frozen.into_contents_from(offset)),
+                Ok(frozen) => return Ok(frozen),
                 Err(error) => {
                     failure = ClusterError::NodeUnreachable { node: from.0, why: error.to_string() }
                 }

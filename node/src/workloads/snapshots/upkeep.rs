@@ -5,22 +5,19 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use scp_model::{
-    Actor, Command, Epoch, ImageId, Level, NodeId, Report, ResourceId, Unit, backoff::Backoff,
-    command::FillImage, image::Pending, volume_snapshot::SnapshotReport,
+    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Unit, backoff::Backoff, command::FillImage,
+    image::Pending, volume_snapshot::SnapshotReport,
 };
 use scp_state::State;
-use scp_volume::snapshots::{Revert, SnapshotState, WantedSnapshot};
+use scp_volume::snapshots::{SnapshotState, WantedSnapshot};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Snapshots, for_each, peers};
-use crate::{
-    chunks::Engines, freshness, proposer::Proposer, services::Service, vm_capture::driver,
-    volume_capture::lineage,
-};
+use super::{Snapshots, peers, revert};
+use crate::{chunks::Engines, freshness, proposer::Proposer, services::Service, vm_capture::driver};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The replicas are visited in every fourth round.
@@ -32,7 +29,7 @@ const COPY_RETRY: Backoff = Backoff::from_millis(2_000, 3_600_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Task {
-    Revert { volume: ResourceId, id: ImageId, head: Epoch },
+    Revert(revert::Step),
     Copy { volume: ResourceId, id: ImageId, image: ImageId },
 }
 
@@ -102,8 +99,10 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
     for unit in state.units_on(me) {
         let (Unit::Replica(volume) | Unit::Head(volume)) = unit else { continue };
         let Some(status) = state.storage.volumes.get(&volume) else { continue };
-        if let Some((id, head)) = status.reverting.zip(status.head.filter(|it| it.node == me)) {
-            due.push(Task::Revert { volume, id, head: head.epoch });
+        if let Some((it, head)) = status.reverting.zip(status.head.filter(|it| it.node == me))
+            && revert::is_due(state, it, me)
+        {
+            due.push(Task::Revert(revert::Step { volume, head: head.epoch, is_checked: it.is_checked }));
         }
         let copied = status.snapshots.iter().filter(|it| state.snapshot_copier(status, it) == Some(me));
         due.extend(copied.filter_map(|it| Some(Task::Copy { volume, id: it.id, image: it.image()? })));
@@ -114,12 +113,11 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
 fn start(snapshots: Arc<Snapshots>, task: Task) -> Running {
     let (stop, (errors, error)) = (CancellationToken::new(), watch::channel(None));
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-        let mut pause = None;
-        loop {
+        for failures in 0..u32::MAX {
             let (outcome, retry) = match task {
-                Task::Revert { volume, id, head } => {
-                    let reverted = snapshots.revert(volume, id, head).await;
-                    (reverted.with_context(|| format!("cannot revert volume {volume}")), REVERT_RETRY)
+                Task::Revert(step) => {
+                    let reverted = snapshots.revert(step, failures).await;
+                    (reverted.with_context(|| format!("cannot revert volume {}", step.volume)), REVERT_RETRY)
                 }
                 Task::Copy { volume, id, image } => {
                     let copied = snapshots.copy(volume, id, image).await;
@@ -128,7 +126,7 @@ fn start(snapshots: Arc<Snapshots>, task: Task) -> Running {
             };
             let Err(error) = outcome else { return };
             errors.send_replace(Some(format!("{error:#}")));
-            sleep(*pause.insert(retry.after(pause))).await;
+            sleep(retry.pause(failures)).await;
             errors.send_replace(None);
         }
     }));
@@ -149,45 +147,32 @@ impl Snapshots {
             // A replica that is not in sync would store all of the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
             wanted.push(WantedSnapshot { id: id.0.as_u128(), sources: peers(state, &sources) });
-            let is_held =
-                held.iter().any(|it| it.id == id.0.as_u128() && it.state == SnapshotState::Complete);
-            if snapshot.has_expired(self.proposer.clock.now()) && status.reverting != Some(id) {
+            let complete =
+                held.iter().find(|it| it.id == id.0.as_u128() && it.state == SnapshotState::Complete);
+            let is_held = complete.is_some();
+            if let Some(saved_mib) = complete.map(|it| it.saved_bytes.div_ceil(1 << 20))
+                && snapshot.holders.first() == Some(&me)
+                && saved_mib.abs_diff(snapshot.saved_mib) > snapshot.saved_mib / 8
+            {
+                reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Sized { saved_mib } });
+            }
+            if snapshot.has_expired(self.proposer.clock.now()) && !state.is_revert_source(volume, id) {
                 reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Discard });
             } else if snapshot.is_taken && is_held != snapshot.holders.contains(&me) {
                 let report = SnapshotReport::Held { replica: replica.epoch, is_held };
                 reports.push(Report::Snapshot { volume, id, report });
             }
         }
-        if !reports.is_empty() {
-            self.report(reports).await?;
-        }
+        // Neither failure prevents the other step.
+        let reported = if reports.is_empty() { Ok(()) } else { self.report(reports).await.map(drop) };
         if !wanted.is_empty() || !held.is_empty() {
             driver.keep_snapshots(volume, state.index, &wanted).await?;
         }
-        Ok(())
-    }
-
-    async fn revert(&self, volume: ResourceId, id: ImageId, head: Epoch) -> Result<()> {
-        let state = self.proposer.published.state();
-        let status =
-            state.storage.volumes.get(&volume).filter(|it| it.reverting == Some(id) && it.epoch == head);
-        let Some(status) = status else { return Ok(()) };
-        let mut sources =
-            status.snapshot(id).map(|it| state.snapshot_sources(status, it)).unwrap_or_default();
-        sources.retain(|node| status.is_current(*node));
-        sources.sort_by_key(|node| *node == self.proposer.me());
-        let from = peers(&state, &sources).pop().context("no replica in sync has the snapshot")?;
-        let revert = Revert { volume, id: id.0.as_u128(), head, revision: status.revision, from };
-        driver(&self.engines)?.revert(revert, &|_| ()).await?;
-        self.report(for_each(&[volume], id, &SnapshotReport::Reverted { head })).await?;
-        Ok(())
+        Ok(reported?)
     }
 
     async fn copy(&self, volume: ResourceId, id: ImageId, image: ImageId) -> Result<()> {
-        let (state, me) = (self.proposer.published.state(), self.proposer.me());
-        let from = peers(&state, &[me]).pop().context("this server has left the city")?;
-        let frozen =
-            driver(&self.engines)?.read_snapshot(lineage(&state, volume), id.0.as_u128(), from).await?;
+        let (frozen, me) = (self.open(volume, id).await?, self.proposer.me());
         let content = self.engines.images.take_disk(image, frozen.into_contents().1).await?;
         let firmware = self.engines.images.firmware(image).await.and_then(|it| it.ok()).unwrap_or_default();
         let fill = FillImage {

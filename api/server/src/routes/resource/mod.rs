@@ -17,6 +17,7 @@ mod network;
 mod network_settings;
 mod openapi;
 mod port;
+pub(crate) mod reverts;
 mod server_group;
 mod steps;
 pub(super) mod trace;
@@ -94,6 +95,11 @@ pub trait Served: Of + Clone + Send + Sync {
         invalid: &mut Invalid,
     ) -> Option<Spec> {
         self.changed(look, body, invalid)
+    }
+
+    /// Whether the answer to a change waits for a volume's revert.
+    fn is_revert(_body: &Self::Change) -> bool {
+        false
     }
 
     /// Refuses a change that the state would accept, but that destroys data by mistake.
@@ -362,8 +368,10 @@ async fn change<T: Served>(
     let resource = call.find_resource(T::KIND, &name, query.project.as_deref())?;
     let (key, basis, project) = (resource.key(), resource.generation, resource.project);
     call.may(actions(T::KIND).1, scope(project))?;
+    let reverted = T::is_revert(&body.rest).then_some(key.id);
     if let Some(answer) = call.repeated() {
         answer?;
+        reverts::wait(&mut call, reverted.as_slice()).await?;
         return shown_again::<T>(&call, key);
     }
     let Labelled { labels, is_alone, rest: body } = body;
@@ -385,6 +393,7 @@ async fn change<T: Served>(
     call.labels = labels;
     let change = ChangeResource { id: key.id, basis, spec };
     call.commit(Command::ChangeResource(Box::new(change))).await?;
+    reverts::wait(&mut call, reverted.as_slice()).await?;
     shown_again::<T>(&call, key)
 }
 

@@ -48,9 +48,10 @@ impl Served for Volume {
                 checked: replica.storage.checked,
             }
         });
-        let base = state.base_image_of(resource.id).and_then(|id| state.compute.images.get(&id));
+        let snapshots = status.into_iter().flat_map(|it| &it.snapshots);
         // A flattened volume outlives its image.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
+        let flattened = self.flattening == Flattening::Done || image.is_some_and(|it| it.is_in_replicas());
         let image = image.map(|it| v1::Reference { id: it.id.to_string(), name: it.name.to_string() });
         v1::Volume {
             size_mib: self.size_mib,
@@ -65,11 +66,14 @@ impl Served for Volume {
             written_on: status.and_then(|status| status.head).map(|head| node_reference(state, head.node)),
             share: self.share.map(|share| share_view(state, resource, share)),
             encryption: encryption::of_volume(state, resource.id, self),
-            flattened: self.flattening == Flattening::Done,
-            restoring: state.fill_of(resource.id).is_some()
-                || state.is_reverting(resource.id)
-                || base.is_some_and(|it| it.is_in_replicas()),
+            flattened,
+            snapshots_mib: snapshots.map(|it| it.saved_mib).reduce(u64::saturating_add),
+            restoring: state.fill_of(resource.id).is_some() || state.is_reverting(resource.id),
         }
+    }
+
+    fn is_revert(body: &Self::Change) -> bool {
+        body.image.is_some()
     }
 
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec> {
@@ -125,7 +129,7 @@ impl Served for Volume {
             let remedy = format!("For a new volume from it: scpctl volume create {name} --from-image {name}");
             return Err(Problem::invalid_field("image", why).remedy(remedy));
         }
-        if !image.holders().any(|node| state.nodes.get(&node).is_some_and(|node| node.is_up())) {
+        if !state.is_image_reachable(image) {
             let why = format!("no server that is up has image {name}");
             let remedy = format!("Bring back one of its servers: scpctl image show {name}");
             return Err(Problem::invalid_field("image", why).remedy(remedy));

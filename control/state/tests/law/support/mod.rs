@@ -13,6 +13,7 @@ pub mod nodes;
 mod operations;
 pub mod residency;
 pub mod resources;
+mod snapshots;
 mod storage_reports;
 mod tokens;
 mod trash;

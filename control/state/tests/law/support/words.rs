@@ -115,6 +115,7 @@ fn plain(world: &mut World, line: &Line<'_>) -> (Command, Actor) {
         .or_else(|| tokens::command(world, line).map(|command| (command, root)))
         .or_else(|| super::keys::command(world, line, root))
         .or_else(|| super::operations::command(world, line, root))
+        .or_else(|| super::snapshots::command(world, line, root))
         .or_else(|| super::backup_targets::command(world, line, root))
         .or_else(|| super::vaults::command(world, line, root))
         .or_else(|| super::approvals::command(world, line, root))

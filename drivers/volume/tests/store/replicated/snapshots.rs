@@ -8,7 +8,7 @@ use scp_model::{op::StorageOrder, volume::ReplicaFormat};
 use scp_volume::{
     Lineage,
     head::orders::Held,
-    snapshots::{Peer, Revert, SnapshotState, SnapshotTag, WantedSnapshot},
+    snapshots::{Destination, Peer, Revert, SnapshotState, SnapshotTag, WantedSnapshot},
 };
 
 use super::{Mirror, SIZE_MIB};
@@ -163,4 +163,26 @@ async fn qcow2_replicas_refuse_snapshots_as_unsupported() {
     let (driver, volumes) = (&mirror.nodes[0].driver, [(VOLUME, vec![mirror.address(0), mirror.address(1)])]);
     assert_eq!(driver.take_snapshot(FIRST, &volumes).await.unwrap_err().kind(), ErrorKind::Unsupported);
     assert_eq!(driver.snapshots(VOLUME), None);
+}
+
+#[tokio::test]
+async fn a_large_trim_and_a_complete_overwrite_keep_the_snapshots() {
+    let mirror = Mirror::with_two_snapshots(ReplicaFormat::Encrypted).await;
+    assert!(mirror.guest(&[
+        "write -P 4 15M 2M",
+        "write -P 4 39M 2M",
+        "write -z -u 1M 39M",
+        "read -P 0 0 40M",
+        "read -P 4 40M 1M"
+    ]));
+    let driver = &mirror.nodes[0].driver;
+    let source = driver.read_snapshot(LINEAGE, SECOND.id, mirror.address(1)).await.unwrap();
+    driver
+        .write_snapshot(Destination { volume: VOLUME, head: mirror.head.epoch, is_blank: false }, &source)
+        .await
+        .unwrap();
+    assert!(mirror.guest(&["read -P 1 0 1M", "read -P 2 1M 2M", "read -P 0 3M 45M"]));
+    mirror.assert_snapshot(0, FIRST).await;
+    let rest: Vec<bytes::Bytes> = source.into_contents_from((1 << 20) - 1).1.try_collect().await.unwrap();
+    assert_eq!(rest.concat()[..2], [1, 2]);
 }

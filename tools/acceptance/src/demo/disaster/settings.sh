@@ -4,7 +4,7 @@
 # So may `generation` and `observed_generation`, which count changes. The port of an application's instance ends with the instance.
 COMPARED=(
     'apps instances' 'app-settings address_on runtimes' 'databases members primary backup' 'images replicas'
-    'vms node epoch placed_at since' 'volumes replicas written_on' 'backup-targets servers run next_run_at city_saved_at warnings'
+    'vms node epoch placed_at since' 'volumes replicas written_on snapshots_mib' 'backup-targets servers run next_run_at city_saved_at warnings'
     alerts api-tokens apps/wordpress/env backup-schedules catalog certificates controller departments directory external-networks flavors
     floating-ips iscsi-exports join-approval keypairs 'legal-bases nodes' load-balancers networks overcommit ports projects users
     projects/default/data-rules projects/default/trash-settings routers security-groups server-groups settings subnets two-person-rule

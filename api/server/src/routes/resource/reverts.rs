@@ -1,0 +1,51 @@
+//! The answer to a request that has started reverts of volumes.
+
+use std::time::Duration;
+
+use scp_cluster::Consistency;
+use scp_model::{ResourceId, Unit, volume_snapshot::RevertFault};
+use scp_state::State;
+use tokio::time::{Instant, sleep};
+
+use crate::{Code, call::Call, v1::Problem};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Below the ten seconds after which a client repeats its request.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+
+/// Waits until the reverts are complete. Long ones are answered once they cannot be cancelled: a guest that is started then waits
+/// for its disks. Until then the request's time-out applies.
+pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), Problem> {
+    let started = Instant::now();
+    loop {
+        volumes.iter().try_for_each(|it| has_not_failed(&call.state, *it))?;
+        let is_long = started.elapsed() >= WAIT_MAX;
+        if volumes.iter().filter_map(|it| call.state.revert_of(*it)).all(|it| is_long && it.is_checked) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+        call.state = call.cluster().read(Consistency::Stale).await?.state;
+    }
+}
+
+pub(crate) fn has_not_failed(state: &State, volume: ResourceId) -> Result<(), Problem> {
+    let Some(fault) = state.storage.volumes.get(&volume).and_then(|it| it.revert_fault) else {
+        return Ok(());
+    };
+    let name = state.name_of(Unit::Replica(volume).subject()).map(ToString::to_string).unwrap_or_default();
+    let outcome = if state.is_reverting(volume) {
+        "is incomplete, and continues when it can"
+    } else {
+        "has failed, and has changed nothing"
+    };
+    let (why, remedy) = match fault {
+        RevertFault::NoSpace => (
+            "a replica's disk needs free space for twice the data that has changed",
+            "Free some space: scpctl storage list",
+        ),
+        RevertFault::Unreachable => ("a snapshot or a replica cannot be reached", "See why: scpctl status"),
+    };
+    Err(Problem::new(Code::WrongState, format!("the revert of volume {name} {outcome}"))
+        .reason(why)
+        .remedy(remedy))
+}

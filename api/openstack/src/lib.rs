@@ -37,6 +37,7 @@ mod service;
 mod time;
 mod v1_request;
 mod volume;
+mod zone;
 
 use async_trait::async_trait;
 use axum::{

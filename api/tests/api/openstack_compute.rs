@@ -95,6 +95,54 @@ impl Client<'_> {
 }
 
 #[tokio::test]
+async fn servers_and_volumes_take_the_same_zones_and_show_the_requested_one() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("debian").await);
+    for (zone, is_pinned) in [("nova", false), ("z1", true)] {
+        let id = os.running(json!({ "imageRef": image, "availability_zone": zone })).await;
+        assert_eq!(os.server(&id).await["OS-EXT-AZ:availability_zone"], zone);
+        let vm: VmId = id.parse().unwrap();
+        assert_eq!(city.cluster.snapshot().compute.vms[&vm].spec.zone.is_some(), is_pinned);
+        let body = json!({ "volume": { "size": 1, "availability_zone": zone } });
+        assert_eq!(
+            os.post("/volume/v3/volumes", body).await.expect(202)["volume"]["availability_zone"],
+            zone
+        );
+        let listed = os.get("/volume/v3/os-availability-zone").await.expect(200);
+        assert!(listed["availabilityZoneInfo"].as_array().unwrap().iter().any(|it| it["zoneName"] == zone));
+    }
+}
+
+#[tokio::test]
+async fn the_requests_of_horizon_are_answered() {
+    let city = City::risen().await;
+    let (os, image) = (city.openstack("member").await, city.image("debian").await);
+    for (kind, status) in [("x509", 400), ("ssh", 200)] {
+        os.add("os-keypairs", json!({ "keypair": { "name": "typed", "type": kind } }), status).await;
+    }
+    let encryption = format!("/volume/v3/volumes/{}/encryption", os.volume(None).await);
+    for (path, pointer, expected) in [
+        ("/volume/v3/os-volume-transfer/detail?bootable=1&status=available", "/transfers", json!([])),
+        (encryption.as_str(), "/encryption_key_id", Value::Null),
+        ("/image/v2/schemas/image", "/properties/disk_format/enum/0", json!("qcow2")),
+        ("/image/v2/schemas/metadefs/namespace", "/name", json!("namespace")),
+        ("/image/v2/metadefs/namespaces?sort_key=namespace", "/namespaces", json!([])),
+    ] {
+        assert_eq!(os.get(path).await.expect(200).pointer(pointer), Some(&expected), "{path}");
+    }
+
+    let usage =
+        format!("os-simple-tenant-usage/{}?start=1970-01-01T00:00:00&end=2200-01-01T23:59:59", hex(DEFAULT));
+    assert_eq!(os.nova(&usage).await["tenant_usage"], json!({}));
+    let id = os.running(json!({ "imageRef": image })).await;
+    city.cluster.now.fetch_add(360_000, std::sync::atomic::Ordering::Relaxed);
+    let usage = os.nova(&usage).await["tenant_usage"].take();
+    assert_eq!(usage["server_usages"][0]["instance_id"], id);
+    assert!((usage["total_hours"].as_f64().unwrap() - 0.1).abs() < 0.01, "{usage}");
+    os.get(&format!("{NOVA}/os-simple-tenant-usage")).await.expect(403);
+}
+
+#[tokio::test]
 async fn a_server_gets_its_hardware_from_the_properties_of_its_image_or_boot_volume() {
     let city = City::risen().await;
     let (os, image) = (city.openstack("member").await, city.image("windows").await);

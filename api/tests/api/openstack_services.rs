@@ -158,3 +158,63 @@ async fn octavias_objects_make_up_one_private_load_balancer() {
     assert_eq!(json!([own["port"], own["members"], own["monitor"]]), json!([null, [], null]));
     os.delete(&balancer).await.expect(204);
 }
+
+/// Creates an object of Neutron, and returns its id.
+async fn neutron(os: &Client<'_>, kind: &str, fields: Value) -> String {
+    let path = format!("/networking/v2.0/{}s", kind.replace('_', "-"));
+    let made = os.post(&path, json!({ kind: fields })).await.expect(201);
+    made[kind]["id"].as_str().expect("it has an id").to_owned()
+}
+
+#[tokio::test]
+async fn a_member_publishes_several_listeners_at_one_floating_ip() {
+    let city = City::risen().await;
+    let os = city.openstack("member").await;
+    let outside = json!({ "name": "outside", "range": "192.0.2.8/29" });
+    let outside = city.post("admin", "/v1/external-networks", outside).await.ok()["id"].take();
+    let network = neutron(&os, "network", json!({ "name": "lan" })).await;
+    let subnet = |cidr: &str| json!({ "network_id": network, "ip_version": 4, "cidr": cidr });
+    neutron(&os, "subnet", subnet("10.8.0.0/24")).await;
+    let second = neutron(&os, "subnet", subnet("10.9.0.0/24")).await;
+    let router = neutron(&os, "router", json!({ "external_gateway_info": { "network_id": outside } })).await;
+    let connect = format!("/networking/v2.0/routers/{router}/add_router_interface");
+    os.put(&connect, json!({ "subnet_id": second })).await.expect(200);
+
+    let id = part(&os, "loadbalancers", json!({ "name": "front", "vip_subnet_id": second }), 201).await;
+    let listener = |port: u16| json!({ "loadbalancer_id": id, "protocol": "TCP", "protocol_port": port });
+    let http = part(&os, "listeners", listener(80), 201).await;
+    let https = part(&os, "listeners", listener(443), 201).await;
+    let ssh = part(&os, "listeners", listener(22), 201).await;
+    part(&os, "listeners", listener(443), 409).await;
+    part(&city.openstack("reader").await, "listeners", listener(25), 403).await;
+    let pool = json!({ "listener_id": https, "loadbalancer_id": id, "protocol": "TCP", "lb_algorithm": "ROUND_ROBIN" });
+    let pool = part(&os, "pools", pool, 201).await;
+    let path = |rest: &str| format!("/load-balancer/v2/lbaas/{rest}");
+    for (listener, status) in [(&http, 204), (&https, 409), (&ssh, 204)] {
+        os.delete(&path(&format!("listeners/{listener}"))).await.expect(status);
+    }
+    let all = os.get(&path("loadbalancers")).await.expect(200)["loadbalancers"].take();
+    let facts = json!([all[0]["id"], all[0]["vip_subnet_id"], all[0]["listeners"], all[0]["pools"], all[1]]);
+    assert_eq!(facts, json!([id, second, [{ "id": https }], [{ "id": pool }], null]));
+
+    let vip = all[0]["vip_port_id"].as_str().unwrap();
+    let floating =
+        neutron(&os, "floatingip", json!({ "floating_network_id": outside, "port_id": vip })).await;
+    let floating = format!("/networking/v2.0/floatingips/{floating}");
+    let port = format!("/networking/v2.0/ports/{vip}");
+    let group = neutron(&os, "security_group", json!({ "name": "office" })).await;
+    os.put(&port, json!({ "port": { "security_groups": [group] } })).await.expect(400);
+    os.delete(&port).await.expect(409);
+    let shown = os.get(&floating).await.expect(200)["floatingip"].take();
+    assert_eq!(shown["port_details"]["device_owner"], "Octavia");
+    let own = city.get("member", "/v1/load-balancers/front-443").await.ok();
+    assert_eq!(
+        [&own["address"], &own["floating_ip"]],
+        [&all[0]["vip_address"], &shown["floating_ip_address"]]
+    );
+
+    os.delete(&path(&format!("loadbalancers/{id}"))).await.expect(400);
+    os.delete(&path(&format!("loadbalancers/{id}?cascade=true"))).await.expect(204);
+    os.get(&port).await.expect(404);
+    assert_eq!(os.get(&floating).await.expect(200)["floatingip"]["port_id"], Value::Null);
+}

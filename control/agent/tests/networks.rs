@@ -14,6 +14,7 @@ use scp_model::{
         uplink::UplinkState,
     },
     resource::Spec,
+    site::{Front, LoadBalancer, PrivateFront},
     vm::VmSpec,
     volume::VmDisk,
 };
@@ -130,4 +131,36 @@ fn the_floating_ip_of_a_reserved_address_leads_to_the_guest_that_has_it_as_a_pai
     let change = ChangeResource { id, basis, spec: Spec::Port(port) };
     town.lead(Command::ChangeResource(Box::new(change))).expect("a pair");
     assert_eq!(answering(&town), ["n1"]);
+}
+
+#[test]
+fn one_node_leads_the_floating_ip_of_a_vip_port_to_all_its_load_balancers() {
+    let mut town = town();
+    (2..=4).for_each(|protocol| town.rise_to(protocol));
+    let (resource, port) = town.state.ports_of(WEB).next().expect("it is connected");
+    let (project, network, vip) = (resource.project, port.network, ResourceId::from_u128(3));
+    make(&mut town, vip, project, Spec::Port(Port::in_network(network)));
+    for port in [80u16, 443] {
+        let front = PrivateFront { network, address: None, port: Some(port), vip_port: Some(vip) };
+        let spec = Spec::LoadBalancer(LoadBalancer::new(Front::Private(front)));
+        make(&mut town, ResourceId::from_u128(port.into()), project, spec);
+    }
+    let public = |town: &Town| {
+        let mut found = Vec::new();
+        for (name, router) in routers(town) {
+            let services = router.segments.values().flat_map(|it| &it.services);
+            let open: Vec<u16> =
+                services.filter(|it| !it.outside.is_empty()).map(|it| it.first_port).collect();
+            let forwarded = router.floating.iter().flat_map(|it| it.forwards()).map(|it| it.port);
+            assert_eq!(forwarded.filter(|port| *port != 2222).collect::<Vec<_>>(), open);
+            found.extend(open.into_iter().map(|port| (town.node(name), port)));
+        }
+        found
+    };
+    assert!(public(&town).is_empty());
+
+    let floating = FloatingIp { port: Some(vip), ..FloatingIp::of_network(ResourceId::from_u128(1)) };
+    make(&mut town, ResourceId::from_u128(4), project, Spec::FloatingIp(floating));
+    let node = town.state.entrance(vip).expect("a node is up");
+    assert_eq!(public(&town), [(node, 80), (node, 443)]);
 }

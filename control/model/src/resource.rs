@@ -196,7 +196,8 @@ impl Spec {
                     .collect()
             }
             Self::LoadBalancer(LoadBalancer { front: Front::Private(front), .. }) => {
-                [key(Kind::Network)(&front.network)].into()
+                let port = front.vip_port.iter().map(key(Kind::Port));
+                port.chain([key(Kind::Network)(&front.network)]).collect()
             }
             Self::IscsiExport(export) => {
                 let external = export.external.iter().map(key(Kind::ExternalNetwork));

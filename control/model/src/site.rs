@@ -162,12 +162,25 @@ impl LoadBalancer {
         }
     }
 
-    /// Its network and its address there, if it is private.
-    pub fn private_address(&self) -> Option<(ResourceId, Ipv4Addr)> {
+    fn private_front(&self) -> Option<PrivateFront> {
         match self.front {
-            Front::Private(front) => Some((front.network, front.address?)),
+            Front::Private(front) => Some(front),
             Front::Http(_) | Front::Tcp(_) | Front::Closed => None,
         }
+    }
+
+    /// Its network and its address there, if it is private.
+    pub fn private_address(&self) -> Option<(ResourceId, Ipv4Addr)> {
+        self.private_front().and_then(|front| Some((front.network, front.address?)))
+    }
+
+    /// Its TCP port at that address.
+    pub fn private_port(&self) -> Option<u16> {
+        self.private_front()?.port
+    }
+
+    pub fn vip_port(&self) -> Option<ResourceId> {
+        self.private_front()?.vip_port
     }
 }
 
@@ -210,6 +223,9 @@ pub struct PrivateFront {
     pub address: Option<Ipv4Addr>,
     /// None: the address is reserved, and nothing listens.
     pub port: Option<u16>,
+    /// The network port that holds the address, for several load balancers and a floating IP. None: the address is its own.
+    #[serde(default, with = "Since::<4>")]
+    pub vip_port: Option<ResourceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -340,11 +340,11 @@ pub const ALL: &[Mutation] = &[
 
 /// Those that show on real networks only: `cargo xtask demo network` prints other numbers with them (docs/mutations.md).
 pub const OF_NETWORKS: &[Mutation] = &[
-    m("groups-admit-everybody", "control/agent/src/network.rs", "Security groups let everything in."),
-    m("groups-admit-nobody", "control/agent/src/network.rs", "Security groups let nothing in."),
+    m("groups-admit-everybody", "control/agent/src/network/mod.rs", "Security groups let everything in."),
+    m("groups-admit-nobody", "control/agent/src/network/mod.rs", "Security groups let nothing in."),
     m(
         "floating-needs-every-server",
-        "control/agent/src/network.rs",
+        "control/agent/src/network/mod.rs",
         "Floating addresses are answered for only while every server is up.",
     ),
 ];

@@ -10,6 +10,7 @@ from typing import Any
 
 import cloud
 from cloud import expect, progress, scpctl, wait_for
+from openstack import connect  # type: ignore[import-not-found]
 from openstackclient import shell  # type: ignore[import-not-found]
 
 KEY = "client.key"
@@ -101,6 +102,27 @@ def use_volumes(address: str) -> None:
     progress("wrote to a volume, and read the data from a copy of its snapshot")
 
 
+def use_load_balancer(address: str) -> None:
+    """Reaches two services of the guest through the floating IP of one load balancer."""
+    cloud.ssh(KEY, address, f"echo {RECORD} >/tmp/index.html; httpd -p 8080 -h /tmp >/dev/null 2>&1")
+    (port,) = query("port list --server web")
+    (member,) = port["Fixed IP Addresses"]
+    octavia = connect().load_balancer
+    balancer = octavia.create_load_balancer(name="front", vip_subnet_id=member["subnet_id"])
+    for number, member_port in ((80, 8080), (22, 22)):
+        listener = octavia.create_listener(load_balancer_id=balancer.id, protocol="TCP", protocol_port=number)
+        pool = octavia.create_pool(listener_id=listener.id, protocol="TCP", lb_algorithm="ROUND_ROBIN")
+        octavia.create_member(pool, address=member["ip_address"], protocol_port=member_port)
+    public = query("floating ip create public")["floating_ip_address"]
+    openstack(f"floating ip set --port {balancer.vip_port_id} {public}")
+    curl = ("curl", "--silent", "--max-time", "5", f"http://{public}/")
+    wait_for(f"the guest's page at {public}", lambda: cloud.attempt(*curl).stdout.strip() == RECORD)
+    expect(cloud.ssh(KEY, public, "hostname"), "web", "the host name behind the second listener")
+    octavia.delete_load_balancer(balancer, cascade=True)
+    openstack(f"floating ip delete {public}")
+    progress("connected to two listeners at a load balancer's floating IP")
+
+
 def create_database(network: str) -> None:
     scpctl("flavor create test-database --vcpus 1 --memory 256MiB --disk 1GiB")
     size = "--flavor test-database --size 1 --datastore postgresql"
@@ -149,6 +171,7 @@ def main() -> None:
     address = create_server()
     create_database(network)
     use_volumes(address)
+    use_load_balancer(address)
     use_database()
     clean_up(address)
     cloud.expect_inventory(before)

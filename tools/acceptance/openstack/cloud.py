@@ -73,7 +73,7 @@ def names(kind: str) -> list[str]:
 
 def inventory() -> dict[str, list[str]]:
     """Everything that a clean-up could leave in the project, as `scpctl` lists it."""
-    kinds = "vm volume image keypair db network subnet port router floating-ip security-group"
+    kinds = "vm volume image keypair db lb network subnet port router floating-ip security-group"
     found = {kind: names(kind) for kind in kinds.split()}
     # The project gets this group on first use, and keeps it.
     found["security-group"] = [name for name in found["security-group"] if name != "default"]

@@ -36,6 +36,15 @@ keystoneauth1==5.20.0
 const TEMPEST: &str = "tempest==47.0.0\n";
 /// It includes the collection `openstack.cloud`, which fails with the newest SDK: it uses `openstack.version` without an import.
 const ANSIBLE: &str = "ansible==12.3.0\nopenstacksdk==4.8.0\n";
+const HORIZON: &str = "\
+horizon==27.0.0
+Django==5.2.20
+openstacksdk==4.27.0
+python-novaclient==18.13.1
+python-cinderclient==9.10.0
+python-glanceclient==4.14.0
+setuptools<81
+";
 const TOFU: [&str; 2] = ["opentofu=1.11.5", "terraform-provider-openstack=1.31.0"];
 
 /// The step `openstack`: the command-line client, on a city of one server, which a busy machine cannot leave without a quorum.
@@ -72,6 +81,11 @@ pub fn tools() -> Result<()> {
         bench.run("provision.py", &["destroy"])?;
         bench.run("provision.py", &["ansible"])
     })
+}
+
+/// The step `horizon`: the pages and forms that a project's member uses.
+pub fn horizon() -> Result<()> {
+    with_city(1, "openstack-horizon", HORIZON, |bench| bench.run("dashboard.py", &[]))
 }
 
 /// The step `openstack-list`: the time for a list of 1,000 servers.

@@ -27,11 +27,17 @@ pub struct LoadBalancer {
     pub selector: BTreeMap<String, String>,
     pub health_path: Option<String>,
     pub sticky: bool,
-    /// Of a private one: only VMs that reach this network reach it, at `address` and `port`.
+    /// Of a private one: VMs that reach this network reach it, at `address` and `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Reference>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The network port that holds `address`, if one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vip_port: Option<Reference>,
+    /// The floating IP of `vip_port`, at which everybody reaches `port`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating_ip: Option<String>,
     /// Members take turns. Otherwise the least busy one is chosen.
     #[serde(default)]
     pub round_robin: bool,
@@ -80,6 +86,9 @@ pub struct LoadBalancerCreate {
     /// Makes a TCP one private: it listens at `port` of a free address in this network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
+    /// A port of `network` at whose address it listens. Load balancers can share that port, and its floating IP leads to them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vip_port: Option<String>,
     /// With `member_port` at least, unless it is 80 of an HTTP one.
     #[serde(default)]
     pub settings: LoadBalancerChange,

@@ -26,7 +26,9 @@ use super::{
     servers::Described,
     view::{self, CREATE_REQUEST, KEY_NAME, RESERVATION},
 };
-use crate::{Envelope, Fault, Os, Reply, Result, Steps, V1, accepted, input, network::ensure_default_group};
+use crate::{
+    Envelope, Fault, Os, Reply, Result, Steps, V1, accepted, input, network::ensure_default_group, zone,
+};
 
 /// Servers of one request: each takes a commit, and the request has a time limit.
 const COUNT_MAX: u32 = 100;
@@ -128,7 +130,10 @@ impl NewServer {
     async fn plan(self, os: &mut Os, name: String, described: &Described, hints: Hints) -> Result<Plan> {
         let (min, max) = self.counts()?;
         self.check()?;
-        let annotations = described.annotations()?;
+        let mut requested = self.availability_zone.filter(|name| !name.is_empty());
+        let any =
+            requested.take_if(|name| name.as_str() == zone::ANY && !zone::has_node(&os.state, zone::ANY));
+        let annotations = described.annotations()?.attribute(zone::REQUESTED, any);
         let flavor = flavors::find(os, &super::reference_id(&self.flavor)).map_err(invalid)?.id;
         let key_name = self.key_name.filter(|name| !name.is_empty());
         let keypair =
@@ -139,7 +144,7 @@ impl NewServer {
             keypairs: keypair.map(|keypair| keypair.id.to_string()).into_iter().collect(),
             // Python's encoder breaks lines.
             user_data_base64: self.user_data.map(|text| text.split_ascii_whitespace().collect()),
-            zone: self.availability_zone.filter(|zone| !zone.is_empty()),
+            zone: requested,
             root_password: self.admin_password.filter(|password| !password.is_empty()),
             keep_partitions: described.keeps_partitions().unwrap_or_default(),
             ..VmCreate::default()

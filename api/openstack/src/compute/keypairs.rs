@@ -70,11 +70,17 @@ pub(super) async fn show(os: Os, Id(name): Id) -> Reply {
 struct NewKeypair {
     name: String,
     public_key: Option<String>,
+    /// Of microversion 2.2. Horizon sends it whatever the microversion.
+    #[serde(rename = "type")]
+    kind: Option<String>,
 }
 
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::KeypairManage, Scope::Project(os.project))?;
-    let NewKeypair { name, public_key: uploaded } = body.open("keypair")?;
+    let NewKeypair { name, public_key: uploaded, kind } = body.open("keypair")?;
+    if kind.is_some_and(|kind| kind != "ssh") {
+        return Err(Fault::unsupported("A key pair of another type than ssh"));
+    }
     super::check_name(&name)?;
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || "_-@. ".contains(c)) {
         return Err(Fault::bad_request("Invalid input for name: use letters, digits, spaces and '_-@.'."));

@@ -20,6 +20,7 @@ mod security_groups;
 mod servers;
 mod snapshots;
 mod status;
+mod usage;
 mod view;
 mod volumes;
 
@@ -77,6 +78,8 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/os-server-groups/{id}", get(groups::show).delete(groups::delete))
         .route("/os-availability-zone", get(limits::zones))
         .route("/os-availability-zone/detail", get(limits::zone_details))
+        .route("/os-simple-tenant-usage", get(usage::list))
+        .route("/os-simple-tenant-usage/{id}", get(usage::show))
         .route("/limits", get(limits::limits))
         .route("/os-quota-sets/{id}", get(limits::show).put(limits::update))
         .route("/os-quota-sets/{id}/detail", get(limits::detail))

@@ -192,8 +192,9 @@ pub(super) fn attached_volumes<'a>(state: &'a State, vm: &Vm) -> impl Iterator<I
 
 /// The requested zone, or else the zone of its node.
 pub(super) fn zone<'a>(state: &'a State, vm: &'a Vm) -> &'a str {
-    let of_node = || Some(&state.nodes.get(&vm.node()?)?.profile.zone);
-    vm.spec.zone.as_ref().or_else(of_node).map_or("", Name::as_str)
+    let any = || state.annotations(Subject::Vm(vm.id)).attribute(crate::zone::REQUESTED);
+    let of_node = || Some(state.nodes.get(&vm.node()?)?.profile.zone.as_str());
+    vm.spec.zone.as_ref().map(Name::as_str).or_else(any).or_else(of_node).unwrap_or_default()
 }
 
 pub(super) fn disk_config(vm: &Vm) -> &'static str {

@@ -55,7 +55,14 @@ pub(super) fn routes() -> Router<Cloud> {
             get(members::show).put(members::answer).delete(members::remove),
         )
         .route("/schemas/{name}", get(schemas::show))
+        .route("/schemas/metadefs/namespace", get(schemas::namespace))
         .route("/info/import", get(import_methods))
+        .route("/metadefs/namespaces", get(namespaces))
+}
+
+/// No metadata definition can be created. Horizon's forms for images and metadata request this list.
+async fn namespaces(_: Os) -> Reply {
+    ok(&json!({ "namespaces": [] }))
 }
 
 /// Whether the image is a copy of a volume that Cinder manages.

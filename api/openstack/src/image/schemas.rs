@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
+use super::declared::FORMATS;
 use crate::{Fault, Id, Os, Reply, ok};
 
 /// The fields of an image, with their JSON types. Every other key is a property.
@@ -36,8 +37,11 @@ fn image() -> Value {
         [only] => json!({ "type": only }),
         _ => json!({ "type": types }),
     };
-    let properties: Map<_, _> =
+    let mut properties: Map<_, _> =
         FIELDS.iter().map(|(name, types)| ((*name).to_owned(), field(types))).collect();
+    // Horizon offers these formats.
+    let formats = FORMATS.into_iter().map(|format| Some(format.name)).chain([None]);
+    properties["disk_format"]["enum"] = json!(formats.collect::<Vec<_>>());
     json!({ "name": "image", "properties": properties, "additionalProperties": { "type": "string" } })
 }
 
@@ -63,4 +67,9 @@ pub(super) async fn show(_: Os, Id(name): Id) -> Reply {
         "members" => list("members", &member()),
         _ => return Err(Fault::not_found("Schema", &name)),
     })
+}
+
+/// The client reads it before the list of namespaces, although that list is empty.
+pub(super) async fn namespace(_: Os) -> Reply {
+    ok(&json!({ "name": "namespace", "properties": { "namespace": { "type": "string" } } }))
 }

@@ -1,8 +1,9 @@
-//! The listener: a load balancer's port.
+//! Listeners: a load balancer's TCP ports.
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_client::problem::shown;
 use scp_model::{
+    ResourceId,
     annotation::AnnotationChange,
     site::{Front, PrivateFront},
 };
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::parts::{self, Balancer, PROTOCOL, Part, edit, open};
-use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, created, empty, ok};
+use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, ok};
 
 const PART: Part = Part::Listener;
 
@@ -48,7 +49,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "protocol": balancer.attribute(PART, PROTOCOL).unwrap_or(if ends_tls { "TERMINATED_HTTPS" } else { "TCP" }),
         "protocol_port": balancer.port(),
         "default_pool_id": balancer.has(Part::Pool).then(|| balancer.id_of(Part::Pool)),
-        "loadbalancers": [{ "id": balancer.resource.id.to_string() }],
+        "loadbalancers": [{ "id": balancer.group_id().to_string() }],
     });
     balancer.view(PART, own, fixed())
 }
@@ -81,18 +82,37 @@ struct NewListener {
     description: Option<String>,
 }
 
+/// Returns the id of the platform's load balancer that has the new listener.
+async fn add(os: &mut Os, first: ResourceId, port: u16, texts: AnnotationChange) -> Result<ResourceId> {
+    let edited = edit(os, first, |before, spec| {
+        if before.group().iter().any(|it| it.port() == Some(port)) {
+            return Err(Fault::conflict(format!("Another listener of the load balancer has port {port}.")));
+        }
+        before.must_lack(PART)?;
+        spec.front = with_port(&spec.front, Some(port));
+        Ok(texts.clone())
+    })
+    .await;
+    let balancer = super::find(os, &first.to_string())?;
+    let is_added = balancer.group().iter().any(|it| it.port() == Some(port));
+    if edited.is_ok() || is_added || !balancer.has(PART) || balancer.spec.vip_port().is_none() {
+        return edited.map(|()| first);
+    }
+    balancer.may_change()?;
+    let texts = texts.display_name(Some(format!("{}-{port}", balancer.resource.name)));
+    let (project, front) = (balancer.resource.project, with_port(&balancer.spec.front, Some(port)));
+    super::commit(os, project, front, texts).await
+}
+
 async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewListener = open(body, "listener", &fixed())?;
-    let id = super::find(&os, &body.loadbalancer_id)?.resource.id;
+    let first = super::find_first(&os, &body.loadbalancer_id)?.resource.id;
     check_protocol(&body.protocol)?;
     let protocol = Some(body.protocol.clone());
-    edit(&mut os, id, |before, spec| {
-        before.must_lack(PART)?;
-        spec.front = with_port(&spec.front, Some(body.protocol_port));
-        PART.texts(&[("name", &body.name), ("description", &body.description), (PROTOCOL, &protocol)])
-    })
-    .await?;
-    created(&json!({ "listener": view(super::find(&os, &body.loadbalancer_id)?) }))
+    let texts =
+        PART.texts(&[("name", &body.name), ("description", &body.description), (PROTOCOL, &protocol)])?;
+    let id = add(&mut os, first, body.protocol_port, texts).await?;
+    created(&json!({ "listener": view(super::find(&os, &id.to_string())?) }))
 }
 
 #[derive(Deserialize)]
@@ -110,18 +130,26 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     show(os, Id(id)).await
 }
 
+fn must_have_no_pool(balancer: Balancer<'_>) -> Result<()> {
+    let pool = balancer.id_of(Part::Pool);
+    let why = format!("The listener has a pool. Delete it first: openstack loadbalancer pool delete {pool}");
+    if balancer.has(Part::Pool) { Err(Fault::conflict(why)) } else { Ok(()) }
+}
+
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
-    let balancer = parts::find(&os, PART, &id)?.resource.id;
-    edit(&mut os, balancer, |before, spec| {
-        if before.has(Part::Pool) {
-            let pool = before.id_of(Part::Pool);
-            return Err(Fault::conflict(format!(
-                "The listener has a pool. Delete it first: openstack loadbalancer pool delete {pool}"
-            )));
-        }
-        spec.front = with_port(&spec.front, None);
-        Ok(AnnotationChange::default())
-    })
-    .await?;
+    let balancer = parts::find(&os, PART, &id)?;
+    let id = balancer.resource.id;
+    if balancer.is_first() {
+        edit(&mut os, id, |before, spec| {
+            must_have_no_pool(before)?;
+            spec.front = with_port(&spec.front, None);
+            Ok(AnnotationChange::default())
+        })
+        .await?;
+    } else {
+        balancer.may_change()?;
+        must_have_no_pool(balancer)?;
+        os.run(V1::delete(format!("/v1/load-balancers/{id}"))).await?;
+    }
     empty(StatusCode::NO_CONTENT)
 }

@@ -1,7 +1,8 @@
 //! The core of Octavia v2 on the platform's load balancers.
 //!
-//! A load balancer has at most one listener, one pool and one health monitor. They and the members are [parts](parts) of its
-//! spec, with ids that follow from its own. Every change takes effect with its command, so nothing is ever `PENDING`.
+//! One of the platform's has at most one listener, one pool and one health monitor. They and the members are [parts](parts) of its
+//! spec, with ids that follow from its own. Those that share a VIP port are one load balancer of Octavia, which has the id and the
+//! name of the oldest. Every change takes effect with its command, so nothing is ever `PENDING`.
 
 mod listener;
 mod member;
@@ -13,7 +14,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use axum::{Router, http::StatusCode, routing::get};
 use scp_model::{
-    Command, Kind, ResourceId, Subject,
+    Command, Kind, Level, ProjectId, ResourceId, Subject,
     annotation::AnnotationChange,
     command::CreateResource,
     network::spec::{ExternalNetwork, Network, Subnet},
@@ -21,12 +22,16 @@ use scp_model::{
     site::{Front, LoadBalancer, PrivateFront},
 };
 use scp_server::{Action, Scope, view::router_addresses};
-use scp_state::NameScope;
+use scp_state::{NameScope, State};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::parts::{Balancer, Part, merged, open};
-use super::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, hex, ok, time};
+use super::{
+    Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, hex,
+    network::{Collection, Ports},
+    ok, time,
+};
 
 pub(super) fn routes() -> Router<Cloud> {
     Router::new()
@@ -45,7 +50,6 @@ fn fixed() -> Value {
         "provider": "scp",
         "flavor_id": null,
         "availability_zone": null,
-        "vip_port_id": null,
         "vip_qos_policy_id": null,
         "vip_sg_ids": [],
         "additional_vips": [],
@@ -54,6 +58,18 @@ fn fixed() -> Value {
 
 fn find<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
     os.resource("Load balancer", id).map(|(resource, spec)| Balancer { os, resource, spec })
+}
+
+/// A load balancer of Octavia.
+fn find_first<'a>(os: &'a Os, id: &str) -> Result<Balancer<'a>> {
+    Some(find(os, id)?).filter(|it| it.is_first()).ok_or_else(|| Fault::not_found("Load balancer", id))
+}
+
+/// The platform's load balancers at a VIP port, the oldest first.
+pub(super) fn at_port(state: &State, port: ResourceId) -> Vec<(&Resource, &LoadBalancer)> {
+    let mut all: Vec<_> = state.balancers_at(port).collect();
+    all.sort_by_key(|(it, _)| (it.created_at, it.id));
+    all
 }
 
 fn subnet_at(os: &Os, network: ResourceId, address: IpAddr) -> Option<&Resource> {
@@ -67,6 +83,10 @@ fn view(balancer: Balancer<'_>) -> Value {
     let (annotations, private) = (os.state.annotations(subject), spec.private_address());
     let public = || router_addresses(&os.state).into_iter().next();
     let network = private.or(os.state.app_settings().address).map(|(network, _)| network.to_string());
+    let group = balancer.group();
+    let references = |part: Part| group.iter().flat_map(|it| it.references(part)).collect::<Vec<_>>();
+    let statuses = group.iter().filter(|it| it.has(Part::Listener)).map(|it| it.operating_status());
+    let status = statuses.reduce(|one, other| if one == other { one } else { "DEGRADED" });
     let view = json!({
         "id": resource.id.to_string(),
         "name": os.state.display_name(subject),
@@ -74,12 +94,13 @@ fn view(balancer: Balancer<'_>) -> Value {
         "tags": annotations.tags,
         "project_id": resource.project.map(|it| hex(it.0)),
         "provisioning_status": "ACTIVE",
-        "operating_status": balancer.operating_status(),
+        "operating_status": status.unwrap_or("OFFLINE"),
+        "vip_port_id": spec.vip_port().map(|port| port.to_string()),
         "vip_address": private.map(|(_, address)| address.to_string()).or_else(public),
         "vip_network_id": network,
         "vip_subnet_id": private.and_then(|(network, at)| subnet_at(os, network, at.into())).map(|it| it.id.to_string()),
-        "listeners": balancer.references(Part::Listener),
-        "pools": balancer.references(Part::Pool),
+        "listeners": references(Part::Listener),
+        "pools": references(Part::Pool),
         "created_at": time::seconds(resource.created_at),
         "updated_at": time::seconds(os.updated_at(subject, resource.created_at)),
     });
@@ -87,12 +108,13 @@ fn view(balancer: Balancer<'_>) -> Value {
 }
 
 async fn list(os: Os, query: Query) -> Reply {
-    let fields = ["vip_address", "vip_network_id", "vip_subnet_id", "provider"];
-    parts::reply_with_list(&os, "loadbalancers", query, parts::all(&os).map(view).collect(), &fields)
+    let fields = ["vip_address", "vip_network_id", "vip_subnet_id", "vip_port_id", "provider"];
+    let views = parts::all(&os).filter(|it| it.is_first()).map(view).collect();
+    parts::reply_with_list(&os, "loadbalancers", query, views, &fields)
 }
 
 async fn show(os: Os, Id(id): Id) -> Reply {
-    ok(&json!({ "loadbalancer": view(find(&os, &id)?) }))
+    ok(&json!({ "loadbalancer": view(find_first(&os, &id)?) }))
 }
 
 #[derive(Deserialize)]
@@ -141,16 +163,33 @@ impl NewBalancer {
                 return Err(Fault::bad_request("A load balancer needs vip_subnet_id or vip_network_id."));
             }
         };
-        let is_only = || os.state.subnets_of(network).filter(|it| it.range.is_ipv4()).count() == 1;
+        // Only a VIP port gets its address from a chosen subnet.
+        let is_certain = || {
+            os.state.level >= Level::FOURTH
+                || os.state.subnets_of(network).filter(|it| it.range.is_ipv4()).count() == 1
+        };
         let fits = |subnet: &Subnet| {
-            let has_address = self.vip_address.map_or_else(is_only, |at| subnet.range.contains(at.into()));
+            let has_address = self.vip_address.map_or_else(is_certain, |at| subnet.range.contains(at.into()));
             subnet.network == network && subnet.range.is_ipv4() && has_address
         };
         if !subnet.is_none_or(fits) {
-            let why = "vip_subnet_id has to be the network's only IPv4 subnet, or the one that contains vip_address.";
+            let why = "vip_subnet_id has to be an IPv4 subnet of the network, and to contain vip_address.";
             return Err(Fault::bad_request(why));
         }
-        Ok(Front::Private(PrivateFront { network, address: self.vip_address, port: None }))
+        Ok(Front::Private(PrivateFront { network, address: self.vip_address, port: None, vip_port: None }))
+    }
+
+    async fn create_port(&self, os: &mut Os, project: ProjectId, network: ResourceId) -> Result<ResourceId> {
+        let is_chosen = self.vip_subnet_id.is_some() || self.vip_address.is_some();
+        let fixed_ips = json!([{ "subnet_id": self.vip_subnet_id, "ip_address": self.vip_address }]);
+        let port = json!({
+            "name": "octavia-lb",
+            "project_id": hex(project.0),
+            "network_id": network.to_string(),
+            "fixed_ips": is_chosen.then_some(fixed_ips),
+            "security_groups": [],
+        });
+        Ok(Ports::create(os, port).await?.parse().expect("a new port has an id"))
     }
 
     /// All public load balancers share the router's address.
@@ -167,23 +206,44 @@ impl NewBalancer {
     }
 }
 
-async fn create(mut os: Os, body: Envelope) -> Reply {
-    let body: NewBalancer = open(body, "loadbalancer", &fixed())?;
-    let project = os.project_or_own(body.project_id.as_deref())?;
-    os.may(Action::ResourceManage, Scope::Project(project))?;
-    let spec =
-        Spec::LoadBalancer(LoadBalancer::new(body.front(&os).map_err(|fault| fault.with_status(400))?));
-    let annotations = Texts { name: body.name, description: body.description, tags: body.tags }.change();
-    let (id, project) = (ResourceId(uuid::Uuid::now_v7()), Some(project));
+/// Creates one of the platform's load balancers. The handler has to check the permission first.
+async fn commit(
+    os: &mut Os,
+    project: Option<ProjectId>,
+    front: Front,
+    annotations: AnnotationChange,
+) -> Result<ResourceId> {
+    let (id, spec) = (ResourceId(uuid::Uuid::now_v7()), Spec::LoadBalancer(LoadBalancer::new(front)));
     os.commit_new(NameScope::Resources(Kind::LoadBalancer, project), annotations, |_, name| {
         Ok(Command::CreateResource(Box::new(CreateResource { id, name, project, spec: spec.clone() })))
     })
     .await?;
+    Ok(id)
+}
+
+async fn create(mut os: Os, body: Envelope) -> Reply {
+    let body: NewBalancer = open(body, "loadbalancer", &merged(fixed(), json!({ "vip_port_id": null })))?;
+    let project = os.project_or_own(body.project_id.as_deref())?;
+    os.may(Action::ResourceManage, Scope::Project(project))?;
+    let (mut front, mut port) = (body.front(&os).map_err(|fault| fault.with_status(400))?, None);
+    if let Front::Private(private) = &mut front
+        && os.state.level >= Level::FOURTH
+    {
+        port = Some(body.create_port(&mut os, project, private.network).await?);
+        private.vip_port = port;
+    }
+    let annotations = Texts { name: body.name, description: body.description, tags: body.tags }.change();
+    let committed = commit(&mut os, Some(project), front, annotations).await;
+    if let Some(port) = port.filter(|_| committed.is_err()) {
+        // A port that cannot be deleted stays visible to its owner.
+        let _ = Ports::delete(&mut os, &port.to_string()).await;
+    }
+    let id = committed?;
     created(&json!({ "loadbalancer": view(find(&os, &id.to_string())?) }))
 }
 
 async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
-    let subject = Subject::Resource(find(&os, &id)?.resource.key());
+    let subject = Subject::Resource(find_first(&os, &id)?.resource.key());
     os.annotate(subject, open::<Texts>(body, "loadbalancer", &fixed())?.change()).await?;
     ok(&json!({ "loadbalancer": view(find(&os, &id)?) }))
 }
@@ -191,13 +251,21 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
 async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let cascades = query.flag("cascade")?.unwrap_or_default();
     query.finish()?;
-    let balancer = find(&os, &id)?;
-    if balancer.has(Part::Listener) && !cascades {
+    let balancer = find_first(&os, &id)?;
+    let (port, mut group) = (balancer.spec.vip_port(), balancer.group());
+    if group.iter().any(|it| it.has(Part::Listener)) && !cascades {
         return Err(Fault::bad_request(format!(
             "Load balancer {id} has a listener. Delete it first, or use cascade."
         )));
     }
-    let path = format!("/v1/load-balancers/{}", balancer.resource.id);
-    os.run(V1::delete(path)).await?;
+    // The oldest goes last, so that the request can be repeated. A protected one goes first, so that nothing is deleted.
+    group.sort_by_key(|it| it.resource.is_protected);
+    let ids: Vec<ResourceId> = group.into_iter().rev().map(|it| it.resource.id).collect();
+    for id in ids {
+        os.run(V1::delete(format!("/v1/load-balancers/{id}"))).await?;
+    }
+    if let Some(port) = port {
+        Ports::delete(&mut os, &port.to_string()).await?;
+    }
     empty(StatusCode::NO_CONTENT)
 }

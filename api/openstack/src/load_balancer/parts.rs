@@ -73,6 +73,26 @@ pub(super) fn find<'a>(os: &'a Os, part: Part, id: &str) -> Result<Balancer<'a>>
 }
 
 impl<'a> Balancer<'a> {
+    /// The platform's load balancers that make up the same one of Octavia, the oldest first.
+    pub(super) fn group(self) -> Vec<Self> {
+        let Some(port) = self.spec.vip_port() else { return vec![self] };
+        let all = super::at_port(&self.os.state, port).into_iter();
+        all.map(|(resource, spec)| Self { resource, spec, ..self }).collect()
+    }
+
+    /// The id of Octavia's load balancer.
+    pub(super) fn group_id(self) -> ResourceId {
+        self.group().first().map_or(self.resource.id, |first| first.resource.id)
+    }
+
+    pub(super) fn is_first(self) -> bool {
+        self.group_id() == self.resource.id
+    }
+
+    pub(super) fn may_change(self) -> Result<()> {
+        Ok(self.os.may(Action::ResourceManage, self.resource.project.map_or(Scope::City, Scope::Project))?)
+    }
+
     pub(super) fn id_of(self, part: Part) -> String {
         derived(self.resource.id.0, &[part.key("").as_bytes()]).to_string()
     }
@@ -109,9 +129,13 @@ impl<'a> Balancer<'a> {
     }
 
     pub(super) fn must_lack(self, part: Part) -> Result<()> {
-        let (id, noun) = (self.resource.id, part.noun().to_lowercase());
-        let why =
-            format!("Load balancer {id} has the {noun} {} already, and can have no other.", self.id_of(part));
+        let owner = match part {
+            Part::Listener => "A load balancer without a vip_port_id",
+            Part::Pool => "A listener",
+            Part::Monitor | Part::Member(_) => "A pool",
+        };
+        let (id, noun) = (self.id_of(part), part.noun().to_lowercase());
+        let why = format!("{owner} has only one {noun}, and this one has {id} already.");
         if self.has(part) { Err(Fault::conflict(why)) } else { Ok(()) }
     }
 
@@ -180,7 +204,7 @@ pub(super) async fn edit(
 ) -> Result<()> {
     os.commit_change(|os| {
         let before = super::find(os, &id.to_string())?;
-        os.may(Action::ResourceManage, before.resource.project.map_or(Scope::City, Scope::Project))?;
+        before.may_change()?;
         let mut spec = before.spec.clone();
         spec.members.retain(|vm| os.state.compute.vms.contains_key(vm));
         let mut annotations = edit(before, &mut spec)?;

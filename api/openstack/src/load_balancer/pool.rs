@@ -42,7 +42,7 @@ fn view(balancer: Balancer<'_>) -> Value {
         "description": balancer.attribute(PART, "description").unwrap_or_default(),
         "protocol": balancer.attribute(PART, PROTOCOL).unwrap_or(protocol),
         "lb_algorithm": if spec.is_round_robin { "ROUND_ROBIN" } else { "LEAST_CONNECTIONS" },
-        "loadbalancers": [{ "id": balancer.resource.id.to_string() }],
+        "loadbalancers": [{ "id": balancer.group_id().to_string() }],
         "listeners": balancer.references(Part::Listener),
         "members": members.collect::<Vec<_>>(),
         "healthmonitor_id": balancer.has(Part::Monitor).then(|| balancer.id_of(Part::Monitor)),
@@ -78,8 +78,8 @@ async fn create(mut os: Os, body: Envelope) -> Reply {
     let body: NewPool = open(body, "pool", &fixed())?;
     let listener =
         body.listener_id.as_deref().ok_or_else(|| Fault::unsupported("A pool without listener_id"))?;
-    let id = parts::find(&os, Part::Listener, listener)?.resource.id;
-    if body.loadbalancer_id.as_ref().is_some_and(|named| *named != id.to_string()) {
+    let (id, group) = parts::find(&os, Part::Listener, listener).map(|it| (it.resource.id, it.group_id()))?;
+    if body.loadbalancer_id.as_ref().is_some_and(|named| *named != group.to_string()) {
         return Err(Fault::bad_request("The listener belongs to another load balancer."));
     }
     check_protocol(&body.protocol)?;

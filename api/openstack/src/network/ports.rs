@@ -27,7 +27,7 @@ use super::{
     security_groups::{ensure_default_group, stored_group},
     subnets::own_subnet,
 };
-use crate::{Fault, Os, Query, Result, V1, input};
+use crate::{Fault, Os, Query, Result, V1, input, load_balancer};
 
 const ROUTER_INTERFACE: &str = "network:router_interface";
 /// The attribute that lists the single addresses among a port's pairs that were written with a prefix, as `10.0.0.5/32`.
@@ -146,12 +146,13 @@ impl Body {
     }
 }
 
-/// `ACTIVE` while the port passes traffic for a VM, an application's instance or a router.
+/// `ACTIVE` while the port passes traffic for a VM, an application's instance, a router or a load balancer.
 pub(crate) fn port_status(state: &State, id: ResourceId, port: &Port) -> &'static str {
     let vm = port.vm.and_then(|vm| state.compute.vms.get(&vm));
     let is_used = vm.is_some_and(|vm| vm.status.phase == VmPhase::Running)
         || state.derived.instance_ports.contains_key(&id)
-        || state.router_at(id).is_some();
+        || state.router_at(id).is_some()
+        || state.is_vip_port(id);
     if is_used && !state.is_port_disabled(port) { "ACTIVE" } else { "DOWN" }
 }
 
@@ -178,7 +179,10 @@ fn attributes(state: &State, id: ResourceId, port: &Port) -> Value {
         (Some(vm), _) => (vm.to_string(), "compute:nova"),
         (None, Some(router)) => (router.id.to_string(), ROUTER_INTERFACE),
         (None, None) if state.derived.instance_ports.contains_key(&id) => (String::new(), "application"),
-        (None, None) => (String::new(), ""),
+        (None, None) => match load_balancer::at_port(state, id).first() {
+            Some((balancer, _)) => (format!("lb-{}", balancer.id), "Octavia"),
+            None => (String::new(), ""),
+        },
     };
     json!({
         "network_id": port.network.to_string(),
@@ -350,7 +354,9 @@ impl Collection for Ports {
             return Err(is_interface(id));
         }
         let id = os.resource::<Port>("Port", id)?.0.id;
-        if let Some(floating) = os.state.derived.resources.floating_of.get(&id).copied() {
+        // The deletion of a load balancer's port is refused, and must not cost it its floating IP.
+        let floating = os.state.derived.resources.floating_of.get(&id).copied();
+        if let Some(floating) = floating.filter(|_| !os.state.is_vip_port(id)) {
             os.change(|_| Ok(V1::patch(path(Kind::FloatingIp, floating), &json!({ "vm": "" })))).await?;
         }
         let deleted = os.run(V1::delete(path(Kind::Port, id))).await;

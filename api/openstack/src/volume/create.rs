@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
 use super::{
-    BOOTABLE, CLONE_IMAGE, IMAGE_PREFIX, SNAPSHOT, SOURCE_VOLUME, ZONE, basic_view, find, info, inherited,
+    BOOTABLE, CLONE_IMAGE, IMAGE_PREFIX, SNAPSHOT, SOURCE_VOLUME, basic_view, find, info, inherited,
     is_bootable, must_be, project_of, snapshots, subject,
 };
 use crate::{
@@ -27,6 +27,7 @@ use crate::{
     image::{self, Copying, Layout, NewImage, VolumeCopy},
     input,
     operation::created_before,
+    zone,
 };
 
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -294,10 +295,11 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
     if body.multiattach == Some(true) || body.consistencygroup_id.or(body.backup_id).is_some() {
         return Err(Fault::unsupported("A volume with multiattach, consistencygroup_id or backup_id"));
     }
-    if let Some(zone) = body.availability_zone.as_deref().filter(|zone| !["", ZONE].contains(zone)) {
+    let requested = body.availability_zone.clone().filter(|name| !["", zone::ANY].contains(&name.as_str()));
+    if let Some(name) = requested.as_deref().filter(|name| !zone::has_node(&os.state, name)) {
         return Err(Fault::bad_request(format!(
-            "Availability zone {} is invalid; volumes are in {ZONE}.",
-            shown(zone)
+            "Availability zone {} is invalid. List the zones: openstack availability zone list --volume",
+            shown(name)
         )));
     }
     let source = body.source(&os)?;
@@ -308,6 +310,7 @@ pub(super) async fn post(mut os: Os, mut body: Envelope) -> Reply {
     let annotations = AnnotationChange::default()
         .display_name(body.name)
         .description(body.description)
+        .attribute(zone::REQUESTED, requested)
         .merge_metadata(metadata);
     let (volume, copy) = plan(&os, NewVolume { source, size_gib: body.size, replicas, annotations })?;
     let id = volume.id;

@@ -1,5 +1,7 @@
 //! Volume types, availability zones, extensions, limits and quotas.
 
+use std::collections::BTreeSet;
+
 use axum::{Router, routing::get};
 use scp_client::v1::QUOTA_MAX;
 use scp_model::{
@@ -12,8 +14,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::{ZONE, snapshots};
-use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, hex, input, ok};
+use super::snapshots;
+use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, hex, input, ok, zone};
 
 /// A type's id is this one plus its number of replicas.
 const TYPE_IDS: u128 = 0x5c70_0000_0000_4000_8000_0000_0000_0000;
@@ -24,6 +26,8 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/types/{id}", get(show_type))
         .route("/types/{id}/extra_specs", get(extra_specs))
         .route("/os-availability-zone", get(zones))
+        .route("/os-volume-transfer", get(transfers))
+        .route("/os-volume-transfer/detail", get(transfers))
         .route("/extensions", get(extensions))
         .route("/limits", get(limits))
         .route("/os-quota-sets/{id}", get(show_quota).put(update_quota))
@@ -70,9 +74,19 @@ async fn extra_specs(_: Os, Id(id): Id) -> Reply {
     ok(&json!({ "extra_specs": type_view(replicas_of(&id)?)["extra_specs"] }))
 }
 
+/// A volume's replicas are spread over the city, whatever its zone.
 async fn zones(os: Os) -> Reply {
     let is_available = os.state.nodes_up().any(|node| node.profile.compute.runs_vms());
-    ok(&json!({ "availabilityZoneInfo": [{ "zoneName": ZONE, "zoneState": { "available": is_available } }] }))
+    let names: BTreeSet<&str> =
+        os.state.nodes.values().map(|node| node.profile.zone.as_str()).chain([zone::ANY]).collect();
+    let views =
+        names.iter().map(|name| json!({ "zoneName": name, "zoneState": { "available": is_available } }));
+    ok(&json!({ "availabilityZoneInfo": views.collect::<Vec<_>>() }))
+}
+
+/// No transfer can be created. Horizon requests this list with every list of volumes, and with the same filters.
+async fn transfers(_: Os) -> Reply {
+    ok(&json!({ "transfers": [] }))
 }
 
 async fn extensions(_: Os) -> Reply {

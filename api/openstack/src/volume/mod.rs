@@ -26,10 +26,8 @@ use serde_json::{Value, json};
 pub(super) use self::create::{ClonePlan, NewVolume, Source, create, is_untouched};
 use super::{
     Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, image, input, metadata, ok, time,
+    zone,
 };
-
-/// A volume's replicas are spread over the city, so there is one availability zone.
-const ZONE: &str = "nova";
 
 /// Attributes of volumes. A snapshot has `BOOTABLE` and the image metadata of its volume.
 const BOOTABLE: &str = "bootable";
@@ -47,6 +45,7 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/volumes", get(list).post(create::post))
         .route("/volumes/detail", get(list))
         .route("/volumes/{id}", get(show).put(update).delete(delete))
+        .route("/volumes/{id}/encryption", get(encryption))
         .route("/volumes/{id}/action", post(actions::act))
         .merge(metadata::routes("volumes", |os, id| Ok(Subject::Resource(find(os, id)?.0.key()))))
         .merge(metadata::routes("snapshots", |os, id| Ok(Subject::Image(snapshots::find(os, id)?.0.id))))
@@ -160,7 +159,7 @@ fn basic_view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
         "status": status(os, resource, volume),
         "size": volume.size_mib.div_ceil(1 << 10),
         "volume_type": info::type_name(volume.replicas),
-        "availability_zone": ZONE,
+        "availability_zone": annotations.attribute(zone::REQUESTED).unwrap_or(zone::ANY),
         "bootable": is_bootable(&os.state, resource, volume).to_string(),
         "attachments": volume.vm.map(attachment).as_slice(),
         "metadata": annotations.metadata,
@@ -239,6 +238,14 @@ async fn list(os: Os, mut query: Query) -> Reply {
 async fn show(os: Os, Id(id): Id) -> Reply {
     let (resource, volume) = find(&os, &id)?;
     ok(&json!({ "volume": view(&os, resource, volume) }))
+}
+
+/// The platform encrypts volumes itself, so no key is in a key manager.
+async fn encryption(os: Os, Id(id): Id) -> Reply {
+    ok(&match find(&os, &id)?.1.is_encrypted {
+        true => json!({ "encryption_key_id": null, "provider": "scp", "control_location": "back-end" }),
+        false => json!({ "encryption_key_id": null }),
+    })
 }
 
 /// The writable fields of a volume or a snapshot.

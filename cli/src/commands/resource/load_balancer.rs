@@ -174,7 +174,7 @@ impl Shown for LoadBalancer {
 
     fn columns(&self) -> [String; 3] {
         let addresses = if self.address.is_some() { self.address.as_slice() } else { &self.router_addresses };
-        let sockets = addresses.iter().filter_map(|address| {
+        let sockets = addresses.iter().chain(&self.floating_ip).filter_map(|address| {
             Some(std::net::SocketAddr::new(address.parse().ok()?, self.port?).to_string())
         });
         let address = self.url.clone().unwrap_or_else(|| sockets.collect::<Vec<_>>().join(", "));
@@ -193,6 +193,7 @@ impl Shown for LoadBalancer {
             ("health check", self.health_path.clone().unwrap_or_else(|| "port".into())),
         ];
         rows.extend(self.network.iter().map(|network| ("network", network.name.clone())));
+        rows.extend(self.vip_port.iter().map(|port| ("vip port", port.name.clone())));
         rows.extend(self.round_robin.then(|| ("algorithm", "round robin".into())));
         rows.extend(self.monitor.as_ref().and_then(timing).map(|timing| ("checked", timing)));
         if self.protocol == "http" {
@@ -224,6 +225,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                 protocol: if *tcp { "tcp" } else { "http" }.into(),
                 port: *port,
                 network: network.clone(),
+                vip_port: None,
                 settings: LoadBalancerChange { add_members: member.clone(), ..options.change() },
             };
             return finish(&client.create_resource(&order).await?, &order.settings, app).await;

@@ -39,6 +39,11 @@ catalogue! {
     // Mail.
     mail_queue_stuck(node, error) = "the mail queue on {node} is stuck: {error}";
 
+    // Load balancers.
+    vip_port_unfit(port) = "{port} must be an unused port of the network, with an IPv4 address and without security groups or address pairs";
+    vip_port_in_use(balancer) = "belongs to load balancer {balancer}, so it keeps its address, and has no VM, security groups or address pairs";
+    listener_port_taken(port, balancer) = "{port} is in use by load balancer {balancer} at the same address; choose another";
+
     // Operations.
     unknown_operation() = "is unknown";
     other_runner() = "is another node";

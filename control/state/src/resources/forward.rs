@@ -107,8 +107,8 @@ impl State {
         })
     }
 
-    /// The node by which clients from outside come to something that each node could lead them to: a database, or networks
-    /// whose ports are forwarded. Those that can run VMs have all that it takes.
+    /// The node by which clients from outside come to something that each node could lead them to: a database, a VIP port,
+    /// or networks whose ports are forwarded. Those that can run VMs have all that it takes.
     pub fn entrance(&self, to: ResourceId) -> Option<NodeId> {
         let draw = |node: NodeId| node.0 ^ (to.0.as_u128() as u64);
         let up = self.nodes.values().filter(|node| node.is_up());
@@ -117,7 +117,8 @@ impl State {
             dead.filter(|external| self.is_entered_from(to, **external)).count()
         };
         let first = up.min_by_key(|node| {
-            (dead_uplinks(node), node.draining, !node.profile.compute.runs_vms(), draw(node.id))
+            let is_banned = self.is_vip_banned(to, node);
+            (is_banned, dead_uplinks(node), node.draining, !node.profile.compute.runs_vms(), draw(node.id))
         });
         first.map(|node| node.id)
     }

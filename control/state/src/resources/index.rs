@@ -113,7 +113,9 @@ impl ResourceIndex {
                 self.volumes_of.extend(volume.vm.map(|vm| (vm, !volume.is_root, key.id)));
                 is_new(&mut self.addresses, share_address(volume), key)
             }
-            Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
+            Spec::LoadBalancer(balancer)
+                if balancer.private_address().is_some() && balancer.vip_port().is_none() =>
+            {
                 let at = balancer.private_address().map(|(network, at)| (network, at.into()));
                 is_new(&mut self.addresses, at, key)
             }
@@ -201,7 +203,9 @@ impl ResourceIndex {
                 }
                 forget(&mut self.addresses, share_address(volume));
             }
-            Spec::LoadBalancer(balancer) if balancer.private_address().is_some() => {
+            Spec::LoadBalancer(balancer)
+                if balancer.private_address().is_some() && balancer.vip_port().is_none() =>
+            {
                 let at = balancer.private_address().map(|(network, at)| (network, at.into()));
                 forget(&mut self.addresses, at);
             }

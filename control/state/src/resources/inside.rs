@@ -71,7 +71,9 @@ pub(super) fn pair_refusal(
     let owner = address.and_then(|at| {
         joined.iter().find_map(|network| state.derived.resources.addresses.get(&(*network, at)))
     });
-    let is_platform = |key: &&ResourceKey| key.kind != Kind::Port || state.router_at(key.id).is_some();
+    let is_platform = |key: &&ResourceKey| {
+        key.kind != Kind::Port || state.router_at(key.id).is_some() || state.is_vip_port(key.id)
+    };
     if let Some(owner) = owner.filter(is_platform).and_then(|key| state.resources.get(key)) {
         let kind = owner.spec.kind().word();
         return Some(format!("the platform has {} for {kind} {}", pair.range.first(), owner.name));

@@ -24,6 +24,7 @@ mod subnet;
 pub mod trace;
 mod treaty;
 mod uplinks;
+mod vip;
 mod volume;
 
 pub(crate) use app::template_fits;

@@ -92,6 +92,7 @@ fn check_interfaces(state: &State, router: &Router) -> Result<(), Rejection> {
             let resource = state.resources.get(&ResourceKey { kind: Kind::Port, id });
             // A port that was created for a VM is deleted with it, even if it is detached.
             resource.is_some_and(|it| it.made_for.is_none())
+                && !state.is_vip_port(id)
                 && !state.derived.instance_ports.contains_key(&id)
                 && port.is_some_and(|port| port.addresses.iter().any(|at| subnet.range.contains(*at)))
         };

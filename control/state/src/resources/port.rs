@@ -11,7 +11,7 @@ use scp_model::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::{Draft, addresses, bridged, inside, invalid};
+use super::{Draft, addresses, bridged, inside, invalid, vip};
 use crate::State;
 
 /// Groups of one port.
@@ -80,6 +80,7 @@ fn check_options(state: &State, draft: &Draft<'_>, port: &Port) -> Result<(), Re
             return Err(invalid("port", format!("is an interface of router {}", router.name)));
         }
     }
+    vip::check_port(state, draft, port)?;
     bridged::check_port(state, port)?;
     inside::check_pairs(state, draft, port)
 }

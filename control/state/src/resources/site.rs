@@ -10,7 +10,7 @@ use scp_model::{
     volume::Share,
 };
 
-use super::{Draft, invalid, volume::share_address};
+use super::{Draft, invalid, vip, volume::share_address};
 use crate::{
     State,
     limits::{CA_BYTES_MAX, MESSAGE_BYTES_MAX},
@@ -211,6 +211,7 @@ pub(super) fn load_balancer(
         (None, Front::Private(front)) => Front::Private(private_front(state, front)?),
         (Some(Front::Private(before)), Front::Private(front))
             if front.network == before.network
+                && front.vip_port == before.vip_port
                 && front.address.is_none_or(|at| Some(at) == before.address) =>
         {
             Front::Private(PrivateFront { port: front.port, ..*before })
@@ -222,11 +223,16 @@ pub(super) fn load_balancer(
             return Err(invalid("protocol", "and port cannot change: create another load balancer"));
         }
     };
-    Ok(LoadBalancer { front, ..asked })
+    let balancer = LoadBalancer { front, ..asked };
+    vip::check_listener(state, draft.id, &balancer)?;
+    Ok(balancer)
 }
 
-/// It gets its address as a share does.
+/// Without a VIP port, it gets its address as a share does.
 fn private_front(state: &State, front: PrivateFront) -> Result<PrivateFront, Rejection> {
+    if let Some(port) = front.vip_port {
+        return vip::front(state, port, front);
+    }
     let address =
         share_address(state, Share { network: Some(front.network), address: front.address })?.address;
     match front.address.filter(|wanted| Some(*wanted) != address) {

@@ -37,10 +37,11 @@ impl State {
         self.nodes_up().any(|node| node.uplinks.get(&external) == Some(&UplinkState::Working))
     }
 
-    /// Whether a database, or a router with forwarded ports, has a floating IP in an external network.
+    /// Whether a database, a VIP port, or a router with forwarded ports, has a floating IP in an external network.
     pub(super) fn is_entered_from(&self, to: ResourceId, external: ResourceId) -> bool {
         match self.spec_of::<Database>(to) {
             Some(database) => database.outside.as_ref().is_some_and(|it| it.external == Some(external)),
+            None if self.is_vip_port(to) => self.floating_ip_at(to).is_some_and(|it| it.external == external),
             None => self.forwarding().any(|(joined, _, it)| joined.id == to && it.external == external),
         }
     }

@@ -70,6 +70,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("object-lock", suites::object_lock),
     ("tempest", || openstack::tempest().map(|()| ONE_PASSED)),
     ("openstack-tools", || openstack::tools().map(|()| ONE_PASSED)),
+    ("horizon", || openstack::horizon().map(|()| ONE_PASSED)),
     ("openstack-list", || openstack::list().map(|()| ONE_PASSED)),
     ("openstack-cloud-init", || openstack::cloud_init().map(|()| ONE_PASSED)),
     ("whole-demo", || demo_part(Part::All)),

@@ -387,7 +387,7 @@ impl Adapter<'_> {
             Spec::LoadBalancer(it) => {
                 it.members = it.members.iter().map(|id| self.vm(*id)).collect();
                 if let Front::Private(front) = &mut it.front {
-                    front.network = network(front.network);
+                    (front.network, front.vip_port) = (network(front.network), front.vip_port.map(port));
                 }
             }
             Spec::IscsiExport(it) => {

@@ -57,6 +57,10 @@ impl Served for LoadBalancer {
             sticky: self.is_sticky,
             network: private.map(|(network, _)| reference(state, Kind::Network, network)),
             address: private.map(|(_, address)| address.to_string()),
+            vip_port: self.vip_port().map(|port| reference(state, Kind::Port, port)),
+            floating_ip: self
+                .vip_port()
+                .and_then(|port| Some(state.floating_ip_at(port)?.address?.to_string())),
             round_robin: self.is_round_robin,
             monitor: self.monitor.as_ref().map(|it| v1::HealthMonitor {
                 interval_s: Some(it.interval_s),
@@ -137,8 +141,13 @@ impl Made for LoadBalancer {
         if let Some(text) = &body.network {
             invalid.check(body.port.is_some(), "network", "needs the protocol tcp and a port");
             let network = invalid.take("network", look.find(Kind::Network, text))?;
-            front = Front::Private(PrivateFront { network, address: None, port: body.port });
+            let vip_port = body
+                .vip_port
+                .as_deref()
+                .and_then(|text| invalid.take("vip_port", look.find(Kind::Port, text)));
+            front = Front::Private(PrivateFront { network, address: None, port: body.port, vip_port });
         }
+        invalid.check(body.vip_port.is_none() || body.network.is_some(), "vip_port", "needs its network");
         invalid.check(
             body.settings.member_port.is_some() || body.protocol != "tcp",
             "member_port",

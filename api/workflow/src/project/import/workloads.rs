@@ -319,6 +319,7 @@ impl Import<'_> {
             protocol: it.protocol.clone(),
             port,
             network,
+            vip_port: it.vip_port.as_ref().map(|port| port.name.clone()),
             settings,
             ..Default::default()
         };

@@ -247,13 +247,14 @@ pub fn app(world: &mut World, line: &Line<'_>) -> App {
     }
 }
 
-/// `routes=HOST`, `tcp=PORT`, `tcp=any`, `tcp=closed`, or `network=NAME` with `tcp=PORT` and `address=ADDRESS`.
+/// `routes=HOST`, `tcp=PORT`, `tcp=any`, `tcp=closed`, or `network=NAME` with `tcp=PORT` and `address=ADDRESS` or `vip=NAME`.
 pub fn load_balancer(world: &mut World, line: &Line<'_>) -> LoadBalancer {
     let front = match (line.setting("network"), line.setting("tcp")) {
         (Some(network), port) => Front::Private(scp_model::site::PrivateFront {
             network: id(world, Kind::Network, network),
             address: line.setting("address").map(|it| it.parse().expect("an address")),
             port: port.map(number),
+            vip_port: line.setting("vip").map(|name| id(world, Kind::Port, name)),
         }),
         (None, Some("closed")) => Front::Closed,
         (None, Some(port)) => Front::Tcp(port.parse().ok()),

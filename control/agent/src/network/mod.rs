@@ -3,6 +3,8 @@
 //!
 //! A port follows its VM's grant, so a node whose grant has ended loses the traffic as soon as the other nodes learn of that.
 
+mod balancers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr},
@@ -24,7 +26,6 @@ use scp_model::{
     },
     op::Card,
     resource::{Of, Resource},
-    site::{Front, LoadBalancer},
     vm::Vm,
     volume::{NFS_PORT, Volume},
 };
@@ -102,6 +103,8 @@ fn domains_here(state: &State, me: NodeId) -> BTreeMap<NetNumber, Domain> {
     let exports =
         state.each::<IscsiExport>().filter(|(_, export)| state.server_of(export.volume) == Some(me));
     let guests = guests.chain(exports.filter_map(|(_, export)| export.network));
+    let vips = state.public_vip_ports().filter(|port| state.entrance(*port) == Some(me));
+    let guests = guests.chain(vips.filter_map(|port| Some(state.spec_of::<Port>(port)?.network)));
     let here: BTreeSet<ResourceId> =
         guests.chain(entered.filter_map(|(_, database)| database.network)).chain(forwarded).collect();
     here.into_iter().filter_map(|network| Domain::around(state, network)).map(|it| (it.number, it)).collect()
@@ -254,6 +257,7 @@ impl Builder<'_> {
             port.is_some_and(|port| port.vm.is_none())
                 && !state.derived.instance_ports.contains_key(&key.id)
                 && state.router_at(key.id).is_none()
+                && !state.is_vip_port(key.id)
         };
         state
             .derived
@@ -322,11 +326,12 @@ impl Builder<'_> {
             let name = Name::new(format!("{}.share", resource.name));
             self.router.names.extend(name.map(|name| DnsName { name, addresses: vec![address] }));
         }
-        segment.services.extend(state.users_of(key).filter_map(private_balancer));
+        segment.services.extend(state.users_of(key).filter_map(balancers::at_own_address));
         let exports = state.users_of(key).filter_map(|user| IscsiExport::of(&user.spec));
         segment.services.extend(exports.filter_map(|export| self.portal(export)));
         for (resource, port) in state.users_of(key).filter_map(|user| Some((user, Port::of(&user.spec)?))) {
             self.port(&mut segment, resource, port);
+            segment.services.extend(self.listeners(resource.id, port));
         }
         segment
     }
@@ -461,12 +466,6 @@ impl Builder<'_> {
     }
 }
 
-fn private_balancer(resource: &Resource) -> Option<Service> {
-    let Front::Private(front) = LoadBalancer::of(&resource.spec)?.front else { return None };
-    let (address, port) = (IpAddr::V4(front.address?), front.port?);
-    Some(Service { address, first_port: port, last_port: port, outside: BTreeSet::new() })
-}
-
 fn ipv4(addresses: &BTreeSet<IpAddr>) -> Option<Ipv4Addr> {
     addresses.iter().find_map(|at| match at {
         IpAddr::V4(at) => Some(*at),
@@ -487,5 +486,6 @@ pub fn is_same(a: &State, b: &State) -> bool {
         && a.nodes.ptr_eq(&b.nodes)
         && a.tunnel_encryption() == b.tunnel_encryption()
         && a.tenancy.projects.ptr_eq(&b.tenancy.projects)
+        && a.public_vip_ports().all(|port| a.entrance(port) == b.entrance(port))
         && a.each::<IscsiExport>().all(|(_, it)| a.server_of(it.volume) == b.server_of(it.volume))
 }

@@ -1,0 +1,12 @@
+//! The availability zones of Nova and Cinder: those of the nodes, and [`ANY`].
+
+use scp_state::State;
+
+/// OpenStack's default zone, which many tools request. It means any zone, unless a node is in a zone of this name.
+pub(super) const ANY: &str = "nova";
+/// The attribute with a requested zone that does not affect placement. Terraform replaces an object that shows another.
+pub(super) const REQUESTED: &str = "availability_zone";
+
+pub(super) fn has_node(state: &State, zone: &str) -> bool {
+    state.nodes.values().any(|node| node.profile.zone.as_str() == zone)
+}

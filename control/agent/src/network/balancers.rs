@@ -1,0 +1,47 @@
+//! The addresses and TCP ports of private load balancers, and the floating IPs of their VIP ports.
+
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+use scp_model::{
+    ResourceId,
+    network::{
+        IpRange,
+        node::{Floating, Forward, ForwardProtocol, LeadsTo, Service},
+        spec::Port,
+    },
+    resource::{Of, Resource},
+    site::LoadBalancer,
+};
+
+use super::{Builder, ipv4};
+
+fn service(address: Ipv4Addr, port: u16, outside: BTreeSet<IpRange>) -> Service {
+    Service { address: address.into(), first_port: port, last_port: port, outside }
+}
+
+/// A private load balancer without a VIP port.
+pub(super) fn at_own_address(resource: &Resource) -> Option<Service> {
+    let balancer = LoadBalancer::of(&resource.spec).filter(|it| it.vip_port().is_none())?;
+    Some(service(balancer.private_address()?.1, balancer.private_port()?, BTreeSet::new()))
+}
+
+impl Builder<'_> {
+    /// The load balancers at a port. On the port's entrance, its floating IP leads to their TCP ports and to no others.
+    pub(super) fn listeners(&mut self, id: ResourceId, port: &Port) -> Vec<Service> {
+        let state = self.state;
+        let numbers: Vec<u16> = state.balancers_at(id).filter_map(|(_, it)| it.private_port()).collect();
+        let address = ipv4(&port.addresses).filter(|_| !numbers.is_empty() && !state.is_port_disabled(port));
+        let Some(to) = address else { return Vec::new() };
+        let is_routed =
+            state.subnets_of(port.network).any(|it| it.range.contains(to.into()) && state.is_routed(it));
+        let floating = self.floating(id, port).filter(|_| is_routed && state.entrance(id) == Some(self.me));
+        let mut outside = BTreeSet::new();
+        if let Some(floating) = floating {
+            let forward = |port: u16| Forward { protocol: ForwardProtocol::Tcp, port, to, to_port: port };
+            let leads_to = LeadsTo::Forwards(numbers.iter().copied().map(forward).collect());
+            self.router.floating.push(Floating { leads_to, ..floating });
+            outside.insert("0.0.0.0/0".parse::<IpRange>().expect("the constant is a range"));
+        }
+        numbers.into_iter().map(|number| service(to, number, outside.clone())).collect()
+    }
+}

@@ -244,3 +244,33 @@ async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it(
     assert_eq!(problem["detail"], "share files is in use by app shop");
     assert_eq!(problem["remedy"], "Unmount it first: scpctl app unmount shop 'old scans' --wait");
 }
+
+#[tokio::test]
+async fn services_are_validated_and_keep_their_limits_but_not_removed_variables() {
+    let city = City::risen().await;
+    city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
+    push(&city, "member", "shop", json!({ "persistent_share": "files" })).await.ok();
+    let change = async |body: Value| patch(&city, "member", "/v1/apps/shop", body).await;
+    let with = |name: &str, service: Value| {
+        let services = json!({ "web": { "image": "a.example/web:1", "http_port": 80 }, name: service });
+        json!({ "program": { "runtime": "oci", "needs_build": true, "services": services } })
+    };
+    let refused = [
+        json!({ "image": "--option" }),
+        json!({ "image": "a", "http_port": 81 }),
+        json!({ "image": "a", "depends_on": { "php": "service_started" } }),
+        json!({ "image": "a", "command": ["SCP_ARGUMENT_0"] }),
+        json!({ "image": "a", "mounts": { "/x": { "kind": "package", "source": "../x" } } }),
+    ];
+    for service in refused {
+        change(with("php", service)).await.problem("invalid");
+    }
+    change(with("php", json!({ "image": "a" }))).await.ok();
+    change(json!({ "max_instances": 2 })).await.problem("invalid");
+    change(json!({ "env": { "other/A": "1" } })).await.problem("invalid");
+    change(json!({ "env": { "php/A": "1", "web/A": "2" }, "service_memory_mib": { "web": 64 } })).await.ok();
+    let app = change(with("cache", json!({ "image": "a" }))).await.ok();
+    assert_eq!((&app["env"], &app["services"][1]["memory_mib"]), (&json!(["web/A"]), &json!(64)));
+    let state = city.cluster.snapshot();
+    assert_eq!(state.apps().next().expect("the shop").spec.template.total_memory_mib(), 512 + 64);
+}

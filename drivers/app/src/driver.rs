@@ -109,10 +109,12 @@ impl Instances {
             if supervisor.is_none()
                 && let Some(_claim) = self.try_claim(key)
                 && process::find(&paths.pid()).is_none()
-                && let Some(first) = paths.sandboxes.find(&paths.sandbox)
             {
-                // It may have ended since.
-                let _ = kill_process(first, Signal::KILL);
+                let services = paths.services()?;
+                for first in services.iter().chain([&paths]).filter_map(|it| it.sandboxes.find(&it.sandbox)) {
+                    // It may have ended since.
+                    let _ = kill_process(first, Signal::KILL);
+                }
             }
             let supervisor = supervisor.or_else(|| process::find(&paths.pid()));
             facts.extend(state_with(&paths, supervisor)?.map(|run| InstanceFact { key, run }));
@@ -128,7 +130,9 @@ impl Instances {
             // Both signals fail only if it has ended.
             let _ = kill_process(supervisor, Signal::TERM);
             let ended = process::ended(&pid, POLL_INTERVAL);
-            if timeout(self.config.limits.drain + EXIT_WITHIN, ended).await.is_err() {
+            let has_services = self.config.instance(key).service_facts().exists();
+            let limit = if has_services { supervisor::group::STOP_WITHIN } else { self.config.limits.drain };
+            if timeout(limit + EXIT_WITHIN, ended).await.is_err() {
                 let _ = kill_process_group(supervisor, Signal::KILL);
                 process::wait_for_end(&pid).await?;
             }

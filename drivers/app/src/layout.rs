@@ -6,6 +6,7 @@
 //!  DATA/instances/APP.EPOCH/       disk.img, a task's outcome, a build's result.tar.zst
 //!  RUN/unpacked/DIGEST.KIND        the lock for unpacking; not empty: unpacked since the last boot
 //!  RUN/instances/APP.EPOCH/        spec.json, state, heartbeat, supervisor.{pid,log}, terminal.sock, disk/
+//!  …/APP.EPOCH/services/NAME/      the same for each service, in DATA and in RUN
 //!  RUN/city.json
 //!  RUN/proxy.sock                  where `scpd` forwards the requests of builds to the outbound proxy
 //! ```
@@ -17,9 +18,9 @@ use std::{
     time::Duration,
 };
 
-use scp_host::file::found;
+use scp_host::file::{found, names};
 use scp_model::{
-    Epoch, ResourceId,
+    Epoch, Name, ResourceId,
     app::{
         InstanceKey,
         order::{EnsureInstance, Work},
@@ -133,7 +134,20 @@ impl Spec {
     }
 
     pub(crate) fn paths(&self) -> Paths {
-        self.config.instance(self.order.key)
+        let paths = self.config.instance(self.order.key);
+        self.member().map(|name| paths.service(name.as_str())).unwrap_or(paths)
+    }
+
+    /// The service that this supervisor runs for the instance's supervisor.
+    pub(crate) fn member(&self) -> Option<&Name> {
+        self.order.service.as_ref().filter(|_| self.order.work == Work::Web)
+    }
+
+    /// Whether this supervisor starts those of services.
+    pub(crate) fn is_group(&self) -> bool {
+        self.order.work == Work::Web
+            && self.order.service.is_none()
+            && !self.order.program.services.is_empty()
     }
 
     /// Where a share of the order is mounted on the node.
@@ -184,7 +198,28 @@ pub(crate) struct Paths {
 
 pub(crate) const TERMINAL_SOCKET: &str = "terminal.sock";
 
+const SERVICES: &str = "services";
+
 impl Paths {
+    pub(crate) fn service(&self, name: &str) -> Self {
+        Self {
+            data: self.data.join(SERVICES).join(name),
+            run: self.run.join(SERVICES).join(name),
+            sandboxes: self.sandboxes.clone(),
+            sandbox: format!("{}-{name}", self.sandbox),
+        }
+    }
+
+    /// Of the services that have been started.
+    pub(crate) fn services(&self) -> io::Result<Vec<Self>> {
+        Ok(names(&self.run.join(SERVICES))?.iter().map(|name| self.service(name)).collect())
+    }
+
+    /// What a service uses, in MiB.
+    pub(crate) fn memory(&self) -> PathBuf {
+        self.run.join("memory")
+    }
+
     pub(crate) fn spec(&self) -> PathBuf {
         self.run.join("spec.json")
     }

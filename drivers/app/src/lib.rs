@@ -12,6 +12,7 @@
 //! | `driver` | what `scpd` calls |
 //! | `layout` | where an instance's files are |
 //! | `network` | its namespace and card |
+//! | `bridge` | the private network of its services |
 //! | `filesystem` | its disk, root directory and copy of the code |
 //! | `account` | the user that an image names |
 //! | `runtime` | the command and configuration for each runtime |
@@ -41,6 +42,7 @@
 //! - `scpd` is upgraded: supervisors keep running the old program until their instances end.
 
 mod account;
+mod bridge;
 mod driver;
 mod filesystem;
 mod job;

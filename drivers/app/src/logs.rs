@@ -185,7 +185,11 @@ pub(crate) fn now_us() -> u64 {
 }
 
 fn secrets(order: &EnsureInstance) -> Vec<String> {
-    let is_secret = |name: &str| SECRET_NAMES.iter().any(|part| name.to_uppercase().contains(part));
+    let is_secret = |name: &str| {
+        // Without the name of its service, such as `keycloak`.
+        let name = name.split_once('/').map_or(name, |it| it.1).to_uppercase();
+        SECRET_NAMES.iter().any(|part| name.contains(part))
+    };
     let named = order.env.iter().filter(|(name, _)| is_secret(name)).flat_map(|(_, value)| value.lines());
     let mut in_urls: Vec<&str> = order.env.values().filter_map(|url| password_in(url)).collect();
     if let Work::Build(registries) = &order.work {

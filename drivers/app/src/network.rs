@@ -11,12 +11,15 @@ use scp_host::{
     namespace::{NAMES, Namespace},
     program,
 };
-use scp_model::app::{InstanceKey, order::InstanceCard};
+use scp_model::app::{
+    InstanceKey,
+    order::{EnsureInstance, InstanceCard},
+};
 use tokio::process::Command;
 
-use crate::layout::Spec;
+use crate::{bridge, layout::Spec};
 
-const CARD: &str = "eth0";
+pub(crate) const CARD: &str = "eth0";
 const CARRIER_POLL: Duration = Duration::from_millis(50);
 /// The node connects the card right after `ensure`.
 const CARRIER_WITHIN: Duration = Duration::from_secs(60);
@@ -25,7 +28,12 @@ pub(crate) fn path(key: InstanceKey) -> PathBuf {
     Path::new(NAMES).join(key.namespace())
 }
 
-async fn ip(arguments: &str) -> io::Result<String> {
+/// The namespace of the order's sandbox.
+pub(crate) fn sandbox_path(order: &EnsureInstance) -> PathBuf {
+    bridge::endpoint(order).map_or_else(|| path(order.key), |it| Path::new(NAMES).join(it.0))
+}
+
+pub(crate) async fn ip(arguments: &str) -> io::Result<String> {
     program::run(Command::new("ip").args(arguments.split(' '))).await
 }
 
@@ -39,16 +47,22 @@ pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
         remove(key).await?;
         ip(&format!("netns add {name}")).await?;
     }
-    // Images often listen at port 80, and a sandbox has no capabilities.
-    Namespace::open(&name)?
-        .run(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))??;
-    ip(&format!("-n {name} link set lo up")).await?;
+    configure(&name).await?;
+    bridge::ensure(spec).await?;
     block_original_databases(&name, spec).await?;
     match (&spec.order.card, &spec.inputs.link) {
         (None, _) => Ok(()),
         (Some(card), Some(link)) => add_card(&name, card, link, spec.inputs.mtu).await,
         (Some(_), None) => Err(io::Error::other("an instance with a card needs the name of a link")),
     }
+}
+
+/// Prepares a namespace for a sandbox.
+pub(crate) async fn configure(name: &str) -> io::Result<()> {
+    // Images often listen at port 80, and a sandbox has no capabilities.
+    Namespace::open(name)?.run(|| std::fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))??;
+    ip(&format!("-n {name} link set lo up")).await?;
+    Ok(())
 }
 
 /// A restored copy may have the address of its original's database in its files.
@@ -87,6 +101,7 @@ async fn remove_card(key: InstanceKey) -> io::Result<()> {
 }
 
 pub(crate) async fn remove(key: InstanceKey) -> io::Result<()> {
+    bridge::remove(key).await?;
     if path(key).exists() {
         remove_card(key).await?;
         ip(&format!("netns delete {}", key.namespace())).await?;

@@ -34,6 +34,13 @@ impl Group {
         counters.lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
     }
 
+    /// The memory of its processes and its tmpfs, without the page cache.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        let counters = self.read("memory.stat")?;
+        let pairs = counters.lines().filter_map(|line| line.split_once(' '));
+        pairs.filter(|it| matches!(it.0, "anon" | "rss" | "shmem")).map(|it| it.1.parse::<u64>().ok()).sum()
+    }
+
     pub fn cpu_time(&self) -> Option<Duration> {
         if let Some(nanoseconds) = self.read("cpuacct.usage") {
             return nanoseconds.trim().parse().ok().map(Duration::from_nanos);

@@ -79,6 +79,14 @@ pub(super) fn mount_overlay(dirs: [File; 3], at: &Path) -> io::Result<()> {
 
 /// Kills the sandbox, and removes its mounts and its disk. After it, nothing is mounted below the instance's directories.
 pub(crate) async fn release(paths: &Paths) -> io::Result<()> {
+    for service in paths.services()? {
+        scp_host::process::kill(&service.pid()).await?;
+        release_one(&service).await?;
+    }
+    release_one(paths).await
+}
+
+async fn release_one(paths: &Paths) -> io::Result<()> {
     paths.sandboxes.remove(&paths.sandbox).await?;
     let paths = paths.clone();
     // Unmounting writes to the image, and deleting it frees many blocks.

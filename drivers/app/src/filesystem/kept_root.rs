@@ -31,7 +31,7 @@ use scp_model::app::{
 use super::disk::{mount_overlay, overlay};
 use crate::{
     job::image::ImageConfig,
-    layout::{Spec, key_of},
+    layout::{Paths, Spec, key_of},
     tree::{Tree, through},
 };
 
@@ -56,7 +56,13 @@ const OWN_DIRS: [&str; 6] = ["proc", "dev", "sys", "run", "tmp", "var/tmp"];
 
 /// The id under which this instance's root is kept. None: its root ends with it.
 pub(crate) fn name(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<String> {
-    image.filter(|_| order.program.honours_image && order.local_share().is_some())?.id.clone()
+    let id = image.filter(|_| order.program.honours_image && order.local_share().is_some())?.id.clone()?;
+    Some(prefix(order) + &id)
+}
+
+/// Services with the same image have separate roots.
+pub(crate) fn prefix(order: &EnsureInstance) -> String {
+    order.service.as_ref().map(|service| format!("{service}@")).unwrap_or_default()
 }
 
 /// The upper directory of a root, relative to the share.
@@ -78,7 +84,10 @@ pub(super) fn mount(spec: &Spec, name: &str, image: &Path) -> io::Result<File> {
         let [upper, work] = layers(&roots, name, spec.first_id)?;
         mount_overlay([File::open(image)?, upper, work], &kept)?;
     }
-    if spec.order.work == Work::Web && !roots.read(CURRENT).is_ok_and(|it| it == name) {
+    if spec.order.work == Work::Web
+        && spec.member().is_none()
+        && !roots.read(CURRENT).is_ok_and(|it| it == name)
+    {
         roots.write(CURRENT, name, 0o644)?;
     }
     mount_bind(&kept, paths.root())?;
@@ -99,13 +108,18 @@ fn mounts_of_others(spec: &Spec, name: &str, on_share: &File) -> io::Result<Vec<
     let device = |path: PathBuf| Some(fs::metadata(path).ok()?.dev());
     let share = Some(on_share.metadata()?.dev());
     let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
-    let mount = |key| {
-        let paths = spec.config.instance(key);
+    let mount = |paths: Paths| {
         let overlay = File::open(paths.disk().join(format!("kept-{name}"))).ok()?;
         let is_mounted = overlay.metadata().ok().map(|it| it.dev()) != device(paths.disk());
         (is_mounted && device(paths.local_share()) == share).then_some(overlay)
     };
-    Ok(keys.filter(|key| key.app == spec.order.key.app).filter_map(mount).collect())
+    let mut all = Vec::new();
+    for key in keys.filter(|key| key.app == spec.order.key.app) {
+        let paths = spec.config.instance(key);
+        all.extend(paths.services()?);
+        all.push(paths);
+    }
+    Ok(all.into_iter().filter_map(mount).collect())
 }
 
 /// The upper and the work directory.

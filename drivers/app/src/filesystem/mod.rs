@@ -13,6 +13,7 @@ mod disk;
 pub(crate) mod kept_root;
 mod node;
 mod unpacked;
+pub(crate) mod volumes;
 
 use std::{
     fs, io,
@@ -30,10 +31,11 @@ use self::{
 };
 pub(crate) use self::{
     disk::{needs_new_disk, release},
-    unpacked::{find_root, to_unpack, unpack_root},
+    unpacked::{find_root, image_dir, image_of, to_unpack, unpack_root},
 };
 use crate::{
     account::Account,
+    bridge,
     job::{Job, MountShare, image::ImageConfig},
     layout::{Spec, read_json},
     runtime::installed::INIT,
@@ -92,12 +94,22 @@ pub(crate) async fn unpack(spec: &Spec) -> io::Result<Sources> {
     Ok(Sources { code, added_root })
 }
 
+/// Of a bundle, a service uses its image, and the instance's supervisor the package.
+fn select_code(spec: &Spec, code: PathBuf) -> io::Result<(Content, PathBuf, Option<ImageConfig>)> {
+    if let Some(service) = spec.order.own_service()
+        && let Some((dir, image)) = image_of(&code, service)?
+    {
+        return Ok((Content::OwnedImage, dir, Some(image)));
+    }
+    let (content, image) = (Content::of_code(&spec.order), read_json(&code.join("config.json"))?);
+    Ok((if content == Content::Bundle { Content::Package } else { content }, code, image))
+}
+
 /// Builds the root directory. It can wait for the instance's local share, which must be attached.
 pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let (order, paths, Sources { code, added_root }) = (&spec.order, spec.paths(), sources);
-    let (root_dir, content) = (paths.root(), Content::of_code(order));
-    let (is_image, image) =
-        (content != Content::Package, read_json::<ImageConfig>(&code.join("config.json"))?);
+    let (content, code, image) = select_code(spec, code)?;
+    let (root_dir, is_image) = (paths.root(), content != Content::Package);
     fs::create_dir(&root_dir)?;
     let kept = kept_root::name(order, image.as_ref()).filter(|_| order.work != Work::Stage);
     let lock = kept.map(|name| kept_root::mount(spec, &name, &code.join("tree"))).transpose();
@@ -177,14 +189,16 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
 
 fn write_etc(spec: &Spec, root: &Tree) -> io::Result<()> {
     let mut hosts = "127.0.0.1 localhost sandbox\n::1 localhost\n".to_owned();
+    hosts += &bridge::hosts(&spec.order);
+    let relay = bridge::relay_address(&spec.order);
     let is_name =
         |host: &&String| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     for host in spec.order.hosts.iter().filter(is_name).filter(|host| *host != "localhost") {
-        hosts += &format!("{OWN_ADDRESS} {host}\n");
+        hosts += &format!("{} {host}\n", relay.unwrap_or(OWN_ADDRESS));
     }
     let former = spec.order.databases.values().flat_map(|it| &it.former_hosts).filter(is_name);
     for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
-        hosts += &format!("127.0.0.1 {host}\n");
+        hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
     }
     let mut resolver = String::new();
     if let Some(card) = &spec.order.card {

@@ -16,18 +16,22 @@ use scp_model::{
     app::{
         Runtime,
         order::{EnsureInstance, Work},
+        service::{SERVICES_MAX, Service},
     },
 };
+use sha2::{Digest as _, Sha256};
 
 use super::OWNER_OF_ROOTS;
 use crate::{
-    job::{Job, Transfer},
-    layout::Config,
-    tree::remove_any,
+    job::{Job, Transfer, image::ImageConfig},
+    layout::{Config, read_json},
+    tree::{Tree, remove_any},
 };
 
 /// Beside a root's tree: it outlasts a restart of the node, so that databases start without unpacking it again.
 const SYNCED: &str = "synced";
+/// In a bundle: an image layout for each image. In its unpacked copy: beside the tree, an unpacked copy of each.
+const IMAGES: &str = ".scp-images";
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,12 +41,15 @@ pub(super) enum Content {
     /// An image with the owners of its files.
     OwnedImage,
     Root,
+    /// A package with the images of its services.
+    Bundle,
 }
 
 impl Content {
     pub(super) fn of_code(order: &EnsureInstance) -> Self {
         match order.program.runtime {
             _ if order.program.is_pulled() && matches!(order.work, Work::Build(_)) => Self::Package,
+            _ if order.program.is_composed() => Self::Bundle,
             Runtime::Oci if order.program.honours_image => Self::OwnedImage,
             Runtime::Oci => Self::Image,
             _ => Self::Package,
@@ -52,7 +59,7 @@ impl Content {
     /// The node's id for the owner of its top directory.
     pub(super) fn owner(self, first_id: u32) -> u32 {
         match self {
-            Self::Package | Self::Image => first_id + scp_sandbox::USER,
+            Self::Package | Self::Image | Self::Bundle => first_id + scp_sandbox::USER,
             Self::OwnedImage => first_id,
             Self::Root => OWNER_OF_ROOTS,
         }
@@ -64,6 +71,7 @@ impl Content {
             Self::Package => format!("{digest}.{first_id}"),
             Self::Image => format!("{digest}.{first_id}-oci"),
             Self::OwnedImage => format!("{digest}.{first_id}-owned"),
+            Self::Bundle => format!("{digest}.{first_id}-bundle"),
             Self::Root => format!("{digest}.root"),
         }
     }
@@ -132,6 +140,7 @@ pub(super) async fn unpacked(
         let apply = match content {
             Content::Root if !has("usr") && (has("oci-layout") || has("manifest.json")) => Job::ApplyLayers,
             Content::Package | Content::Root => return fs::rename(dir.join("layout"), dir.join("tree")),
+            Content::Bundle => return split_bundle(config, first_id, &dir).await,
             Content::Image => Job::ApplyLayers,
             Content::OwnedImage => Job::ApplyOwnedLayers,
         };
@@ -145,6 +154,46 @@ pub(super) async fn unpacked(
     }
     marker.write_all(b"unpacked")?;
     Ok(dir)
+}
+
+/// Where an image is in a bundle.
+pub(crate) fn image_dir(reference: &str) -> String {
+    let name: String = Sha256::digest(reference).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    format!("{IMAGES}/{name}")
+}
+
+/// The unpacked copy of a service's image, and its configuration for that service. None: it is a worker.
+pub(crate) fn image_of(bundle: &Path, service: &Service) -> io::Result<Option<(PathBuf, ImageConfig)>> {
+    let Some(reference) = &service.image else { return Ok(None) };
+    let dir = bundle.join(image_dir(reference));
+    let missing =
+        || io::Error::other(format!("the image {reference} was not pulled; push the application again"));
+    let config = read_json::<ImageConfig>(&dir.join("config.json"))?.ok_or_else(missing)?;
+    Ok(Some((dir, config.overridden_by(service.clone()))))
+}
+
+/// Unpacks the images in `dir/layout` concurrently. The other files become the tree.
+async fn split_bundle(config: &Config, first_id: u32, dir: &Path) -> io::Result<()> {
+    let (layout, mut images) = (dir.join("layout"), Vec::new());
+    // A tenant can upload a bundle, whose links must not be followed.
+    let files = Tree::without_links(&layout, None)?;
+    for name in files.list(IMAGES).into_iter().take(SERVICES_MAX) {
+        let path = Path::new(IMAGES).join(name);
+        files.dir(&path)?;
+        images.push(unpack_image(config, first_id, layout.join(&path), dir.join(&path)));
+    }
+    for result in futures::future::join_all(images).await {
+        result?;
+    }
+    remove_in_background(layout.join(IMAGES)).await?;
+    fs::rename(layout, dir.join("tree"))
+}
+
+async fn unpack_image(config: &Config, owner: u32, from: PathBuf, dir: PathBuf) -> io::Result<()> {
+    fs::create_dir_all(&dir)?;
+    let transfer = Transfer { from, to: dir.join("tree"), owner, mib_max: config.limits.unpacked_mib };
+    let settings = Job::ApplyOwnedLayers(transfer).run(config).await?;
+    fs::write(dir.join("config.json"), settings)
 }
 
 async fn remove_in_background(path: PathBuf) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use scp_model::app::pull::REFERENCE_FILE;
+use scp_model::app::{pull::REFERENCE_FILE, service::Service};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
 
@@ -52,6 +52,27 @@ pub(crate) struct Healthcheck {
 }
 
 impl ImageConfig {
+    /// Applies a service's settings, as Compose does.
+    pub(crate) fn overridden_by(mut self, service: Service) -> Self {
+        if let Some(entrypoint) = service.entrypoint {
+            (self.entrypoint, self.cmd) = (Some(entrypoint).filter(|it| *it != [""]), None);
+        }
+        self.cmd = service.command.or(self.cmd);
+        self.user = service.user.or(self.user);
+        self.working_dir = service.working_dir.or(self.working_dir);
+        self.stop_signal = service.stop_signal.or(self.stop_signal);
+        let (stated, own) = (service.check, self.healthcheck.unwrap_or_default());
+        let time = |ms: u32, own_ns: i64| if ms == 0 { own_ns } else { i64::from(ms) * 1_000_000 };
+        self.healthcheck = Some(Healthcheck {
+            test: Some(stated.test).filter(|it| !it.is_empty()).or(own.test),
+            interval: time(stated.interval_ms, own.interval),
+            timeout: time(stated.timeout_ms, own.timeout),
+            start_period: time(stated.start_period_ms, own.start_period),
+            retries: if stated.retries == 0 { own.retries } else { stated.retries.into() },
+        });
+        self
+    }
+
     /// The absolute paths of the directories that hold its data. Volumes for sockets and temporary files hold none.
     pub(crate) fn volumes(&self) -> impl Iterator<Item = PathBuf> {
         let all = self.volumes.iter().flat_map(BTreeMap::keys).map(|path| Path::new("/").join(path));

@@ -40,6 +40,8 @@ pub(crate) enum Job {
     /// The reverse of `Unpack`.
     Pack(Transfer),
     MountShare(MountShare),
+    /// The same without the mount. A regular file stays as it is.
+    SeedShare(MountShare),
     AttachShare(AttachShare),
     Merge(merge::MergeJob),
     /// Returns whether a WAR, or a directory with its contents, uses `javax.servlet`. Extracts the `shared` directories of a
@@ -79,6 +81,7 @@ pub(crate) fn main(job: &str) -> io::Result<()> {
         Job::ApplyOwnedLayers(transfer) => image::apply_layers(&transfer, archive::Kind::OwnedLayer),
         Job::Pack(transfer) => archive::pack(&transfer).map(|()| String::new()),
         Job::MountShare(mount) => mount.run().map(|()| String::new()),
+        Job::SeedShare(mount) => mount.seed_only().map(|()| String::new()),
         Job::AttachShare(attach) => attach.run().map(|()| String::new()),
         Job::Merge(merge) => merge.run(),
         Job::InspectWar { code, war, shared, owner } => confine(&code, owner)

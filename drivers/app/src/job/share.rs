@@ -41,7 +41,13 @@ pub(crate) struct MountShare {
 }
 
 impl MountShare {
-    pub(super) fn run(&self) -> io::Result<()> {
+    pub(super) fn seed_only(&self) -> io::Result<()> {
+        let is_file = Tree::without_links(&self.share, None)?.file(&self.directory).is_ok();
+        if is_file { Ok(()) } else { self.source().map(drop) }
+    }
+
+    /// Opens the directory, and seeds it first if necessary.
+    fn source(&self) -> io::Result<File> {
         let share = Tree::without_links(&self.share, Some(self.owner))?;
         let directory = relative(&self.directory)?;
         let source = match share.dir(&directory) {
@@ -56,6 +62,11 @@ impl MountShare {
         {
             self.hand_over(&share, &directory, heir).context("cannot give the files to the image's user")?;
         }
+        Ok(source)
+    }
+
+    pub(super) fn run(&self) -> io::Result<()> {
+        let source = self.source()?;
         let root = Tree::without_links(&self.root, Some(self.owner))?;
         mount_bind(through(&source), through(&root.make_dirs(&self.path)?))?;
         let mounted = root.dir(&self.path)?;

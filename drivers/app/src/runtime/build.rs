@@ -5,10 +5,19 @@ use std::io;
 use scp_model::app::{Runtime, settings::Registries};
 
 use super::{Launch, Site, java};
-use crate::tree::Tree;
+use crate::{filesystem::image_dir, tree::Tree};
 
 /// Where `build-image.sh` leaves skopeo's messages.
 const PULL_ERRORS: &str = "tmp/pull-errors";
+/// Names the image that a build of services is pulling.
+const PULLED_IMAGE: &str = "tmp/pulled-image";
+/// Its arguments are pairs of an image and its directory.
+const PULL_EACH: &str = concat!(
+    r#"rm -rf "${2%/*}"; while [ $# -gt 0 ]; do (mkdir -p "$2"; cd "$2"; "#,
+    r#"printf '%s\n' "$1" | tee /tmp/pulled-image >image-reference; "#,
+    include_str!("build-image.sh"),
+    "); shift 2; done"
+);
 /// Parts of skopeo's messages, and what they mean. The first that occurs decides.
 const PULL_FAILURES: [(&[&str], &str); 8] = [
     (&["no space left"], "the image is larger than the build's disk"),
@@ -32,7 +41,8 @@ pub(crate) fn pull_failure(root: &Tree) -> String {
     let errors = root.read(PULL_ERRORS).unwrap_or_default().to_lowercase();
     let last = errors.trim_end().lines().next_back().unwrap_or_default();
     let known = PULL_FAILURES.iter().find(|(parts, _)| parts.iter().any(|part| last.contains(part)));
-    format!("cannot pull the image: {}", known.map_or("the log has skopeo's message", |it| it.1))
+    let image = root.read(PULLED_IMAGE).unwrap_or_else(|_| "the image".into());
+    format!("cannot pull {}: {}", image.trim(), known.map_or("the log has skopeo's message", |it| it.1))
 }
 
 pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &mut Launch) -> io::Result<()> {
@@ -44,6 +54,7 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
         Runtime::Java => java::build_script(site, launch).await?,
         Runtime::Ruby => include_str!("build-ruby.sh"),
         Runtime::Static => "",
+        Runtime::Oci if program.is_composed() => PULL_EACH,
         Runtime::Oci if program.is_pulled() => include_str!("build-image.sh"),
         Runtime::Oci => {
             return Err(io::Error::other("an image cannot have a build command; build it into the image"));
@@ -63,5 +74,12 @@ pub(super) async fn prepare(site: &Site<'_>, registries: &Registries, launch: &m
     }
     let script = format!("{install}\nexec /bin/sh -c \"${{SCP_BUILD_COMMAND:-}}\"");
     launch.process.arguments = vec!["/bin/sh".into(), "-ec".into(), script];
+    if program.is_composed() {
+        launch.process.arguments.push("sh".into());
+        launch
+            .process
+            .arguments
+            .extend(program.images().into_iter().flat_map(|it| [it.to_owned(), image_dir(it)]));
+    }
     Ok(())
 }

@@ -11,7 +11,12 @@ pub(crate) mod private;
 use std::{collections::BTreeMap, io};
 
 use rustix::process::Signal;
-use scp_model::app::{PORT, Program, Runtime, order::Work, pull};
+use scp_model::app::{
+    PORT, Program, Runtime,
+    order::Work,
+    pull,
+    service::{Service, variables},
+};
 use scp_sandbox::Process;
 
 pub(crate) use self::apache::mount_below_prefix;
@@ -98,7 +103,10 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
         php::configure(&site, &mut launch)?;
     }
     match &spec.order.work {
-        Work::Web => web(&site, &mut launch).await?,
+        Work::Web => match spec.order.own_service() {
+            Some(own) => service(&site, own, &mut launch)?,
+            None => web(&site, &mut launch).await?,
+        },
         Work::Build(registries) => build::prepare(&site, registries, &mut launch).await?,
         Work::Task { command } | Work::Terminal { command } => launch.process.arguments = shell(command),
         Work::Stage => {}
@@ -106,7 +114,9 @@ pub(crate) async fn prepare(spec: &Spec, files: &Filesystem, tls: Option<&Identi
     if !matches!(spec.order.work, Work::Build(_)) || !program.is_pulled() {
         launch.process.environment.retain(|name, _| !pull::VARIABLES.contains(&name.as_str()));
     }
-    launch.process.environment.insert("PORT".into(), launch.port.to_string());
+    if !program.is_composed() {
+        launch.process.environment.insert("PORT".into(), launch.port.to_string());
+    }
     Ok(launch)
 }
 
@@ -160,7 +170,7 @@ fn environment(site: &Site) -> io::Result<BTreeMap<String, String>> {
     defaults.extend(of_image.filter_map(|pair| pair.split_once('=')));
     let mut environment: BTreeMap<_, _> =
         defaults.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-    environment.extend(order.env.clone());
+    environment.extend(variables(&order.env, order.service.as_ref()));
     raise_header_limits(order.program.runtime, &mut environment);
     let first = match order.program.runtime {
         Runtime::Python => {
@@ -236,6 +246,21 @@ async fn web(site: &Site<'_>, launch: &mut Launch) -> io::Result<()> {
         if strips_prefix && !site.spec.order.env.contains_key("SCRIPT_NAME") {
             environment.remove("SCRIPT_NAME");
         }
+    }
+    Ok(())
+}
+
+fn service(site: &Site, service: &Service, launch: &mut Launch) -> io::Result<()> {
+    if service.has_init {
+        launch.process.arguments = vec![format!("{PLATFORM_DIR}/init"), "--".into()];
+    }
+    launch.process.arguments.extend(match &site.files.image {
+        Some(image) => entry_point(Some(image))?,
+        None => service.command.clone().unwrap_or_default(),
+    });
+    if let Some(port) = service.http_port {
+        let (prefix, static_dirs) = (site.prefix.clone(), site.static_dirs.clone());
+        (launch.port, launch.front) = (port, Some(Front { prefix, strips_prefix: true, static_dirs }));
     }
     Ok(())
 }

@@ -95,10 +95,11 @@ pub(super) async fn mounts(instance: &Instance, files: &Filesystem) -> io::Resul
     let own = kept_root::name(order, files.image.as_ref()).filter(|_| order.work != Work::Web);
     let Some((own, share)) = own.zip(order.local_share()) else { return Ok(Vec::new()) };
     let dir = instance.spec.share_dir(share)?;
+    let prefix = kept_root::prefix(order);
     let list = move || {
         let tree = Tree::without_links(&dir, None)?;
         let mut ids = tree.list(format!("{DIRECTORY}/{ROOTS}"));
-        ids.retain(|id| *id != own && tree.dir(kept_root::upper(id)).is_ok());
+        ids.retain(|id| *id != own && id.starts_with(&prefix) && tree.dir(kept_root::upper(id)).is_ok());
         io::Result::Ok(ids)
     };
     let mount =

@@ -102,6 +102,9 @@ pub(super) fn listen(
     syncer: Option<Arc<Syncer>>,
 ) -> io::Result<Option<Listening>> {
     let (network, order) = (&instance.network, &instance.spec.order);
+    if order.own_service().is_some_and(|it| it.http_port.is_none()) {
+        return Ok(None);
+    }
     let server = Arc::new(Server {
         instance: instance.clone(),
         front: launch.front.clone().unwrap_or_default(),
@@ -116,13 +119,13 @@ pub(super) fn listen(
         syncer,
     });
     if launch.front.is_some() {
-        let listener = network.listen((Ipv6Addr::UNSPECIFIED, PORT).into());
-        server.accept(listener.or_else(|_| network.listen((Ipv4Addr::UNSPECIFIED, PORT).into()))?);
+        let listener = network.listen_in_front((Ipv6Addr::UNSPECIFIED, PORT).into());
+        server.accept(listener.or_else(|_| network.listen_in_front((Ipv4Addr::UNSPECIFIED, PORT).into()))?);
     }
     if order.persistence.is_none() || order.work != Work::Web {
         return Ok(None);
     }
-    Ok(Some(server.accept(network.listen((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
+    Ok(Some(server.accept(network.listen_in_front((Ipv4Addr::LOCALHOST, FRONT_PORT).into())?)))
 }
 
 impl Server {

@@ -17,7 +17,7 @@ use super::{
 use crate::runtime::url_path;
 
 /// A worker that fails in its first moments has not started.
-const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
+pub(super) const PROCESS_SETTLES_AFTER: Duration = Duration::from_secs(2);
 
 const FRAMES_MAX: usize = 64;
 const NEXT_FRAME_WITHIN: Duration = Duration::from_millis(100);
@@ -100,7 +100,7 @@ fn not_listening(prepared: &Prepared) -> Verdict {
 }
 
 async fn get(instance: &Instance, prepared: &Prepared, path: &str) -> Result<Answer, Verdict> {
-    let stream = instance.network.connect(PORT).await.map_err(|_| not_listening(prepared))?;
+    let stream = instance.network.connect_to_front().await.map_err(|_| not_listening(prepared))?;
     let host = instance.spec.order.hosts.first().map_or("localhost".into(), |host| host.replace('*', "www"));
     let answer = async {
         match &prepared.tls {

@@ -82,6 +82,7 @@ pub(super) fn check_volumes(instance: &Instance, files: &Filesystem) -> io::Resu
 /// The web process of an honoured image.
 pub(super) struct EntryPoint {
     stop_signal: Signal,
+    pub(super) ports: Vec<u16>,
     /// None: the image has none, or the user has stated another.
     pub(super) check: Option<Check>,
 }
@@ -98,8 +99,13 @@ impl EntryPoint {
         if found.is_none() {
             instance.log.note(&format!("warning: STOPSIGNAL {stated} is not supported, so SIGTERM is used"));
         }
-        let check = image.healthcheck.as_ref().filter(|_| order.program.health.kind == HealthKind::Automatic);
+        let is_unrouted = order.own_service().is_some_and(|it| it.http_port.is_none());
+        let check = image
+            .healthcheck
+            .as_ref()
+            .filter(|_| is_unrouted || order.program.health.kind == HealthKind::Automatic);
         Some(Self {
+            ports: image.tcp_ports(),
             stop_signal: found.map_or(Signal::TERM, |it| it.1),
             check: check.and_then(|check| Check::new(instance, check)),
         })
@@ -135,10 +141,12 @@ fn handles(process: Pid, signal: Signal) -> bool {
 pub(super) struct Check {
     instance: Arc<Instance>,
     arguments: Vec<String>,
-    interval: Duration,
+    pub(super) interval: Duration,
     timeout: Duration,
     /// After so long, Docker would call a new container unhealthy.
     pub(super) start_within: Duration,
+    /// The same for one that was healthy.
+    pub(super) fails_after: Duration,
     /// When it last ran, and what was wrong.
     last: Cell<Option<(Instant, Option<String>)>>,
 }
@@ -159,6 +167,9 @@ impl Check {
             interval,
             timeout: time(stated.timeout).unwrap_or(CHECK_DEFAULT),
             start_within: (time(stated.start_period).unwrap_or_default() + interval * retries).min(TIME_MAX),
+            fails_after: (interval * retries)
+                .max(time(stated.timeout).unwrap_or(CHECK_DEFAULT))
+                .min(TIME_MAX),
             last: Cell::default(),
         })
     }

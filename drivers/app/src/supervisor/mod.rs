@@ -8,6 +8,7 @@
 pub(crate) mod city;
 mod earlier_roots;
 mod front;
+pub(crate) mod group;
 mod health;
 mod image;
 mod load;
@@ -18,6 +19,7 @@ mod persistent;
 mod proxy;
 pub(crate) mod relay;
 mod sandbox;
+mod service;
 mod static_files;
 mod terminal;
 pub(crate) mod tls;
@@ -31,7 +33,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Resource, Rlimit, getpid, getrlimit, set_child_subreaper, setrlimit, umask};
+use rustix::process::{
+    Resource, Rlimit, Signal, getpid, getrlimit, set_child_subreaper, set_parent_process_death_signal,
+    setrlimit, umask,
+};
 use scp_host::file::{replace, sync_dir};
 use scp_model::app::{
     CODE_DIR,
@@ -90,14 +95,22 @@ struct Prepared {
 }
 
 pub(crate) fn main(file: &Path) -> io::Result<()> {
-    let spec: Spec =
+    let mut spec: Spec =
         read_json(file)?.ok_or_else(|| io::Error::other(format!("{} does not exist", file.display())))?;
     umask(rustix::fs::Mode::from_raw_mode(0o022));
-    // runc exits after it has started a process, whose exit status is needed here.
-    set_child_subreaper(Some(getpid()))?;
+    if spec.member().is_some() {
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        scp_host::process::note(std::process::id(), &spec.paths().pid())?;
+    }
+    // A group would inherit the processes of a killed child, and their sandbox could not end.
+    if !spec.is_group() {
+        // runc exits after it has started a process, whose exit status is needed here.
+        set_child_subreaper(Some(getpid()))?;
+    }
+    service::reveal_arguments(&mut spec.order);
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let network = Network::open(spec.order.key)?;
+    let network = Network::open(&spec.order)?;
     let (paths, log) = (spec.paths(), Log::new(&spec));
     let instance = Arc::new(Instance { paths, log, network, spec, is_starting: true.into() });
     let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -111,6 +124,9 @@ pub(crate) fn main(file: &Path) -> io::Result<()> {
 async fn supervise(instance: &Arc<Instance>) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::spawn(beat(instance.paths.heartbeat()));
+    if instance.spec.is_group() {
+        return group::supervise(instance, &mut terminate).await;
+    }
     if instance.spec.order.work == Work::Stage {
         tokio::select! {
             staged = stage(instance) => {
@@ -201,7 +217,11 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     proxy::offer(instance, &mut launch).context("cannot offer the outbound proxy in the sandbox")?;
     city::follow(instance, &files)?;
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
-    mail::listen(instance).context("cannot listen for mail in the sandbox")?;
+    let service_image = files.image.clone().filter(|_| spec.order.program.is_composed());
+    // A service may be a mail server itself.
+    if !service_image.as_ref().is_some_and(|it| it.tcp_ports().contains(&mail::PORT)) {
+        mail::listen(instance).context("cannot listen for mail in the sandbox")?;
+    }
     // A build's result is the package's own files.
     if !matches!(spec.order.work, Work::Build(_)) {
         let mounts = [
@@ -213,6 +233,10 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
         shares.extend(files.mount_shares(spec, &mounts).await?);
     }
     runtime::mount_below_prefix(&spec.order.program, &files)?;
+    if let Some(image) = service_image {
+        let own = instance.clone();
+        spawn_blocking(move || filesystem::volumes::mount(&own.spec, &image)).await??;
+    }
     let entry_point = image::EntryPoint::of(instance, &files);
     let first = entry_point.as_ref().map(|_| &launch.process);
     let sandbox = Sandbox::create(instance, files.binds, first).await.context("cannot create the sandbox")?;
@@ -227,6 +251,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
 async fn work(instance: &Arc<Instance>, prepared: &Prepared) -> io::Result<InstanceRun> {
     let Prepared { sandbox, launch, .. } = prepared;
     let exit = match &instance.spec.order.work {
+        Work::Web if instance.spec.member().is_some() => return service::serve(instance, prepared).await,
         Work::Web => return web::serve(instance, prepared).await,
         Work::Build(_) => return build(instance, prepared).await,
         Work::Task { .. } => {

@@ -13,7 +13,7 @@ use rustix::{
     process::Pid,
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
-use scp_model::app::InstanceKey;
+use scp_model::app::{PORT, order::EnsureInstance};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     sync::Semaphore,
@@ -25,37 +25,60 @@ const BACKLOG: u32 = 1024;
 
 pub(super) struct Network {
     node: File,
+    /// Where the router connects.
     instance: File,
+    /// The same namespace, except for a service.
+    sandbox: File,
+    /// The sandbox's address, as the instance's namespace reaches it.
+    address: Ipv4Addr,
 }
 
 impl Network {
-    pub(super) fn open(key: InstanceKey) -> io::Result<Self> {
+    pub(super) fn open(order: &EnsureInstance) -> io::Result<Self> {
         Ok(Self {
             node: File::open("/proc/thread-self/ns/net")?,
-            instance: File::open(crate::network::path(key))?,
+            instance: File::open(crate::network::path(order.key))?,
+            sandbox: File::open(crate::network::sandbox_path(order))?,
+            address: crate::bridge::endpoint(order).map_or(Ipv4Addr::LOCALHOST, |it| it.1),
         })
     }
 
     /// The calling thread enters the namespace for one system call.
-    fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
+    fn socket(&self, within: &File, address: SocketAddr) -> io::Result<TcpSocket> {
         let enter =
             |namespace: &File| move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
-        enter(&self.instance)?;
+        enter(within)?;
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
         enter(&self.node).expect("a thread can return to the namespace that it came from");
         socket
     }
 
-    /// To a port on loopback.
+    /// To a port of the sandbox.
     pub(super) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
-        let address = (Ipv4Addr::LOCALHOST, port).into();
-        let stream = self.socket(address)?.connect(address).await?;
+        self.connect_to((self.address, port).into()).await
+    }
+
+    /// To the instance's `PORT`, which the process or the front server has.
+    pub(super) async fn connect_to_front(&self) -> io::Result<TcpStream> {
+        self.connect_to((Ipv4Addr::LOCALHOST, PORT).into()).await
+    }
+
+    async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let stream = self.socket(&self.instance, address)?.connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(stream)
     }
 
     pub(super) fn listen(&self, address: SocketAddr) -> io::Result<TcpListener> {
-        let socket = self.socket(address)?;
+        self.listen_in(&self.sandbox, address)
+    }
+
+    pub(super) fn listen_in_front(&self, address: SocketAddr) -> io::Result<TcpListener> {
+        self.listen_in(&self.instance, address)
+    }
+
+    fn listen_in(&self, within: &File, address: SocketAddr) -> io::Result<TcpListener> {
+        let socket = self.socket(within, address)?;
         socket.set_reuseaddr(true)?;
         // Accepted connections inherit it.
         socket.set_nodelay(true)?;

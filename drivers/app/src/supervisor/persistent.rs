@@ -66,7 +66,8 @@ pub(super) async fn attach(instance: &Instance) -> io::Result<Option<Arc<Syncer>
 
 /// Has this process ended together with the share's server.
 fn register(instance: &Instance, share: &LocalShare) -> io::Result<()> {
-    let file = share.users.join(format!("{}.pid", instance.spec.order.key.epoch.0));
+    let service = instance.spec.member().map(|name| format!("-{name}")).unwrap_or_default();
+    let file = share.users.join(format!("{}{service}.pid", instance.spec.order.key.epoch.0));
     scp_host::file::replace(&file, &fs::read(instance.paths.pid())?)
 }
 
@@ -111,6 +112,9 @@ pub(super) async fn mount(instance: &Instance, files: &Filesystem) -> io::Result
         let changes =
             run(instance, files, Operation::ListChanges).await.context("cannot list the changes")?;
         files.root.write(CHANGES_FILE, changes, 0o644)?;
+    }
+    if spec.order.program.is_composed() {
+        return Ok(Vec::new());
     }
     let mount = |path: &str| {
         // In an image, the package's directory is a path like any other.

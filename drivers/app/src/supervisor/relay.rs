@@ -21,7 +21,7 @@ use super::{
     Instance,
     net::{self, Listener},
 };
-use crate::{filesystem::Filesystem, tree::remove_any};
+use crate::{bridge, filesystem::Filesystem, tree::remove_any};
 
 /// What the application's own host names resolve to in its sandbox.
 pub(crate) const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
@@ -53,6 +53,11 @@ pub(super) fn is_own_port(port: u16) -> bool {
 
 pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result<()> {
     let (config, order) = (&instance.spec.config, &instance.spec.order);
+    let shared = bridge::relay_address(order);
+    // The instance's supervisor listens for all of its images.
+    if shared.is_some() && instance.spec.member().is_some() {
+        return Ok(());
+    }
     let target = |name, socket: &PathBuf, greeting| {
         let (instance, socket) = (instance.clone(), socket.clone());
         Arc::new(Target { instance, name, socket, greeting, is_down: AtomicBool::new(false) })
@@ -63,6 +68,10 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         let greeting = format!("bound {}\n", serde_json::to_string(binding)?);
         let (proxy, (port, sockets)) =
             (target("database proxy", &config.database_socket, greeting), addresses(*engine));
+        if let Some(address) = shared {
+            proxy.serve(instance.network.listen((address, port).into())?);
+            continue;
+        }
         instance.network.listen_at_localhost(port)?.into_iter().for_each(|listener| proxy.serve(listener));
         for path in sockets {
             let (_dir, path) = files.root.entry(path)?;
@@ -72,13 +81,14 @@ pub(super) fn listen(instance: &Arc<Instance>, files: &Filesystem) -> io::Result
         }
     }
     // An image binds its ports on all addresses, so they have to stay free.
-    let exposed = files.image.as_ref().map(|image| image.tcp_ports()).unwrap_or_default();
+    let exposed =
+        files.image.as_ref().filter(|_| shared.is_none()).map(|image| image.tcp_ports()).unwrap_or_default();
     for (scheme, port) in [("http", 80), ("https", 443)] {
         if !order.hosts.is_empty() && !order.is_isolated && !exposed.contains(&port) {
             // With the id, the router refuses other tenants' hosts, whose applications would trust this address.
             let greeting = format!("{scheme} 127.0.0.1 {}\n", order.key.app);
             let router = target("router", &config.router_socket, greeting);
-            router.serve(instance.network.listen((OWN_ADDRESS, port).into())?);
+            router.serve(instance.network.listen((shared.unwrap_or(OWN_ADDRESS), port).into())?);
         }
     }
     Ok(())

@@ -105,7 +105,7 @@ impl Sandbox {
             vcpus: order.vcpus.max(1),
             root: paths.root(),
             binds,
-            network: network::path(order.key),
+            network: network::sandbox_path(order),
             first_process: vec![format!("{PLATFORM_DIR}/init"), "-P".into()],
         };
         let (first, capture) = match entry_point {
@@ -269,9 +269,11 @@ impl Running<'_> {
 impl Instance {
     pub(super) fn out_of_memory(&self) -> String {
         let (name, mib) = (&self.spec.order.name, self.spec.order.memory_mib);
+        let service =
+            self.spec.order.service.as_ref().map(|it| format!(" --service {it}")).unwrap_or_default();
         format!(
             "ran out of memory ({mib} MiB); give it more: scpctl app scale {name} --memory {}MiB",
             2 * mib
-        )
+        ) + &service
     }
 }

@@ -33,15 +33,15 @@ use super::{
 use crate::layout::read_json;
 
 /// Between checks while nothing listens, and while the answers are bad.
-const SILENT_INTERVAL: Duration = Duration::from_millis(50);
-const BAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const SILENT_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const BAD_INTERVAL: Duration = Duration::from_secs(1);
 /// So many answers in a row with status 500 end a start early, unless the application asks for more time than usual.
 const BROKEN_CHECKS_MAX: u32 = 10;
 /// Checks of a healthy process come so many times within [`crate::Limits::silence`].
-const CHECKS_IN_SILENCE: u32 = 9;
-const BACKOFF: Backoff = Backoff::from_millis(250, 15_000);
+pub(super) const CHECKS_IN_SILENCE: u32 = 9;
+pub(super) const BACKOFF: Backoff = Backoff::from_millis(250, 15_000);
 /// A process that ran for so long is restarted after the shortest pause.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
+pub(super) const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// For a process to exit after its last request.
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
@@ -87,7 +87,7 @@ fn first_backoff(instance: &Instance) -> Duration {
     read_json(&instance.paths.backoff()).ok().flatten().unwrap_or(BACKOFF.first)
 }
 
-fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duration {
+pub(super) fn start_timeout(instance: &Instance, prepared: &Prepared) -> Duration {
     let stated = Duration::from_secs(instance.spec.order.program.health.timeout_s.into());
     let check = prepared.entry_point.as_ref().and_then(|it| it.check.as_ref());
     check.map_or(stated, |check| stated.max(check.start_within))
@@ -303,6 +303,9 @@ pub(super) async fn stop(instance: &Instance, prepared: &Prepared) {
     let deadline = Instant::now() + if prepared.front.is_some() { drain / 2 } else { drain };
     if let Some(front) = &prepared.front {
         let _ = timeout_at(deadline, front.close()).await;
+    }
+    if let Some(service) = instance.spec.order.own_service().filter(|_| instance.spec.member().is_some()) {
+        return super::service::stop(service, prepared).await;
     }
     // After each timeout the caller kills what is left.
     if let Some(signal) = prepared.launch.graceful_signal {

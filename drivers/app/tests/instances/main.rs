@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod files;
+mod groups;
 mod images;
 mod lifecycle;
 mod node;
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
     }
     let all = [
         files::TESTS,
+        groups::TESTS,
         images::TESTS,
         lifecycle::TESTS,
         php::TESTS,

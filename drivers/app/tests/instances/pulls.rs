@@ -9,17 +9,22 @@ use scp_app::City;
 use scp_model::app::{
     Runtime,
     pull::{CA_VARIABLE, PASSWORD_VARIABLE, REFERENCE_FILE, USER_VARIABLE},
+    service::Service,
 };
 use serde_json::json;
 
 use crate::{
-    images::image_files,
+    images::{image_files, make_persistent},
     node::{App, Node, sh, until},
     runtimes::{build, built},
     services::{GATEWAY, add_card, connect_card},
 };
 
-crate::tests!(a_build_pulls_an_image_which_then_needs_no_registry, a_failed_pull_says_why);
+crate::tests!(
+    a_build_pulls_an_image_which_then_needs_no_registry,
+    a_failed_pull_says_why,
+    a_build_pulls_the_images_of_services
+);
 
 const PASSWORD: &str = "a \"long\" pass:word";
 /// The user `clerk`, with the bcrypt hash of that password.
@@ -133,4 +138,25 @@ async fn a_failed_pull_says_why() {
         assert!(why.contains(cause), "{why}");
         node.driver.remove(pull.order.key).await.unwrap();
     }
+}
+
+async fn a_build_pulls_the_images_of_services() {
+    let node = Node::new();
+    let registry = Registry::start(&node).await;
+    let (name, mut app) = (format!("{}/register", registry.host), registry.app(&node, "unused"));
+    let [old, new] = ["old", "new"].map(|text| registry.publish(&node, text));
+    for (service, image, http_port) in
+        [("a", format!("{name}@{old}"), Some(80)), ("b", format!("{name}:1"), None)]
+    {
+        let settings = Service { image: Some(image), http_port, ..Service::default() };
+        app.order.program.services.insert(service.parse().unwrap(), settings);
+        app.order.env.insert(format!("{service}/PORT"), "80".into());
+    }
+    let mut web = built(&node, &app, &start_pull(&node, &app).await).await;
+    drop(registry);
+    make_persistent(&node, &mut web);
+    node.start(&web).await;
+    assert_eq!(web.get("/").await, "old\n 200");
+    assert_eq!(node.driver.services(web.order.key)[1].image, Some(format!("{name}:1@{new}")));
+    sh(node.dir.path(), "umount -l run/share");
 }

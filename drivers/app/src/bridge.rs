@@ -1,0 +1,190 @@
+//! The private network of an instance's services.
+//!
+//! ```text
+//!  a service's namespace (.2 and up) ─┬─ bridge (.1) in the instance's namespace ── NAT ── the instance's card
+//!  a task's namespace (.32 and up) ───┘
+//! ```
+//! The databases and the router answer at `.65`, beyond the bridge's subnet. Each task has that address itself, so it can share
+//! `/etc/hosts` with its service, and works while the application is stopped.
+
+use std::{fs, io, net::Ipv4Addr, ops::Range};
+
+use scp_host::{
+    file::names,
+    namespace::{NAMES, Namespace},
+    process, program,
+};
+use scp_model::{
+    Name,
+    app::{
+        InstanceKey,
+        order::{EnsureInstance, Work},
+        service::WEB,
+    },
+};
+use tokio::process::Command;
+
+use crate::{
+    layout::{Spec, key_of},
+    network::{self, CARD, ip},
+};
+
+const BRIDGE: &str = "services";
+const TASK_CARD: &str = "eth1";
+/// The first that the project's network leaves free is used. Images trust proxies in Docker's range, and LANs avoid that range.
+const PREFIXES: [[u8; 3]; 3] = [[172, 17, 255], [192, 168, 255], [10, 255, 255]];
+/// The last bytes of addresses.
+const GATEWAY: u8 = 1;
+const SERVICES: Range<u8> = 2..32;
+const TASKS: Range<u8> = 32..63;
+const RELAY: u8 = 65;
+/// Of an instance without a card.
+const MTU_DEFAULT: u32 = 1500;
+
+fn address(order: &EnsureInstance, host: u8) -> Ipv4Addr {
+    let at = |prefix: &[u8; 3], host: u8| Ipv4Addr::new(prefix[0], prefix[1], prefix[2], host);
+    let is_taken = |address: Ipv4Addr| {
+        order.card.iter().flat_map(|it| &it.addresses).any(|it| it.subnet.contains(address.into()))
+    };
+    let free = PREFIXES.into_iter().find(|prefix| !(0..128).any(|host| is_taken(at(prefix, host))));
+    at(&free.unwrap_or(PREFIXES[0]), host)
+}
+
+fn is_needed(order: &EnsureInstance) -> bool {
+    !order.program.services.is_empty() && !matches!(order.work, Work::Build(_) | Work::Stage)
+}
+
+/// Where images reach the databases and the router. On their own loopback, the listeners would occupy ports that they need.
+pub(crate) fn relay_address(order: &EnsureInstance) -> Option<Ipv4Addr> {
+    (is_needed(order) && order.program.is_composed()).then(|| address(order, RELAY))
+}
+
+fn namespace(key: InstanceKey, service: &Name) -> String {
+    format!("{}.{service}", key.namespace())
+}
+
+/// The namespace and the address of the order's service. None: it runs in the instance's namespace.
+pub(crate) fn endpoint(order: &EnsureInstance) -> Option<(String, Ipv4Addr)> {
+    let own = order.service.as_ref().filter(|_| order.work == Work::Web)?;
+    let (host, _) = SERVICES.zip(order.program.services.keys()).find(|it| it.1 == own)?;
+    Some((namespace(order.key, own), address(order, host)))
+}
+
+/// Lines for `/etc/hosts`.
+pub(crate) fn hosts(order: &EnsureInstance) -> String {
+    let mut lines = String::new();
+    if !is_needed(order) {
+        return lines;
+    }
+    for (host, (name, service)) in SERVICES.zip(&order.program.services) {
+        let address = address(order, host);
+        lines.extend([name].into_iter().chain(&service.aliases).map(|it| format!("{address} {it}\n")));
+    }
+    match relay_address(order) {
+        Some(relay) => lines.extend(order.program.database_hosts.iter().map(|it| format!("{relay} {it}\n"))),
+        None => lines += &format!("{} {WEB}\n", address(order, GATEWAY)),
+    }
+    lines
+}
+
+/// Creates the network of a web instance, or connects a task to it.
+pub(crate) async fn ensure(spec: &Spec) -> io::Result<()> {
+    let (order, outer) = (&spec.order, spec.order.key.namespace());
+    if !is_needed(order) {
+        return Ok(());
+    }
+    set_rules(order).await?;
+    ip(&format!("-n {outer} address replace {}/32 dev lo", address(order, RELAY))).await?;
+    if order.work != Work::Web {
+        return join(spec).await;
+    }
+    if ip(&format!("-n {outer} link show {BRIDGE}")).await.is_err() {
+        ip(&format!("-n {outer} link add name {BRIDGE} address {} up type bridge", mac(GATEWAY))).await?;
+    }
+    let gateway = address(order, GATEWAY);
+    ip(&format!("-n {outer} address replace {gateway}/26 dev {BRIDGE}")).await?;
+    Namespace::open(&outer)?.run(|| fs::write("/proc/sys/net/ipv4/ip_forward", "1"))??;
+    remove(order.key).await?;
+    for (host, service) in SERVICES.zip(order.program.services.keys()) {
+        let inner = namespace(order.key, service);
+        // The kernel removes the links of a deleted namespace later. Usually there is none.
+        let _ = ip(&format!("-n {outer} link delete port{host}")).await;
+        ip(&format!("netns add {inner}")).await?;
+        network::configure(&inner).await?;
+        connect(spec, &outer, &inner, CARD, host).await?;
+        ip(&format!("-n {inner} route add default via {gateway}")).await?;
+    }
+    Ok(())
+}
+
+/// Services reach the project's network. That network reaches neither them nor the relays, which need no password.
+async fn set_rules(order: &EnsureInstance) -> io::Result<()> {
+    let range = format!("{}/25", address(order, 0));
+    let chains = [
+        format!(
+            r#"inbound {{ type filter hook prerouting priority -300; iifname "{CARD}" ip daddr {range} drop; }}"#
+        ),
+        format!(
+            r#"transit {{ type filter hook forward priority 0; iifname "{CARD}" oifname "{CARD}" drop; }}"#
+        ),
+        format!(
+            r#"outbound {{ type nat hook postrouting priority 100; oifname "{CARD}" ip saddr {range} masquerade; }}"#
+        ),
+    ];
+    let (table, chains) = ("table ip services", chains.join("; chain "));
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", network::path(order.key).display())).arg("nft");
+    command.arg(format!("add {table}; delete {table}; {table} {{ chain {chains}; }}"));
+    program::run(&mut command).await.map(drop)
+}
+
+/// Fixed, so that ARP caches stay valid when a link is recreated.
+fn mac(host: u8) -> String {
+    format!("02:00:00:00:00:{host:02x}")
+}
+
+/// Fails if the address is in use.
+async fn connect(spec: &Spec, outer: &str, inner: &str, card: &str, host: u8) -> io::Result<()> {
+    let mtu = if spec.inputs.mtu == 0 { MTU_DEFAULT } else { spec.inputs.mtu };
+    let peer = format!("peer name {card} address {} mtu {mtu} netns {inner}", mac(host));
+    ip(&format!("-n {outer} link add name port{host} mtu {mtu} master {BRIDGE} up type veth {peer}")).await?;
+    ip(&format!("-n {inner} address add {}/26 dev {card}", address(&spec.order, host))).await?;
+    ip(&format!("-n {inner} link set {card} up")).await.map(drop)
+}
+
+/// The namespace of the application's instance that runs services on this node.
+fn running_namespace(spec: &Spec) -> io::Result<Option<String>> {
+    let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
+    let runs_services = |key: &InstanceKey| {
+        let paths = spec.config.instance(*key);
+        key.app == spec.order.key.app
+            && paths.service_facts().exists()
+            && process::find(&paths.pid()).is_some()
+    };
+    Ok(keys.filter(runs_services).max().map(InstanceKey::namespace))
+}
+
+async fn join(spec: &Spec) -> io::Result<()> {
+    let Some(outer) = running_namespace(spec)? else { return Ok(()) };
+    let (inner, mut result) = (spec.order.key.namespace(), Ok(()));
+    // Only an earlier attempt leaves one.
+    let _ = ip(&format!("-n {inner} link delete {TASK_CARD}")).await;
+    for host in TASKS {
+        result = connect(spec, &outer, &inner, TASK_CARD, host).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// Deletes the namespaces of an instance's services.
+pub(crate) async fn remove(key: InstanceKey) -> io::Result<()> {
+    let prefix = format!("{}.", key.namespace());
+    for name in names(std::path::Path::new(NAMES))? {
+        if name.starts_with(&prefix) {
+            ip(&format!("netns delete {name}")).await?;
+        }
+    }
+    Ok(())
+}

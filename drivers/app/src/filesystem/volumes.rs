@@ -1,0 +1,197 @@
+//! The mounts of a service with an image.
+//!
+//! ```text
+//!  SHARE/persistent/app/PATH                      a file or directory of the package
+//!                   paths/volumes/NAME            a named volume
+//!                   paths/services/SERVICE/PATH   an anonymous volume, or a `VOLUME` of the image
+//! ```
+//! Other services can change these at any time. A source is therefore opened without links, a target is resolved within the
+//! sandbox's root, and both are mounted by their descriptors.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::CString,
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
+
+use rustix::mount::{MountFlags, mount_bind, mount_remount};
+use scp_model::{
+    Name,
+    app::{
+        CODE_DIR,
+        order::Work,
+        persistence::directory_of,
+        service::{MountSource, Service, VOLUMES_DIR, start_order},
+    },
+};
+use scp_sandbox::USER;
+
+use super::{RESERVED, is_temporary, unpacked::image_of};
+use crate::{
+    account::Account,
+    job::{Job, MountShare, image::ImageConfig},
+    layout::Spec,
+    tool::Context,
+    tree::{Tree, relative, through},
+};
+
+const ANONYMOUS_DIR: &str = "/services";
+const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+
+struct Mount {
+    /// Relative to the share. None: a tmpfs.
+    source: Option<PathBuf>,
+    is_seeded: bool,
+    is_read_only: bool,
+}
+
+/// A service's use of a source.
+struct Usage {
+    source: PathBuf,
+    /// The image's directory at the target.
+    seed: Option<File>,
+    /// The user and the group; none: the mount is read-only.
+    writer: Option<(u32, u32)>,
+}
+
+fn is_reserved(path: &Path) -> bool {
+    RESERVED.iter().any(|it| path.starts_with(it) || Path::new(it).starts_with(path))
+}
+
+/// By their targets, relative to the root. A directory precedes the mounts below it.
+fn mounts_of(name: &Name, service: &Service, image: &ImageConfig) -> io::Result<BTreeMap<PathBuf, Mount>> {
+    let below = |dir: &str, path: &str| relative(format!("{}/{path}", directory_of(dir))).map(Some);
+    let anonymous = |target: &Path| below(ANONYMOUS_DIR, &format!("{name}/{}", target.display()));
+    let mut mounts = BTreeMap::new();
+    for target in image.volumes() {
+        let target = relative(target)?;
+        if !is_reserved(&target) {
+            let source = anonymous(&target)?;
+            mounts.insert(target, Mount { source, is_seeded: true, is_read_only: false });
+        }
+    }
+    for (target, mount) in &service.mounts {
+        let target = relative(target)?;
+        let (source, is_seeded) = match &mount.source {
+            MountSource::Tmpfs if is_temporary(&target) => continue,
+            MountSource::Tmpfs => (None, false),
+            MountSource::Volume { name, is_seeded } if name.is_empty() => (anonymous(&target)?, *is_seeded),
+            MountSource::Volume { name, is_seeded } => (below(VOLUMES_DIR, name)?, *is_seeded),
+            MountSource::Package(path) => (below(CODE_DIR, path)?, false),
+        };
+        mounts.insert(target, Mount { source, is_seeded, is_read_only: mount.is_read_only });
+    }
+    Ok(mounts)
+}
+
+/// In the order in which the services start.
+fn usages(spec: &Spec, bundle: &Path) -> io::Result<Vec<Usage>> {
+    let (services, mut all) = (&spec.order.program.services, Vec::new());
+    for name in start_order(services) {
+        let Some((dir, image)) = image_of(bundle, &services[name])? else { continue };
+        let tree = Tree::rooted(&dir.join("tree"), None)?;
+        let account = Account::find(&tree, image.user.as_deref().unwrap_or_default());
+        let user = account.context(format_args!("service {name}"))?.user;
+        for (target, mount) in mounts_of(name, &services[name], &image)? {
+            let seed = tree.dir(target).ok().filter(|_| mount.is_seeded);
+            let writer = (!mount.is_read_only).then_some((user.uid, user.gid));
+            all.extend(mount.source.map(|source| Usage { source, seed, writer }));
+        }
+    }
+    Ok(all)
+}
+
+/// Creates the missing sources before any service starts. A volume gets the files of the first image that has some for it.
+pub(crate) async fn create(spec: &Spec, bundle: &Path) -> io::Result<()> {
+    let (usages, paths) = (usages(spec, bundle)?, spec.paths());
+    let empty = Tree::without_links(&paths.disk(), None)?.make_dirs("empty")?;
+    let is_empty = |dir: &File| fs::read_dir(through(dir)).is_ok_and(|mut it| it.next().is_none());
+    let sources: BTreeSet<&PathBuf> = usages.iter().map(|it| &it.source).collect();
+    for source in sources {
+        let seeds = usages.iter().filter(|it| it.source == *source).filter_map(|it| it.seed.as_ref());
+        let seed = seeds.min_by_key(|dir| is_empty(dir));
+        let writers: BTreeSet<(u32, u32)> =
+            usages.iter().filter(|it| it.source.starts_with(source)).filter_map(|it| it.writer).collect();
+        // Root may have given files to user 1000 itself.
+        let heir = writers.first().filter(|it| writers.len() == 1 && ![0, USER].contains(&it.0));
+        let job = MountShare {
+            share: paths.local_share(),
+            directory: source.to_string_lossy().into_owned(),
+            root: PathBuf::new(),
+            path: PathBuf::new(),
+            seed: format!("/proc/{}/fd/{}", std::process::id(), seed.unwrap_or(&empty).as_raw_fd()).into(),
+            owner: spec.owner(),
+            keeps_owners: seed.is_some(),
+            heir: heir.map(|it| (spec.first_id + it.0, spec.first_id + it.1)),
+            epoch: spec.order.key.epoch.0,
+        };
+        Job::SeedShare(job).run(&spec.config).await.context("cannot prepare the source of a mount")?;
+    }
+    Ok(())
+}
+
+/// Mounts all that the order's service names. It can wait for the share.
+pub(crate) fn mount(spec: &Spec, image: &ImageConfig) -> io::Result<()> {
+    let (order, paths) = (&spec.order, spec.paths());
+    let Some((name, service)) = order.service.as_ref().zip(order.own_service()) else { return Ok(()) };
+    let share = Tree::without_links(&paths.local_share(), None)?;
+    let root = Tree::rooted(&paths.root(), Some(spec.first_id))?;
+    let (mut mounts, mut read_only) = (mounts_of(name, service, image)?, Vec::new());
+    let (all, source) = (relative(VOLUMES_DIR)?, PathBuf::from(directory_of(VOLUMES_DIR)));
+    let is_free = root.list(&all).is_empty() && !mounts.keys().any(|it| it.starts_with(&all));
+    if matches!(order.work, Work::Terminal { .. }) && is_free && share.has(&source) {
+        mounts.insert(all, Mount { source: Some(source), is_seeded: false, is_read_only: false });
+    }
+    for (target, mount) in mounts {
+        let source = mount.source.map(|path| open(&share, &path)).transpose();
+        let mounted = source.and_then(|source| attach(spec, &root, source, &target));
+        let mounted = mounted.context(format_args!("cannot mount /{}", target.display()))?;
+        read_only.extend(mount.is_read_only.then_some(mounted));
+    }
+    if service.is_read_only {
+        read_only.push(root.dir("")?);
+    }
+    // Last, because mount points may have to be created in them.
+    for mounted in read_only {
+        mount_remount(through(&mounted), MountFlags::BIND | MountFlags::RDONLY | FLAGS, "")?;
+    }
+    Ok(())
+}
+
+/// A regular file or a directory.
+fn open(tree: &Tree, path: &Path) -> io::Result<File> {
+    tree.file(path).or_else(|_| tree.dir(path))
+}
+
+/// Returns the new mount. Without a source it is a tmpfs, whose pages count as the service's memory.
+fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::Result<File> {
+    let is_file = source.as_ref().map(File::metadata).transpose()?.is_some_and(|it| it.is_file());
+    if is_file && !root.has(target) {
+        let (_dir, entry) = root.entry(target)?;
+        match File::create_new(entry) {
+            Ok(file) => root.give(&file),
+            // Another service that shares the directory was faster.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+    }
+    let point = if is_file { root.file(target)? } else { root.make_dirs(target)? };
+    let real = fs::read_link(through(&point))?;
+    if is_reserved(real.strip_prefix(fs::canonicalize(spec.paths().root())?).map_err(io::Error::other)?) {
+        return Err(io::Error::other("the platform provides that path; choose another"));
+    }
+    match source {
+        Some(source) => mount_bind(through(&source), through(&point))?,
+        None => {
+            let (mib, id) = (spec.order.memory_mib, spec.first_id);
+            let options = CString::new(format!("mode=1777,size={mib}m,uid={id},gid={id}"))?;
+            rustix::mount::mount("tmpfs", through(&point), "tmpfs", FLAGS, options.as_c_str())?;
+        }
+    }
+    let mounted = open(root, target)?;
+    mount_remount(through(&mounted), MountFlags::BIND | FLAGS, "")?;
+    Ok(mounted)
+}

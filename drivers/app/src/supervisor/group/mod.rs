@@ -1,0 +1,251 @@
+//! The supervisor of an instance with services. It has no sandbox, and starts a child supervisor for each run of a service.
+//!
+//! ```text
+//!  unpack ─▶ merge ─▶ create volumes ─▶ for each service: dependencies ─▶ child ─▶ clean up ─▶ pause ─▶ child …
+//! ```
+//! A child reports through its state file, and ends with this process. [`roster`] makes the decisions.
+
+mod roster;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    fs, io,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use rustix::process::{Pid, Signal, kill_process};
+use scp_host::file::{ignore_missing, make_dir, make_private_dir, replace};
+use scp_model::{
+    Name,
+    app::{
+        order::InstanceRun,
+        service::{STOP_GRACE_S_MAX, ServiceFact, log_source},
+    },
+};
+use tokio::{
+    process::{Child, Command},
+    signal::unix,
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use self::roster::Roster;
+use super::{
+    COMMAND, Instance, failed, next_second,
+    persistent::{self, Syncer},
+    prepare_files, relay,
+};
+use crate::{
+    filesystem::{self, image_of, volumes},
+    layout::{Spec, read_json},
+    logs::Log,
+    tool::Context,
+};
+
+/// While a service starts or stops.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// After so long, services are stopped without regard to their order.
+const ORDERED_STOP: Duration = Duration::from_secs(12);
+/// Children that remain are killed.
+pub(crate) const STOP_WITHIN: Duration =
+    Duration::from_secs(ORDERED_STOP.as_secs() + STOP_GRACE_S_MAX as u64 + 3);
+/// A child whose heartbeat stands still for so many of this process's seconds is hung.
+const SILENT_S_MAX: u32 = 60;
+
+struct Group<'a> {
+    instance: &'a Instance,
+    roster: RefCell<Roster>,
+    /// The references of the services' images, with their digests.
+    images: BTreeMap<Name, String>,
+    stopping_since: Cell<Option<Instant>>,
+    changed: Notify,
+}
+
+pub(super) async fn supervise(instance: &Arc<Instance>, terminate: &mut unix::Signal) -> io::Result<()> {
+    let prepared = tokio::select! {
+        prepared = prepare(instance) => prepared,
+        _ = terminate.recv() => return Ok(()),
+    };
+    let ended = match prepared {
+        Ok((group, syncer)) => group.run(&syncer, terminate).await,
+        Err(error) => Some(failed(error.to_string())),
+    };
+    let Some(ended) = ended else { return Ok(()) };
+    instance.finish(ended)?;
+    filesystem::release(&instance.paths).await
+}
+
+async fn prepare(instance: &Arc<Instance>) -> io::Result<(Group<'_>, Arc<Syncer>)> {
+    let order = &instance.spec.order;
+    let (files, syncer) = prepare_files(instance).await?;
+    let syncer = syncer.ok_or_else(|| io::Error::other("services need a share on their own server"))?;
+    persistent::merge(instance, &files).await?;
+    let (bundle, mut images) = (files.package.with_file_name(""), BTreeMap::new());
+    if order.program.is_composed() {
+        volumes::create(&instance.spec, &bundle).await?;
+        relay::listen(instance, &files).context("cannot listen for the services")?;
+    }
+    for (name, service) in &order.program.services {
+        images.extend(image_of(&bundle, service)?.and_then(|it| Some((name.clone(), it.1.reference?))));
+    }
+    let mut roster = Roster::new(&order.program, Instant::now());
+    roster.is_live = order.waits_for_services;
+    let (stopping_since, changed) = (Cell::new(None), Notify::new());
+    Ok((Group { instance, roster: RefCell::new(roster), images, stopping_since, changed }, syncer))
+}
+
+impl Group<'_> {
+    /// Returns when all services have stopped, with the failure of a new release.
+    async fn run(&self, syncer: &Syncer, terminate: &mut unix::Signal) -> Option<InstanceRun> {
+        let control = async {
+            let ended = tokio::select! {
+                failure = self.report() => Some(failure),
+                synced = syncer.run() => {
+                    let Err(error) = synced;
+                    self.instance.log.note(&error.to_string());
+                    None
+                }
+                _ = terminate.recv() => None,
+            };
+            self.stopping_since.set(Some(Instant::now()));
+            self.changed.notify_waiters();
+            ended
+        };
+        let services = self.instance.spec.order.program.all_services();
+        tokio::join!(join_all(services.keys().map(|name| self.run_service(name))), control).1
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stopping_since.get().is_some()
+    }
+
+    async fn tick(&self) {
+        let is_busy = self.is_stopping() || self.roster.borrow().is_changing();
+        tokio::select! {
+            () = sleep(POLL_INTERVAL), if is_busy => {}
+            () = next_second() => {}
+            () = self.changed.notified() => {}
+        }
+    }
+
+    /// Publishes the states of the instance and its services. Returns only a failure.
+    async fn report(&self) -> InstanceRun {
+        let (paths, mut reported) = (&self.instance.paths, None);
+        loop {
+            let run = self.roster.borrow_mut().state(Instant::now());
+            if matches!(run, InstanceRun::Failed { .. }) {
+                return run;
+            }
+            let current = (run, self.facts());
+            let write = || -> io::Result<()> {
+                replace(&paths.service_facts(), &serde_json::to_vec(&current.1)?)?;
+                self.instance.report(&current.0)
+            };
+            // If /run is full, the last state stands.
+            if reported.as_ref() != Some(&current) && write().is_ok() {
+                reported = Some(current);
+            }
+            self.tick().await;
+        }
+    }
+
+    fn facts(&self) -> Vec<ServiceFact> {
+        let mut facts = self.roster.borrow().facts();
+        for fact in &mut facts {
+            let memory = self.instance.paths.service(fact.name.as_str()).memory();
+            fact.memory_used_mib = read_json(&memory).ok().flatten();
+            fact.image = self.images.get(&fact.name).cloned();
+        }
+        facts
+    }
+
+    fn spec_of(&self, name: &Name) -> Spec {
+        let mut spec = self.instance.spec.clone();
+        let order = &mut spec.order;
+        (order.service, order.label, order.merge) = (Some(name.clone()), log_source(name.as_str()), None);
+        order.memory_mib = order.own_service().and_then(|it| it.memory_mib).unwrap_or(order.memory_mib);
+        spec
+    }
+
+    async fn run_service(&self, name: &Name) {
+        let (spec, mut due) = (self.spec_of(name), Instant::now());
+        let log = Log::new(&spec);
+        while !self.is_stopping() {
+            let is_started =
+                Instant::now() >= due && self.roster.borrow_mut().try_start(name, Instant::now());
+            if !is_started {
+                self.tick().await;
+                continue;
+            }
+            self.changed.notify_waiters();
+            let last =
+                self.run_once(name, &spec).await.unwrap_or_else(|error| Some(failed(error.to_string())));
+            let pause = self.roster.borrow_mut().end(name, last, Instant::now());
+            self.changed.notify_waiters();
+            let Some(pause) = pause.filter(|_| !self.is_stopping()) else { return };
+            log.note(&format!("restarting in {:.2} s", pause.as_secs_f64()));
+            due = Instant::now() + pause;
+        }
+    }
+
+    /// Returns the child's last state.
+    async fn run_once(&self, name: &Name, spec: &Spec) -> io::Result<Option<InstanceRun>> {
+        let paths = spec.paths();
+        // Nothing may be mounted below a directory that is deleted.
+        filesystem::release(&paths).await?;
+        ignore_missing(fs::remove_dir_all(&paths.run))?;
+        make_dir(&paths.run)?;
+        make_private_dir(&paths.data)?;
+        replace(&paths.spec(), &serde_json::to_vec(spec)?)?;
+        // Not the configured program, which may have been upgraded.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(&spec.config.program).arg(COMMAND).arg(paths.spec()).kill_on_drop(true);
+        let (mut child, state, heartbeat) = (command.spawn()?, paths.state(), paths.heartbeat());
+        tokio::select! {
+            () = self.follow(name, &mut child, &state) => {}
+            () = until_silent(&heartbeat) => {}
+        }
+        drop(child);
+        scp_host::process::wait_for_end(&paths.pid()).await?;
+        filesystem::release(&paths).await?;
+        ignore_missing(fs::remove_file(paths.memory()))?;
+        read_json(&state)
+    }
+
+    /// Returns when the child has ended, or has to be killed.
+    async fn follow(&self, name: &Name, child: &mut Child, state: &Path) {
+        let mut unsignalled = child.id().and_then(|pid| Pid::from_raw(pid as i32));
+        loop {
+            tokio::select! {
+                _ = child.wait() => return,
+                () = self.tick() => {}
+            }
+            if let Ok(Some(run)) = read_json(state) {
+                self.roster.borrow_mut().observe(name, run, Instant::now());
+            }
+            let Some(elapsed) = self.stopping_since.get().map(|since| since.elapsed()) else { continue };
+            if elapsed >= STOP_WITHIN {
+                return;
+            }
+            let is_due = elapsed >= ORDERED_STOP || self.roster.borrow().may_stop(name);
+            if let Some(pid) = unsignalled.take_if(|_| is_due) {
+                // It may have ended since.
+                let _ = kill_process(pid, Signal::TERM);
+            }
+        }
+    }
+}
+
+async fn until_silent(heartbeat: &Path) {
+    let (mut last, mut silent_s) = (None, 0);
+    while silent_s < SILENT_S_MAX {
+        next_second().await;
+        let current = fs::metadata(heartbeat).and_then(|it| it.modified()).ok();
+        silent_s = if current == last { silent_s + 1 } else { 0 };
+        last = current;
+    }
+}

@@ -1,0 +1,305 @@
+//! Decides when services start, restart and stop, and derives the instance's state from theirs. It does no I/O.
+//!
+//! A new release starts when all services are ready, and otherwise fails. A live release serves as soon as it can, and is
+//! degraded while a service does not work.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use scp_model::{
+    Name,
+    app::{
+        Program,
+        order::{InstanceRun, Load},
+        service::{Service, ServiceFact, ServicePhase as Phase, StartCondition},
+    },
+    sandbox::RestartPolicy,
+};
+use tokio::time::Instant;
+
+use crate::supervisor::{
+    failed,
+    web::{BACKOFF, STABLE_AFTER},
+};
+
+/// A new release fails after so many crashes of one service in a row. Many services exit until their database accepts them.
+const CRASHES_MAX: u32 = 7;
+/// After so many, a service counts as broken until it has run for [`STABLE_AFTER`].
+const CRASH_LOOP: u32 = 3;
+/// A service that has crashed is ready only after running for so long. A live release waits as long for its other services.
+const SETTLED_AFTER: Duration = Duration::from_secs(10);
+
+pub(super) struct Roster {
+    pub(super) is_live: bool,
+    members: BTreeMap<Name, Member>,
+    routed: Option<Name>,
+    /// All services have been ready at the same time.
+    has_started: bool,
+    has_served: bool,
+}
+
+struct Member {
+    service: Service,
+    /// Another service awaits its completion.
+    is_one_shot: bool,
+    phase: Phase,
+    since: Instant,
+    /// Its process has been started at least once.
+    has_run: bool,
+    restarts: u32,
+    /// In a row.
+    crashes: u32,
+    last_failure: String,
+}
+
+impl Member {
+    fn enter(&mut self, phase: Phase, now: Instant) {
+        if self.phase != phase {
+            (self.phase, self.since) = (phase, now);
+        }
+    }
+
+    fn is_settled(&self, now: Instant) -> bool {
+        self.phase == Phase::Running && now - self.since >= SETTLED_AFTER
+    }
+
+    fn is_ready(&self, now: Instant) -> bool {
+        let runs = self.phase == Phase::Running && (self.crashes == 0 || self.is_settled(now));
+        self.phase == Phase::Completed || runs && !self.is_one_shot
+    }
+
+    fn meets(&self, condition: StartCondition) -> bool {
+        match condition {
+            StartCondition::Started => self.has_run,
+            StartCondition::Healthy => matches!(self.phase, Phase::Running | Phase::Completed),
+            StartCondition::Completed => self.phase == Phase::Completed,
+        }
+    }
+
+    /// A predicate. It stays the same during a crash loop, because each change is a report to the leader.
+    fn trouble(&self) -> Option<String> {
+        let what = match self.phase {
+            Phase::Waiting | Phase::Completed => return None,
+            Phase::Unhealthy => "is unhealthy",
+            Phase::Failed => "has failed",
+            _ if self.crashes >= CRASH_LOOP => "keeps crashing",
+            Phase::Starting | Phase::Restarting if self.crashes > 0 => "is restarting",
+            Phase::Starting | Phase::Restarting | Phase::Running => return None,
+        };
+        Some(format!("{what}: {}", self.last_failure))
+    }
+}
+
+impl Roster {
+    pub(super) fn new(program: &Program, now: Instant) -> Self {
+        let mut members = BTreeMap::new();
+        for (name, service) in program.all_services() {
+            let awaits = |it: &Service| it.depends_on.get(&name) == Some(&StartCondition::Completed);
+            let member = Member {
+                service,
+                is_one_shot: program.services.values().any(awaits),
+                phase: Phase::Waiting,
+                since: now,
+                has_run: false,
+                restarts: 0,
+                crashes: 0,
+                last_failure: String::new(),
+            };
+            members.insert(name, member);
+        }
+        Self {
+            is_live: false,
+            members,
+            routed: program.routed_service(),
+            has_started: false,
+            has_served: false,
+        }
+    }
+
+    fn member(&mut self, name: &Name) -> &mut Member {
+        self.members.get_mut(name).expect("only the program's services run")
+    }
+
+    pub(super) fn is_changing(&self) -> bool {
+        self.members.values().any(|it| matches!(it.phase, Phase::Starting | Phase::Restarting))
+    }
+
+    /// A dependency that delays a service's first start.
+    fn awaited<'a>(&self, member: &'a Member) -> Option<&'a Name> {
+        let mut all = member.service.depends_on.iter();
+        let unmet = all.find(|it| !self.members.get(it.0).is_some_and(|other| other.meets(*it.1)));
+        unmet.filter(|_| member.phase == Phase::Waiting).map(|it| it.0)
+    }
+
+    /// Returns whether the service starts now.
+    pub(super) fn try_start(&mut self, name: &Name, now: Instant) -> bool {
+        if self.awaited(&self.members[name]).is_some() {
+            return false;
+        }
+        let member = self.member(name);
+        member.restarts += u32::from(member.phase == Phase::Restarting);
+        member.enter(Phase::Starting, now);
+        true
+    }
+
+    /// Takes the state of a service's supervisor, which has none before the process starts.
+    pub(super) fn observe(&mut self, name: &Name, run: InstanceRun, now: Instant) {
+        let member = self.member(name);
+        match run {
+            InstanceRun::Succeeded | InstanceRun::Failed { .. } => return,
+            InstanceRun::Starting => {}
+            // A migration often has the image, and therefore the health check, of a web server.
+            InstanceRun::Unhealthy(why) if !member.is_one_shot => {
+                member.last_failure = why;
+                member.enter(Phase::Unhealthy, now);
+            }
+            InstanceRun::Healthy(_) | InstanceRun::Degraded(_) | InstanceRun::Unhealthy(_) => {
+                member.enter(Phase::Running, now);
+            }
+        }
+        member.has_run = true;
+        if member.phase == Phase::Running && now - member.since >= STABLE_AFTER {
+            member.crashes = 0;
+        }
+    }
+
+    /// Takes the last state of a supervisor that has ended. Returns the pause before the service's restart, if it has one.
+    pub(super) fn end(&mut self, name: &Name, last: Option<InstanceRun>, now: Instant) -> Option<Duration> {
+        // After a failover the database may be late, and nobody is there to start a service again.
+        let is_recovering = self.is_live && !self.has_started;
+        let (is_proven, is_routed) = (self.is_live || self.has_started, self.routed.as_ref() == Some(name));
+        let member = self.member(name);
+        let (is_success, policy) = (last == Some(InstanceRun::Succeeded), member.service.restart);
+        member.has_run |= is_success || matches!(last, Some(InstanceRun::Failed { exit_code: Some(_), .. }));
+        let (why, restarts) = match last {
+            Some(InstanceRun::Succeeded) => (
+                "the process exited with status 0".to_owned(),
+                policy == RestartPolicy::Always && !member.is_one_shot,
+            ),
+            Some(InstanceRun::Failed { why, exit_code: None }) => (why, is_proven),
+            Some(InstanceRun::Failed { why, .. }) => (why, policy != RestartPolicy::Never || is_recovering),
+            _ => ("its supervisor has ended".to_owned(), true),
+        };
+        // Some workers exit regularly, to be restarted.
+        member.crashes = if is_success && member.is_settled(now) { 0 } else { member.crashes + 1 };
+        member.last_failure = why;
+        let phase = match restarts {
+            true => Phase::Restarting,
+            false if is_success && !is_routed => Phase::Completed,
+            false => Phase::Failed,
+        };
+        member.enter(phase, now);
+        restarts.then(|| BACKOFF.pause(member.crashes.saturating_sub(1)))
+    }
+
+    /// The routed service stops first, because its last requests need the others. Those stop after their dependants.
+    pub(super) fn may_stop(&self, name: &Name) -> bool {
+        let is_routed = |name: &Name| self.routed.as_ref() == Some(name);
+        let is_needed = self.members.iter().any(|(other, it)| {
+            matches!(it.phase, Phase::Starting | Phase::Running | Phase::Unhealthy)
+                && (is_routed(other) || it.service.depends_on.contains_key(name))
+        });
+        is_routed(name) || !is_needed
+    }
+
+    fn trouble(&self, counts: fn(&Member) -> bool) -> Option<String> {
+        let mut names = self.routed.iter().chain(self.members.keys());
+        names.find_map(|name| {
+            let trouble = self.members.get(name).filter(|it| counts(it))?.trouble()?;
+            Some(format!("service {name} {trouble}"))
+        })
+    }
+
+    pub(super) fn state(&mut self, now: Instant) -> InstanceRun {
+        let unready = self.members.iter().find(|it| !it.1.is_ready(now));
+        let unready = unready.map(|it| format!("service {} is not ready yet", it.0));
+        if unready.is_none() && !self.has_started {
+            self.has_started = true;
+            self.members.values_mut().for_each(|it| it.crashes = 0);
+        }
+        if !self.has_started && !self.is_live {
+            let fatal = self.trouble(|it| {
+                matches!(it.phase, Phase::Failed | Phase::Unhealthy) || it.crashes >= CRASHES_MAX
+            });
+            return fatal.map_or(InstanceRun::Starting, failed);
+        }
+        let trouble = self.trouble(|_| true);
+        let mut essential =
+            self.members.iter().filter(|it| self.routed.as_ref().is_none_or(|name| name == it.0));
+        let Some((_, serving)) = essential.find(|it| it.1.meets(StartCondition::Healthy)) else {
+            let why = trouble.or(unready.filter(|_| self.has_served));
+            return why.map_or(InstanceRun::Starting, InstanceRun::Unhealthy);
+        };
+        self.has_served |= self.has_started || trouble.is_some() || serving.is_settled(now);
+        match trouble.or(unready.filter(|_| !self.has_started)) {
+            _ if !self.has_served => InstanceRun::Starting,
+            Some(why) => InstanceRun::Degraded(why),
+            // The load only decides about further instances.
+            None => InstanceRun::Healthy(Load::Normal),
+        }
+    }
+
+    pub(super) fn facts(&self) -> Vec<ServiceFact> {
+        let all = self.members.iter().map(|(name, it)| ServiceFact {
+            name: name.clone(),
+            phase: it.phase,
+            message: it.trouble().or_else(|| Some(format!("waits for {}", self.awaited(it)?))),
+            restarts: it.restarts,
+            image: None,
+            memory_used_mib: None,
+        });
+        all.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEALTHY: InstanceRun = InstanceRun::Healthy(Load::Normal);
+
+    fn crash() -> Option<InstanceRun> {
+        Some(InstanceRun::Failed { why: "status 3".into(), exit_code: Some(3) })
+    }
+
+    /// A healthy web process, and a worker that is starting.
+    fn roster(restart: RestartPolicy, now: Instant) -> (Roster, Name) {
+        let [web, worker] = ["web", "worker"].map(|it| Name::new(it).unwrap());
+        let services = [(worker.clone(), Service { restart, ..Service::default() })].into();
+        let mut roster = Roster::new(&Program { services, ..Program::default() }, now);
+        assert!(!roster.try_start(&worker, now) && roster.try_start(&web, now));
+        roster.observe(&web, HEALTHY, now);
+        assert!(roster.try_start(&worker, now) && roster.may_stop(&web) && !roster.may_stop(&worker));
+        assert_eq!(roster.state(now), InstanceRun::Starting);
+        (roster, worker)
+    }
+
+    #[test]
+    fn a_crash_loop_degrades_the_instance_also_between_its_crashes() {
+        let now = Instant::now();
+        let (mut roster, worker) = roster(RestartPolicy::Always, now);
+        roster.observe(&worker, HEALTHY, now);
+        assert_eq!(roster.state(now), HEALTHY);
+        for _ in 0..CRASH_LOOP {
+            assert!(roster.end(&worker, crash(), now).is_some() && roster.try_start(&worker, now));
+            roster.observe(&worker, HEALTHY, now);
+        }
+        assert_eq!(
+            roster.state(now),
+            InstanceRun::Degraded("service worker keeps crashing: status 3".into())
+        );
+        roster.observe(&worker, HEALTHY, now + STABLE_AFTER);
+        assert_eq!(roster.state(now + STABLE_AFTER), HEALTHY);
+    }
+
+    #[test]
+    fn a_failed_start_ends_a_new_release_and_is_retried_in_a_live_one() {
+        let now = Instant::now();
+        let (mut new, worker) = roster(RestartPolicy::Never, now);
+        assert_eq!(new.end(&worker, crash(), now), None);
+        assert_eq!(new.state(now), failed("service worker has failed: status 3".into()));
+        let (mut live, _) = roster(RestartPolicy::Never, now);
+        live.is_live = true;
+        assert!(live.end(&worker, crash(), now).is_some());
+        assert!(matches!(live.state(now), InstanceRun::Degraded(_)));
+    }
+}

@@ -1,0 +1,170 @@
+//! One run of a service, in a child of the [instance's supervisor](super::group), which decides about restarts.
+
+use std::{convert::Infallible, io, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use rustix::process::Signal;
+use scp_model::app::{
+    order::{EnsureInstance, InstanceRun, Load},
+    service::{ARGUMENT_PREFIX, STOP_GRACE_S, Service},
+};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{
+    Instance, Prepared,
+    health::{self, PROCESS_SETTLES_AFTER, Verdict},
+    net::{self, TcpState},
+    outcome, patience,
+    web::{self, BAD_INTERVAL, CHECKS_IN_SILENCE, SILENT_INTERVAL},
+};
+
+const MEMORY_INTERVAL_S: u32 = 5;
+
+/// Replaces the arguments that name variables, and removes those variables.
+pub(super) fn reveal_arguments(order: &mut EnsureInstance) {
+    for (name, it) in &mut order.program.services {
+        for argument in it.entrypoint.iter_mut().chain(&mut it.command).flatten().chain(&mut it.check.test) {
+            if argument.starts_with(ARGUMENT_PREFIX)
+                && let Some(value) = order.env.get(&format!("{name}/{argument}"))
+            {
+                argument.clone_from(value);
+            }
+        }
+    }
+    order.env.retain(|name, _| !name.split_once('/').is_some_and(|it| it.1.starts_with(ARGUMENT_PREFIX)));
+}
+
+/// Returns when the process has ended.
+pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+    tokio::select! {
+        ended = run(instance, prepared) => ended,
+        never = measure(instance, prepared) => match never {},
+    }
+}
+
+async fn run(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceRun> {
+    if instance.spec.order.own_service().is_none() {
+        instance.report(&InstanceRun::Starting)?;
+        return web::serve(instance, prepared).await;
+    }
+    instance.log.note(&format!("starting release {}", instance.spec.order.release));
+    let mut running = prepared.sandbox.start(&prepared.launch.process).await?;
+    instance.report(&InstanceRun::Starting)?;
+    tokio::select! {
+        exit = running.exit() => Ok(outcome(&exit, "the process")),
+        never = watch(instance, prepared) => match never {},
+    }
+}
+
+async fn measure(instance: &Instance, prepared: &Prepared) -> Infallible {
+    loop {
+        if let Some(bytes) = prepared.sandbox.group().memory_bytes() {
+            // The figure is only shown.
+            let _ = scp_host::file::replace(&instance.paths.memory(), (bytes >> 20).to_string().as_bytes());
+        }
+        for _ in 0..MEMORY_INTERVAL_S {
+            super::next_second().await;
+        }
+    }
+}
+
+fn report(instance: &Instance, failure: Option<&str>) {
+    instance.is_starting.store(false, Relaxed);
+    instance.log.note(&failure.map_or("healthy".into(), |why| format!("unhealthy: {why}")));
+    let run = failure.map(|why| InstanceRun::Unhealthy(instance.log.mask(why)));
+    // If /run is full, the last state stands.
+    let _ = instance.report(&run.unwrap_or(InstanceRun::Healthy(Load::Normal)));
+}
+
+/// Reports the service's health. As under Docker, an unhealthy service keeps running.
+async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
+    let own = prepared.entry_point.as_ref().and_then(|it| it.check.as_ref());
+    if own.is_none() && prepared.front.is_none() {
+        settle(prepared).await;
+        report(instance, None);
+        return std::future::pending().await;
+    }
+    let silence = instance.spec.config.limits.silence;
+    let (interval, tolerance) =
+        own.map_or((silence / CHECKS_IN_SILENCE, silence / 3), |it| (it.interval, it.fails_after));
+    let mut is_first = true;
+    loop {
+        // As for any application, error pages count only at the start.
+        let (limit, is_enough): (Duration, fn(&Verdict) -> bool) = match is_first {
+            true => (web::start_timeout(instance, prepared), is_good),
+            false => (tolerance, is_answer),
+        };
+        let mut why = "it does not respond".to_owned();
+        let is_late = tokio::select! {
+            () = pass(instance, prepared, is_enough, &mut why) => false,
+            () = patience::used_up(prepared.sandbox.group(), limit) => true,
+        };
+        if is_late {
+            report(instance, Some(&why));
+            while timeout(silence.max(limit), pass(instance, prepared, is_enough, &mut why)).await.is_err() {}
+        }
+        if std::mem::take(&mut is_first) || is_late {
+            report(instance, None);
+        }
+        sleep(interval.max(BAD_INTERVAL)).await;
+    }
+}
+
+fn is_good(verdict: &Verdict) -> bool {
+    matches!(verdict, Verdict::Good)
+}
+
+fn is_answer(verdict: &Verdict) -> bool {
+    !matches!(verdict, Verdict::Silent(_))
+}
+
+/// A service without a check is ready when it listens at a port of its image, or has survived its first moments.
+async fn settle(prepared: &Prepared) {
+    let (start, exposed) = (Instant::now(), prepared.entry_point.as_ref().map(|it| &it.ports));
+    let is_exposed = |port: &u16| exposed.is_some_and(|it| it.contains(port));
+    while start.elapsed() < PROCESS_SETTLES_AFTER
+        && !net::ports(prepared.sandbox.first(), TcpState::Listening).iter().any(is_exposed)
+    {
+        sleep(2 * SILENT_INTERVAL).await;
+    }
+}
+
+/// Repeats the check until it passes. `why` has the last failure.
+async fn pass(instance: &Instance, prepared: &Prepared, is_enough: fn(&Verdict) -> bool, why: &mut String) {
+    let mut pause = SILENT_INTERVAL;
+    loop {
+        let verdict = check(instance, prepared).await;
+        if is_enough(&verdict) {
+            return;
+        }
+        if let Verdict::Bad(text) | Verdict::Broken(text) | Verdict::Silent(text) = verdict {
+            *why = text;
+        }
+        sleep(pause).await;
+        pause = (pause + SILENT_INTERVAL).min(BAD_INTERVAL);
+    }
+}
+
+async fn check(instance: &Instance, prepared: &Prepared) -> Verdict {
+    let port = prepared.launch.port;
+    if prepared.front.is_some() && instance.network.connect(port).await.is_err() {
+        return Verdict::Silent(format!("the process does not listen at 0.0.0.0:{port}"));
+    }
+    match prepared.entry_point.as_ref().and_then(|it| it.check.as_ref()) {
+        Some(check) => check.run(&prepared.launch.process).await,
+        None => health::check(instance, prepared).await,
+    }
+}
+
+/// Sends the stop signal, and waits for the grace period at most. The caller kills what is left.
+pub(super) async fn stop(service: &Service, prepared: &Prepared) {
+    let stopped = async {
+        match &prepared.entry_point {
+            Some(entry_point) => entry_point.stop(&prepared.sandbox).await,
+            None => {
+                prepared.sandbox.signal_all(Signal::TERM);
+                prepared.sandbox.wait_until_empty().await;
+            }
+        }
+    };
+    let _ = timeout(Duration::from_secs(service.stop_grace_s.unwrap_or(STOP_GRACE_S).into()), stopped).await;
+}

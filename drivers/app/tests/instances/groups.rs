@@ -1,0 +1,138 @@
+//! Instances with several services.
+
+use std::path::PathBuf;
+
+use scp_model::{
+    app::{
+        Binding, Runtime,
+        order::{InstanceRun, Work},
+        persistence::Conflicts,
+        service::{MountSource, Service, ServiceMount, StartCondition},
+    },
+    database::Engine,
+    sandbox::RestartPolicy,
+};
+use serde_json::json;
+
+use crate::{
+    images::{image_files, make_persistent},
+    node::{App, Node, id, sh, until},
+    php::echo_two_lines,
+};
+
+crate::tests!(
+    services_start_in_order_and_share_names_volumes_and_a_database,
+    a_link_in_the_package_is_not_mounted,
+    a_worker_shares_the_files_and_its_failure_degrades_the_instance
+);
+
+const IMAGE: &str = "images.example/register:1";
+
+fn add<'a>(app: &'a mut App, name: &str, script: &str) -> &'a mut Service {
+    app.order.env.insert(format!("{name}/SCP_ARGUMENT_0"), script.into());
+    let service = Service {
+        image: (app.order.program.runtime == Runtime::Oci).then(|| IMAGE.into()),
+        command: Some(["/bin/sh", "-ec", "SCP_ARGUMENT_0"].map(String::from).into()),
+        restart: RestartPolicy::Never,
+        ..Service::default()
+    };
+    app.order.program.services.entry(name.parse().unwrap()).or_insert(service)
+}
+
+fn writable(source: MountSource) -> ServiceMount {
+    ServiceMount { source, is_read_only: false }
+}
+
+/// A build's result, and its share.
+fn bundle(node: &Node) -> (App, PathBuf) {
+    let (dir, image) = (node.files(&[("motd", "hello\n")]), image_files(node, json!({})));
+    let name = format!("$(printf %s {IMAGE} | sha256sum | cut -c-16)");
+    let outside = node.files(&[("secret", "of the server")]);
+    let (image, outside) = (image.display(), outside.display());
+    sh(&dir, &format!("mkdir .scp-images; mv {image} .scp-images/{name}; ln -s {outside} link"));
+    let mut app = node.app_of(Runtime::Oci, &dir);
+    (app.order.program.honours_image, app.order.merge) = (true, Some(Conflicts::Refuse));
+    let share = make_persistent(node, &mut app);
+    (app, share)
+}
+
+async fn services_start_in_order_and_share_names_volumes_and_a_database() {
+    let node = Node::new();
+    let (mut app, share) = bundle(&node);
+    add(&mut app, "setup", "echo $(id -u) $WORD $PORT >/srv/word").user = Some("clerk".into());
+    let script = "cat /srv/word; trap 'echo bye >/srv/bye; exit' USR1; httpd -f -p 80 -h /srv & wait";
+    let back = add(&mut app, "back", script);
+    back.depends_on.insert("setup".parse().unwrap(), StartCondition::Completed);
+    back.check.test = vec!["CMD-SHELL".into(), "wget -qO- 127.0.0.1".into()];
+    back.stop_signal = Some("SIGUSR1".into());
+    let data = writable(MountSource::Volume { name: "data".into(), is_seeded: true });
+    app.order.program.services.values_mut().for_each(|it| it.mounts = [("/srv".into(), data.clone())].into());
+    let script = "echo $(wget -qO- back/word) $(cat /etc/motd) $WORD $(touch /x || touch /etc/motd || echo fixed) \
+        >/www/index.html; exec httpd -f -p 80 -h /www";
+    let front = add(&mut app, "front", script);
+    (front.http_port, front.is_read_only) = (Some(80), true);
+    front.depends_on.insert("back".parse().unwrap(), StartCondition::Healthy);
+    let motd = ServiceMount { source: MountSource::Package("motd".into()), is_read_only: true };
+    front.mounts = [("/etc/motd".into(), motd), ("/www".into(), writable(MountSource::Tmpfs))].into();
+    app.order.env.insert("setup/WORD".into(), "own".into());
+    echo_two_lines(&node.config.database_socket);
+    let binding = Binding {
+        database: id(1),
+        user: "user".parse().unwrap(),
+        password: "s3cret".into(),
+        schema: "register".parse().unwrap(),
+        accepts_any_login: true,
+        former_hosts: Vec::new(),
+        scheme: None,
+    };
+    app.order.databases.insert(Engine::Postgres, binding);
+    app.order.program.database_hosts.insert("db".parse().unwrap());
+    add(&mut app, "client", "echo hi | nc db 5432 | grep -q ^bound");
+
+    node.start(&app).await;
+    assert_eq!(app.get("/").await, "999 own hello fixed\n 200");
+    let phases = || node.driver.services(app.order.key).iter().map(|it| it.phase.word()).collect::<Vec<_>>();
+    until("the phases", async || {
+        (phases() == ["running", "completed", "running", "completed"]).then_some(())
+    })
+    .await;
+    let mut task = node.another(&app, Work::Web);
+    (task.order.service, task.order.merge) = (Some("back".parse().unwrap()), None);
+    let script = "wget -qO- front; echo hi | nc db 5432 | tail -1; cat /srv/index.html";
+    assert_eq!(node.output(&task, script).await, "999 own hello fixed\nhi\nregister");
+
+    node.driver.remove(app.order.key).await.unwrap();
+    assert_eq!(sh(&share, "cat persistent/paths/volumes/data/bye; ls -A persistent/app"), "bye\nlink\nmotd");
+    assert_eq!(sh(&node.config.run, "ls sandboxes /run/netns | grep -c front || true"), "0");
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_link_in_the_package_is_not_mounted() {
+    let node = Node::new();
+    let (mut app, _) = bundle(&node);
+    let mount = writable(MountSource::Package("link/secret".into()));
+    add(&mut app, "reader", "cat /secret").mounts.insert("/secret".into(), mount);
+    let why = node.failure(&app).await;
+    assert!(why.contains("leads through a symbolic link"), "{why}");
+    sh(node.dir.path(), "umount -l run/share");
+}
+
+async fn a_worker_shares_the_files_and_its_failure_degrades_the_instance() {
+    let node = Node::new();
+    let mut app = node.app(Runtime::Static, &[("index.html", "page")]);
+    let share = make_persistent(&node, &mut app);
+    app.order.merge = Some(Conflicts::Refuse);
+    add(
+        &mut app,
+        "worker",
+        "mkfifo orders; printf sent >mail.txt; echo waiting; read -r code <orders; exit $code",
+    );
+    node.start(&app).await;
+    node.logged(&app, "waiting").await;
+    sh(&share, "echo 3 >persistent/app/orders");
+    let degraded =
+        InstanceRun::Degraded("service worker has failed: the process exited with status 3".into());
+    until("the report", async || node.state(&app).filter(|run| *run == degraded)).await;
+    assert_eq!(app.get("/mail.txt").await, "sent 200");
+    sh(node.dir.path(), "umount -l run/share");
+}

@@ -1,7 +1,7 @@
 //! The services of a persistent application: the containers of a Compose file, or the workers of a Procfile.
 //!
 //! All run within the application's one instance, each in a sandbox. A [`Service`] holds no secret: its variables are those of
-//! the application whose names are `SERVICE/NAME`. See [the decision](../../../../docs/decisions/0070-services-share-one-instance.md).
+//! the application whose names are `SERVICE/NAME`. See [the decision](../../../../docs/decisions/0066-services-share-one-instance.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

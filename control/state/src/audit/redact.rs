@@ -222,6 +222,10 @@ impl Digester {
         for command in [&mut program.build_command, &mut program.release_command, &mut program.command] {
             self.optional(command);
         }
+        for it in program.services.values_mut() {
+            let commands = it.entrypoint.iter_mut().chain(&mut it.command).flatten();
+            commands.chain(&mut it.check.test).for_each(|argument| self.text(argument));
+        }
         program.php_settings.values_mut().for_each(|value| self.text(value));
         cron.values_mut().for_each(|job| self.text(&mut job.command));
     }

@@ -89,10 +89,8 @@ async fn watch(instance: &Instance, prepared: &Prepared) -> Infallible {
     let mut is_first = true;
     loop {
         // As for any application, error pages count only at the start.
-        let (limit, is_enough): (Duration, fn(&Verdict) -> bool) = match is_first {
-            true => (web::start_timeout(instance, prepared), is_good),
-            false => (tolerance, is_answer),
-        };
+        let is_enough: fn(&Verdict) -> bool = if is_first { is_good } else { is_answer };
+        let limit = if is_first { web::start_timeout(instance, prepared) } else { tolerance };
         let mut why = "it does not respond".to_owned();
         let is_late = tokio::select! {
             () = pass(instance, prepared, is_enough, &mut why) => false,

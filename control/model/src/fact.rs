@@ -366,8 +366,8 @@ pub enum Report {
         outcome: crate::root::RootOutcome,
     },
     Snapshot {
-        volume: crate::ResourceId,
-        id: crate::ImageId,
+        volume: ResourceId,
+        id: ImageId,
         report: crate::volume_snapshot::SnapshotReport,
     },
 }

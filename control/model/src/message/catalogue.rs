@@ -199,6 +199,18 @@ catalogue! {
     revert_lacks_space(volume) = "volume {volume} is closed: its revert is incomplete, and a replica's disk lacks the space";
     revert_lacks_source(volume) = "volume {volume} is closed: its revert is incomplete, and its snapshot, image or replicas cannot be reached";
 
+    // Logins from directories.
+    provider_changed(directory) = "the directory {directory} or this user was changed meanwhile; repeat the request";
+    too_many_providers(limit) = "directories: at most {limit}";
+    managed_by_provider(user, directory) =
+        "the password, roles and details of {user} come from a directory: scpctl directory show {directory}";
+    last_local_admin() = "is the last local administrator, whom the city needs when its directory is down";
+    email_taken(user) = "is already the address of {user}";
+    approver_needs_totp(user) =
+        "a directory's administrators can log in as {user}; name a local user, or an LDAP user with TOTP";
+    set_provider(directory, settings) = "accept logins from the directory {directory} with {settings}";
+    remove_provider(directory) = "remove the directory {directory}, and disable its users";
+
     // Restores of databases from fetched files.
     database_not_lost(database) = "only a lost database is restored in place: scpctl db show {database}";
     database_restored_meanwhile() = "the database was restored meanwhile";

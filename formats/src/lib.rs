@@ -48,5 +48,5 @@ pub use error::{Error, ErrorKind, Result};
 pub use package::{BadLinks, Kind, Limits, Overlay, Package};
 pub use prepare::{Prepared, Request, Upload, prepare, prepare_upload};
 pub use private::{Omitted, Privacy, exposed_in_archive, served_directories};
-pub use root::{check_root, make_root};
+pub use root::{ROOTS, build_root, check_root, make_root};
 pub use workspace::Workspace;

@@ -12,8 +12,18 @@ use scp_model::root::{DPKG_STATUS, Recipe};
 /// Waits for a program, and kills it if it hangs.
 type Wait = fn(Child) -> io::Result<ExitStatus>;
 
+/// The roots of release 0.3. [`scp_model::root::RECIPES`] has all.
+pub const ROOTS: [&str; 1] = ["php7.4"];
+
+/// Calls [`build_root`] for the recipe with this name, without further packages or a time limit.
+pub fn make_root(name: &str, mirror: Option<&str>, output: &Path) -> io::Result<()> {
+    let recipe =
+        Recipe::named(name).ok_or_else(|| io::Error::other(format!("there is no runtime {name} to add")))?;
+    build_root(recipe, &BTreeSet::new(), mirror, output, |mut child| child.wait())
+}
+
 /// Builds a root with mmdebstrap, which prints its progress, and writes it to `output` as a tar.zst. It blocks for minutes.
-pub fn make_root(
+pub fn build_root(
     recipe: &Recipe,
     packages: &BTreeSet<String>,
     mirror: Option<&str>,

@@ -80,12 +80,14 @@ pub async fn read(
     make_private_dir(&scratch)?;
     let temporary = TempDir::new_in(std::path::absolute(&scratch)?)?;
     let workspace = Workspace::open(temporary.path(), temporary.path())?;
-    let as_of = request.as_of.map(|it| it.0);
+    let mut as_of = request.as_of.map(|it| it.0);
     let (location, credentials) = match &request.address {
         Some(address) => locate(address).await?,
         None => {
             daemon.rebuild_step.send_replace("Unpacking the export".into());
-            (unpack(export, temporary.path(), as_of).await?, TargetCredentials::None)
+            let (folder, limit) = unpack(export, temporary.path(), as_of).await?;
+            as_of = limit;
+            (folder, TargetCredentials::None)
         }
     };
     let connection = if matches!(location, TargetLocation::S3 { .. }) {
@@ -147,16 +149,18 @@ async fn unpack(
     export: Pin<Box<dyn AsyncRead + Send>>,
     directory: &Path,
     as_of: Option<Timestamp>,
-) -> Result<TargetLocation> {
+) -> Result<(TargetLocation, Option<Timestamp>)> {
     let (mut export, folder) = (SyncIoBridge::new(export), directory.join("export"));
     let path = folder.display().to_string();
     let unpack = move || {
         let unpacked = export::unpack(&mut export, &folder, as_of);
         // A client that is still sending would see a broken connection instead of the response.
-        unpacked.and(std::io::copy(&mut export, &mut std::io::sink()))
+        let drained = std::io::copy(&mut export, &mut std::io::sink());
+        unpacked.and_then(|limit| drained.map(|_| limit))
     };
-    spawn_blocking(unpack).await?.with_context(|| format!("the export cannot be unpacked in {path}"))?;
-    Ok(TargetLocation::Folder { path })
+    let limit =
+        spawn_blocking(unpack).await?.with_context(|| format!("the export cannot be unpacked in {path}"))?;
+    Ok((TargetLocation::Folder { path }, limit))
 }
 
 fn is_damage(error: &Error) -> bool {

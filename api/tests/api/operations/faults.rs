@@ -119,9 +119,10 @@ impl Run {
             Trouble::Wake => {
                 self.add_runner();
                 let (next, next_reply) = self.pass(1).await.expect("the successor continues");
-                let is_read = matches!(proposal.command, Command::RecordAccess(_));
+                let is_unfenced =
+                    matches!(proposal.command, Command::RecordAccess(_) | Command::ReportTarget(_));
                 let late = cluster.apply(proposal);
-                assert!(is_read || matches!(late.result, Err(Rejection::StaleEpoch { .. })), "{late:?}");
+                assert!(is_unfenced || matches!(late.result, Err(Rejection::StaleEpoch { .. })), "{late:?}");
                 let _ = (reply.send(Ok(late)), next_reply.send(Ok(cluster.apply(next))));
             }
         }

@@ -46,7 +46,7 @@ pub const IN_REPLICAS: [Kind; 2] = [
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 12] = [
+pub const WORKFLOWS: [Kind; 14] = [
     ("push", "release", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
@@ -56,6 +56,8 @@ pub const WORKFLOWS: [Kind; 12] = [
     ("project_import", "data in result", 2),
     ("project_export", "archive", 1),
     ("backup_restore", "VM result", 1),
+    ("backup_proof", "volume", 0),
+    ("direct volume_restore", "filled volume", 1),
     ("city_recovery", "filled volume", 1),
     ("openstack_servers", "VM result", 2),
     ("openstack_copy", "volume snapshot result", 1),
@@ -223,6 +225,14 @@ impl Request {
                 super::backups::back_up(&city.cluster);
                 to("/v1/backups/restore", json!({ "kind": "vm", "name": "web", "as": "result" }))
             }
+            "backup_proof" => {
+                super::backups::back_up(&city.cluster);
+                to("/v1/backups/prove", json!({ "kind": "volume", "name": "endless" }))
+            }
+            "direct volume_restore" => {
+                let body = json!({ "backup": BACKUP.to_string(), "name": "result" });
+                Self { kind: "volume_restore", ..to("/v1/backup-schedules/nightly/restore", body) }
+            }
             "city_recovery" => {
                 super::backups::back_up_and_lose(&city.cluster, "endless");
                 to("/v1/recovery", json!({}))
@@ -238,7 +248,7 @@ impl Request {
     }
 
     pub fn is_copy(&self) -> bool {
-        COPIES.iter().any(|it| it.0 == self.kind)
+        COPIES.iter().any(|it| it.0 == self.kind) && !self.target.ends_with("/restore")
     }
 
     /// OpenStack's API has neither `Prefer` nor idempotency keys.

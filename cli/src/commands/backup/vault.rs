@@ -180,7 +180,6 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     })
     .await?;
     let is_target = header == EXPORT_HEADER.as_bytes();
-    let init_to = if is_target { to.as_str() } else { "" };
     let next = match is_target {
         true => format!(
             "Then, under a new treaty, give it access here: scpctl backup vault host {city} --quota SIZE"
@@ -189,7 +188,7 @@ async fn export(city: &str, file: &Path, moment: VaultMoment, app: &App) -> Resu
     };
     app.out.talk(format!(
         "The state of {city} is written: {}, {}. Only its recovery code opens it.\n\
-         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE{init_to}\n{next}",
+         On its new server: scpctl init --from-backup {0} --recovery-code-file FILE\n{next}",
         file.display(),
         bytes(length)
     ));

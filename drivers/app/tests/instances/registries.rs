@@ -128,8 +128,7 @@ async fn php_7_4_runs_what_8_does_not() {
     let node = Node::new();
     let archive = std::env::var_os("SCP_TEST_PHP74").map(Into::into).unwrap_or_else(|| {
         let archive = node.dir.path().join("php7.4.tar.zst");
-        let recipe = scp_model::root::Recipe::named("php7.4").unwrap();
-        outside().run(|| scp_package::make_root(recipe, &[].into(), None, &archive)).unwrap().unwrap();
+        outside().run(|| scp_package::make_root("php7.4", None, &archive)).unwrap().unwrap();
         archive
     });
     let page = r#"<?php ini_set("session.save_handler", "user");

@@ -17,7 +17,12 @@ const REPOSITORIES: [RepositoryName; 2] = [RepositoryName::Recovery, RepositoryN
 /// Unpacks an export into a new or empty folder, which is then a folder target. It writes only regular files with restic's names, and
 /// no more bytes than it reads. restic authenticates their contents. After an error, the caller removes the folder.
 /// Files that reached the partner after `as_of` are skipped, except the configs, which cannot be replaced.
-pub fn unpack(mut export: impl Read, folder: &Path, as_of: Option<Timestamp>) -> io::Result<()> {
+/// Returns the earlier of `as_of` and the export's `--to`, which is in the name of an entry `as-of-MILLISECONDS`.
+pub fn unpack(
+    mut export: impl Read,
+    folder: &Path,
+    as_of: Option<Timestamp>,
+) -> io::Result<Option<Timestamp>> {
     let mut header = Vec::new();
     export.by_ref().take(EXPORT_HEADER.len() as u64).read_to_end(&mut header)?;
     if header != EXPORT_HEADER.as_bytes() {
@@ -30,10 +35,15 @@ pub fn unpack(mut export: impl Read, folder: &Path, as_of: Option<Timestamp>) ->
         ));
     }
     make_private_dir(folder)?;
-    let mut archive = tar::Archive::new(export);
+    let (mut archive, mut limit) = (tar::Archive::new(export), as_of);
     for entry in archive.entries()?.raw(true) {
         let mut entry = entry.map_err(|error| invalid(&format!("cannot be read ({error})")))?;
-        let file = RepositoryFile::parse(&String::from_utf8_lossy(&entry.path_bytes()));
+        let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+        if let Some(to) = name.strip_prefix("as-of-").and_then(|it| it.parse().ok()).map(Timestamp) {
+            limit = Some(limit.map_or(to, |it| it.min(to)));
+            continue;
+        }
+        let file = RepositoryFile::parse(&name);
         let file =
             file.filter(|it| REPOSITORIES.contains(&it.repository) && entry.header().entry_type().is_file());
         let file = file.ok_or_else(|| invalid("contains an unexpected file"))?;
@@ -57,7 +67,7 @@ pub fn unpack(mut export: impl Read, folder: &Path, as_of: Option<Timestamp>) ->
             fs::create_dir_all(folder.join(repository.to_string()).join(kind.path()))?;
         }
     }
-    Ok(())
+    Ok(limit)
 }
 
 fn invalid(fault: &str) -> io::Error {

@@ -208,6 +208,9 @@ fn only_a_complete_export_with_regular_files_is_unpacked() {
 fn an_export_is_unpacked_without_the_files_that_arrived_after_a_time() {
     let files = [(Recovery.config(), 1), (pack("true"), 50), (pack("forged"), 51), (City.config(), 1)];
     let mut export = tar::Builder::new(EXPORT_HEADER.as_bytes().to_vec());
+    let mut limit = tar::Header::new_ustar();
+    limit.set_size(0);
+    export.append_data(&mut limit, "as-of-60001", std::io::empty()).unwrap();
     for (file, arrival_s) in files {
         let mut header = tar::Header::new_ustar();
         header.set_size(1);
@@ -215,6 +218,8 @@ fn an_export_is_unpacked_without_the_files_that_arrived_after_a_time() {
         export.append_data(&mut header, file.to_string(), &b"a"[..]).unwrap();
     }
     let (export, folder) = (export.into_inner().unwrap(), tempfile::tempdir().unwrap());
-    unpack(&export[..], folder.path(), Some(Timestamp(50_000))).unwrap();
+    let (as_of, whole) = (Some(Timestamp(50_000)), tempfile::tempdir().unwrap());
+    assert_eq!(unpack(&export[..], whole.path(), None).unwrap(), Some(Timestamp(60_001)));
+    assert_eq!(unpack(&export[..], folder.path(), as_of).unwrap(), as_of);
     assert_eq!(files.map(|it| folder.path().join(it.0.to_string()).exists()), [true, true, false, true]);
 }

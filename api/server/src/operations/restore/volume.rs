@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::{io::AsyncReadExt, time::timeout};
 use tokio_util::io::StreamReader;
 
-use super::data::{fill_from, renew, restores};
+use super::data::{check_space, fill_from, renew, restores, unreadable};
 use crate::{
     authorize::{Action, Scope},
     operations::{Run, host, run::STALLED_AFTER, workflow},
@@ -45,8 +45,7 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
         renew(run).await?;
     }
     let (id, cluster) = (run.call.made(created_volume(run))?, run.call.server.shared.cluster.clone());
-    // A folder's listing does not have the amount of data.
-    let (source, size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
+    let (source, mut size) = (saved.id, VolumeSize { size_bytes: saved.size_bytes, data_bytes: 0 });
     let read = move |cursor: u64| {
         let (cluster, saved) = (cluster.clone(), saved.clone());
         let open = async move {
@@ -55,6 +54,17 @@ pub(crate) async fn from_schedule(run: &mut Run, work: &Workflow) -> Result<Valu
         };
         io::Result::Ok((0_u64, open.boxed().try_flatten_stream().boxed()))
     };
+    if run.call.state.fill_of(id).is_some_and(|it| it.cursor == 0) {
+        check_space(&run.call, id, size)?;
+        // A folder's listing does not have the amount of data. It is counted only if a full volume would not fit.
+        if check_space(&run.call, id, VolumeSize { data_bytes: size.size_bytes, ..size }).is_err() {
+            run.say("Space is short, so the backup is first read to measure its data.".to_owned());
+            let mut extents: Extents = read(0).map_err(unreadable)?.1;
+            while let Some((_, block)) = extents.try_next().await.map_err(unreadable)? {
+                size.data_bytes += block.len() as u64;
+            }
+        }
+    }
     fill_from(run, id, source, size, &read).await?;
     Ok(json!(v1::Reference { id: id.to_string(), name: work.name.to_string() }))
 }

@@ -29,6 +29,7 @@ const KINDS: [FileKind; 5] =
 pub(super) struct Export {
     source: Source,
     files: Vec<(RepositoryFile, u64, Timestamp)>,
+    to: Option<Timestamp>,
     /// The arrival of the newest snapshot.
     pub(super) stored_at: Timestamp,
 }
@@ -57,7 +58,7 @@ impl Export {
                     .extend(entries.iter().map(|it| (repository.file(kind, it.name), it.size, it.stored_at)));
             }
         }
-        Ok(Some(Self { source, files, stored_at }))
+        Ok(Some(Self { source, files, to, stored_at }))
     }
 
     /// The number of backups of the city's state.
@@ -71,14 +72,18 @@ impl Export {
     pub(super) fn length(&self) -> u64 {
         let entries =
             self.files.iter().map(|(_, size, _)| TAR_BLOCK_BYTES + size.next_multiple_of(TAR_BLOCK_BYTES));
-        (EXPORT_HEADER.len() + TAR_END.len()) as u64 + entries.sum::<u64>()
+        (EXPORT_HEADER.len() + TAR_END.len()) as u64
+            + self.to.map_or(0, |_| TAR_BLOCK_BYTES)
+            + entries.sum::<u64>()
     }
 
     pub(super) fn into_stream(self) -> ByteStream {
-        let Self { source, files, .. } = self;
+        let Self { source, files, to, .. } = self;
+        // This empty entry makes the rebuild ignore later backups of projects too.
+        let limit = stream::iter(to.map(|to| tar_header(&format!("as-of-{}", to.0), 0, Timestamp(0))));
         let entries =
             stream::iter(files).flat_map(move |(file, size, at)| source.clone().tar_entry(file, size, at));
-        constant(EXPORT_HEADER.as_bytes()).chain(entries).chain(constant(&TAR_END)).boxed()
+        constant(EXPORT_HEADER.as_bytes()).chain(limit).chain(entries).chain(constant(&TAR_END)).boxed()
     }
 }
 
@@ -129,13 +134,16 @@ impl Source {
         let parts = offsets.then(move |offset| self.clone().read(file, size, offset));
         let parts = parts.inspect_err(|error| tracing::warn!(%error, "the export of a hosted vault failed"));
         let padding = &TAR_END[..(size.next_multiple_of(TAR_BLOCK_BYTES) - size) as usize];
-        stream::iter([tar_header(file, size, stored_at)]).chain(parts).chain(constant(padding)).boxed()
+        stream::iter([tar_header(&file.to_string(), size, stored_at)])
+            .chain(parts)
+            .chain(constant(padding))
+            .boxed()
     }
 }
 
-fn tar_header(file: RepositoryFile, size: u64, stored_at: Timestamp) -> io::Result<Bytes> {
+fn tar_header(path: &str, size: u64, stored_at: Timestamp) -> io::Result<Bytes> {
     let mut header = tar::Header::new_ustar();
-    header.set_path(file.to_string())?;
+    header.set_path(path)?;
     header.set_entry_type(tar::EntryType::Regular);
     header.set_mode(0o600);
     header.set_size(size);

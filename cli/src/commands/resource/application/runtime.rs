@@ -239,7 +239,7 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
     app.out.talk(format!("Building {name}, which takes some minutes."));
     let (file, BuildOptions { mirror, package }) = (file.to_owned(), options.clone());
     let build = move || {
-        scp_package::make_root(
+        scp_package::build_root(
             recipe,
             &package.into_iter().collect(),
             mirror.as_deref(),

@@ -137,9 +137,7 @@ fn order(state: &State, key: InstanceKey, app: AppRecord<'_>, instance: &Instanc
     // The live release merges back after a failed one, and must start whatever that has left.
     let merge = persistence.as_ref().map(|it| if is_live { Conflicts::Keep } else { it.conflicts });
     let service = match instance.job {
-        Job::Task(number) => {
-            app.status.tasks.get(&number)?.service.clone().or_else(|| template.program.default_service())
-        }
+        Job::Task(number) => app.status.tasks.get(&number)?.service.clone(),
         Job::Web(_) | Job::Build | Job::Release | Job::Stage => None,
     };
     Some(EnsureInstance {

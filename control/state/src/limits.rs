@@ -158,6 +158,8 @@ pub const TASKS_ACTIVE_MAX: usize = 8;
 pub const TASKS_KEPT: usize = 30;
 /// Of a package, a build's result or a runtime, compressed.
 pub const ARCHIVE_BYTES_MAX: u64 = 4 << 30;
+/// The same from level 4 on, where one archive can hold the images of several services.
+pub const BUNDLE_BYTES_MAX: u64 = 16 << 30;
 /// Archives of one project that nothing uses: they count against no quota.
 pub const ARCHIVES_UNUSED_MAX: usize = 100;
 

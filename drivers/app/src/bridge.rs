@@ -152,8 +152,8 @@ async fn connect(spec: &Spec, outer: &str, inner: &str, card: &str, host: u8) ->
     ip(&format!("-n {inner} link set {card} up")).await.map(drop)
 }
 
-/// The namespace of the application's instance that runs services on this node.
-fn running_namespace(spec: &Spec) -> io::Result<Option<String>> {
+/// The application's instance that runs services on this node.
+pub(crate) fn running_instance(spec: &Spec) -> io::Result<Option<InstanceKey>> {
     let keys = names(&spec.config.run.join("instances"))?.into_iter().filter_map(|name| key_of(&name));
     let runs_services = |key: &InstanceKey| {
         let paths = spec.config.instance(*key);
@@ -161,11 +161,11 @@ fn running_namespace(spec: &Spec) -> io::Result<Option<String>> {
             && paths.service_facts().exists()
             && process::find(&paths.pid()).is_some()
     };
-    Ok(keys.filter(runs_services).max().map(InstanceKey::namespace))
+    Ok(keys.filter(runs_services).max())
 }
 
 async fn join(spec: &Spec) -> io::Result<()> {
-    let Some(outer) = running_namespace(spec)? else { return Ok(()) };
+    let Some(outer) = running_instance(spec)?.map(InstanceKey::namespace) else { return Ok(()) };
     let (inner, mut result) = (spec.order.key.namespace(), Ok(()));
     // Only an earlier attempt leaves one.
     let _ = ip(&format!("-n {inner} link delete {TASK_CARD}")).await;

@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::{PermissionsExt, chown},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Command,
     sync::Mutex,
     time::Duration,
@@ -96,6 +96,22 @@ impl Instances {
     pub fn archives_to_unpack(&self, order: &EnsureInstance) -> io::Result<Vec<Digest>> {
         let first_id = read_json(&self.config.data.join("ids").join(order.key.app.to_string()))?;
         Ok(filesystem::to_unpack(&self.config, order, first_id.unwrap_or_default()))
+    }
+
+    /// Whether the images of an application's services are unpacked.
+    pub fn has_images(&self, app: ResourceId, code: Digest) -> io::Result<bool> {
+        let first_id = read_json::<u32>(&self.config.data.join("ids").join(app.to_string()))?;
+        Ok(first_id.is_some_and(|id| filesystem::has_bundle(&self.config, id, code)))
+    }
+
+    /// Unpacks them before an instance needs them. The caller has verified the archive.
+    pub async fn unpack_images(&self, app: ResourceId, code: Digest, archive: &Path) -> io::Result<()> {
+        let first_id = {
+            let _store = lock(&self.store);
+            self.make_dirs()?;
+            self.first_id(app)?
+        };
+        filesystem::unpack_bundle(&self.config, first_id, code, archive).await
     }
 
     /// Also kills hung supervisors, and the sandboxes of dead ones.
@@ -281,7 +297,11 @@ impl Instances {
         // runc passes through as the sandbox's root. The node's users cannot read the tenant's files.
         chown(&paths.run, None, Some(first_id))?;
         fs::set_permissions(&paths.run, fs::Permissions::from_mode(0o710))?;
-        let spec = Spec { config, order: order.clone(), inputs: inputs.clone(), first_id };
+        let named_service = order.service.clone();
+        let mut spec = Spec { config, order: order.clone(), inputs: inputs.clone(), first_id, named_service };
+        if spec.runs_once() && order.service.is_none() {
+            spec.order.service = order.program.default_service();
+        }
         replace(&paths.spec(), &serde_json::to_vec(&spec)?)?;
         Ok(spec)
     }

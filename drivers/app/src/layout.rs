@@ -63,6 +63,9 @@ pub struct Limits {
     pub attach: Duration,
 }
 
+/// The archive with all images of an application may be so many times larger than other archives.
+pub(crate) const BUNDLE_FACTOR: u64 = 4;
+
 impl Default for Limits {
     fn default() -> Self {
         Self {
@@ -125,9 +128,17 @@ pub(crate) struct Spec {
     pub(crate) order: EnsureInstance,
     pub(crate) inputs: Inputs,
     pub(crate) first_id: u32,
+    /// The service that the user has named. A terminal enters its sandbox, if that runs.
+    #[serde(default)]
+    pub(crate) named_service: Option<Name>,
 }
 
 impl Spec {
+    /// Adapts a size limit to what this build produces.
+    pub(crate) fn build_mib(&self, limit: u64) -> u64 {
+        if self.order.program.is_composed() { limit * BUNDLE_FACTOR } else { limit }
+    }
+
     /// The node's user and group id for the sandbox's user.
     pub(crate) fn owner(&self) -> u32 {
         self.first_id + USER

@@ -119,7 +119,9 @@ impl Sandboxes {
         // Only root can read it: the environment has passwords.
         let mut file = tempfile::NamedTempFile::new_in(&dir)?;
         serde_json::to_writer(&mut file, &described)?;
-        let (pid, log) = (dir.join("exec.pid"), dir.join("exec.log"));
+        // A terminal and a health check can start at the same time.
+        let own = tempfile::tempdir_in(&dir)?;
+        let (pid, log) = (own.path().join("exec.pid"), own.path().join("exec.log"));
         scp_host::file::write_private(&log, "")?;
         let mut command = self.runc_in(name)?;
         command.arg("--log").arg(&log).args(["exec", "--detach", "--pid-file"]).arg(&pid);

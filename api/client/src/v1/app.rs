@@ -454,6 +454,7 @@ pub struct AppTaskCreate {
     #[serde(default)]
     pub terminal: bool,
     /// The service whose image, variables and mounts it gets; by default the one with the route.
+    /// A terminal that names a running service enters its container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     derived, feasibility,
-    limits::{ARCHIVE_BYTES_MAX, ARCHIVES_UNUSED_MAX, IMAGES_MAX},
+    limits::{ARCHIVE_BYTES_MAX, ARCHIVES_UNUSED_MAX, BUNDLE_BYTES_MAX, IMAGES_MAX},
 };
 
 impl Effect for CreateArchive {
@@ -79,8 +79,8 @@ impl Change<'_> {
     /// From level 4 on, users also store dumps as archives. The API limits their packages.
     fn has_valid_size(&self, archive: &CreateArchive) -> bool {
         let may_be_dump = self.state.level >= Level::FOURTH && !matches!(self.actor, Actor::Node(_));
-        (1..=if may_be_dump { IMAGE_BYTES_MAX } else { ARCHIVE_BYTES_MAX })
-            .contains(&archive.content.size_bytes)
+        let limit = if self.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
+        (1..=if may_be_dump { IMAGE_BYTES_MAX } else { limit }).contains(&archive.content.size_bytes)
     }
 
     pub(super) fn create_archive(&mut self, asked: &CreateArchive) -> Verdict {

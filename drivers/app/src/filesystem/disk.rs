@@ -24,7 +24,11 @@ use crate::{
 
 pub(super) async fn create(spec: &Spec) -> io::Result<()> {
     let (paths, limits) = (spec.paths(), &spec.config.limits);
-    let mib = if matches!(spec.order.work, Work::Build(_)) { limits.build_disk_mib } else { limits.disk_mib };
+    let mib = if matches!(spec.order.work, Work::Build(_)) {
+        spec.build_mib(limits.build_disk_mib)
+    } else {
+        limits.disk_mib
+    };
     File::create(paths.image())?.set_len(mib << 20)?;
     // Nothing on it has to survive a crash.
     let options =

@@ -31,7 +31,7 @@ use self::{
 };
 pub(crate) use self::{
     disk::{needs_new_disk, release},
-    unpacked::{find_root, image_dir, image_of, to_unpack, unpack_root},
+    unpacked::{find_root, has_bundle, image_dir, image_of, to_unpack, unpack_bundle, unpack_root},
 };
 use crate::{
     account::Account,
@@ -39,7 +39,7 @@ use crate::{
     job::{Job, MountShare, image::ImageConfig},
     layout::{Spec, read_json},
     runtime::installed::INIT,
-    supervisor::relay::OWN_ADDRESS,
+    supervisor::{dns, relay::OWN_ADDRESS},
     tool::Context,
     tree::{Tree, relative, remove_any, through},
 };
@@ -129,7 +129,7 @@ pub(crate) fn prepare(spec: &Spec, sources: Sources) -> io::Result<Filesystem> {
     let has_node_root = !is_image && added_root.is_none();
     create_directories(&root, &system, administrator)?;
     let binds = if has_node_root { link_node(&paths, &root)? } else { lend_msmtp(&root)? };
-    write_etc(spec, &system)?;
+    write_etc(spec, &system, image.as_ref())?;
     if account.is_none() {
         add_user(spec, &root)?;
     }
@@ -187,7 +187,8 @@ fn create_directories(root: &Tree, system: &Tree, administrator: Option<u32>) ->
     Ok(())
 }
 
-fn write_etc(spec: &Spec, root: &Tree) -> io::Result<()> {
+/// The text of `/etc/hosts`.
+pub(crate) fn hosts(spec: &Spec) -> String {
     let mut hosts = "127.0.0.1 localhost sandbox\n::1 localhost\n".to_owned();
     hosts += &bridge::hosts(&spec.order);
     let relay = bridge::relay_address(&spec.order);
@@ -200,9 +201,16 @@ fn write_etc(spec: &Spec, root: &Tree) -> io::Result<()> {
     for host in former.filter(|it| it.parse::<std::net::IpAddr>().is_err()) {
         hosts += &format!("{} {host}\n", relay.unwrap_or(std::net::Ipv4Addr::LOCALHOST));
     }
-    let mut resolver = String::new();
+    hosts
+}
+
+fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Result<()> {
+    let (hosts, own) = (hosts(spec), dns::address(&spec.order, image));
+    let mut resolver = own.map(|address| format!("nameserver {address}\n")).unwrap_or_default();
     if let Some(card) = &spec.order.card {
-        resolver.extend(card.addresses.iter().map(|it| format!("nameserver {}\n", it.gateway)));
+        // musl queries all servers at once, and takes the first answer.
+        let servers = card.addresses.iter().filter(|_| own.is_none());
+        resolver.extend(servers.map(|it| format!("nameserver {}\n", it.gateway)));
         resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
     }
     let switch = "passwd: files\ngroup: files\nhosts: files dns\n";

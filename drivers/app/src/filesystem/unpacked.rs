@@ -24,7 +24,7 @@ use sha2::{Digest as _, Sha256};
 use super::OWNER_OF_ROOTS;
 use crate::{
     job::{Job, Transfer, image::ImageConfig},
-    layout::{Config, read_json},
+    layout::{BUNDLE_FACTOR, Config, read_json},
     tree::{Tree, remove_any},
 };
 
@@ -79,12 +79,26 @@ impl Content {
 
 /// The archives of an order of which this node has no unpacked copy for the application with these user ids.
 pub(crate) fn to_unpack(config: &Config, order: &EnsureInstance, first_id: u32) -> Vec<Digest> {
-    let missing = |content: Content, digest: Digest| {
-        let marker = fs::metadata(config.run.join("unpacked").join(content.name(digest, first_id)));
-        (marker.map_or(0, |marker| marker.len()) == 0).then_some(digest)
-    };
+    let is_missing = !is_unpacked(config, &Content::of_code(order).name(order.code, first_id));
     let root = order.root.filter(|root| find_root(config, *root).is_none());
-    missing(Content::of_code(order), order.code).into_iter().chain(root).collect()
+    is_missing.then_some(order.code).into_iter().chain(root).collect()
+}
+
+fn is_unpacked(config: &Config, name: &str) -> bool {
+    fs::metadata(config.run.join("unpacked").join(name)).is_ok_and(|marker| marker.len() > 0)
+}
+
+pub(crate) fn has_bundle(config: &Config, first_id: u32, digest: Digest) -> bool {
+    is_unpacked(config, &Content::Bundle.name(digest, first_id))
+}
+
+pub(crate) async fn unpack_bundle(
+    config: &Config,
+    first_id: u32,
+    digest: Digest,
+    archive: &Path,
+) -> io::Result<()> {
+    unpacked(config, first_id, Content::Bundle, digest, archive).await.map(drop)
 }
 
 /// The tree of a root that is unpacked and synced.
@@ -131,7 +145,7 @@ pub(super) async fn unpacked(
     }
     remove_in_background(dir.clone()).await?;
     fs::create_dir(&dir)?;
-    let mib_max = config.limits.unpacked_mib;
+    let mib_max = config.limits.unpacked_mib * if content == Content::Bundle { BUNDLE_FACTOR } else { 1 };
     let transfer =
         |from: &Path, to: &str| Transfer { from: from.to_owned(), to: dir.join(to), owner, mib_max };
     let unpack = async {

@@ -17,7 +17,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::mount::{MountFlags, mount_bind, mount_remount};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change, mount_remount};
 use scp_model::{
     Name,
     app::{
@@ -192,6 +192,8 @@ fn attach(spec: &Spec, root: &Tree, source: Option<File>, target: &Path) -> io::
         }
     }
     let mounted = open(root, target)?;
+    // Otherwise a mount below it could appear in other mounts of its source.
+    mount_change(through(&mounted), MountPropagationFlags::PRIVATE)?;
     mount_remount(through(&mounted), MountFlags::BIND | FLAGS, "")?;
     Ok(mounted)
 }

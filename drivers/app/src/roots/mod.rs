@@ -30,8 +30,9 @@ impl Instances {
     pub fn outdated(&self) -> io::Result<BTreeSet<Epoch>> {
         let outdated = self.keys()?.into_iter().filter(|key| {
             let paths = self.config.instance(*key);
-            let group = paths.sandboxes.find(&paths.sandbox).and_then(|first| Group::of(first).ok());
-            group.is_some_and(|group| group.processes().into_iter().any(scp_host::replaced::is_used_by))
+            let all = paths.services().unwrap_or_default().into_iter().chain([paths]);
+            let mut groups = all.filter_map(|it| Group::of(it.sandboxes.find(&it.sandbox)?).ok());
+            groups.any(|group| group.processes().into_iter().any(scp_host::replaced::is_used_by))
         });
         Ok(outdated.map(|key| key.epoch).collect())
     }

@@ -66,6 +66,31 @@ pub(super) async fn check(instance: &Arc<Instance>, files: &Filesystem) -> io::R
     Ok(())
 }
 
+/// As under Compose, a service's new image starts without the files outside its volumes. A new release warns of documents.
+pub(super) async fn warn_service(instance: &Instance, files: &Filesystem) -> io::Result<()> {
+    let (order, dir) = (&instance.spec.order, instance.paths.local_share());
+    let Some(service) = instance.spec.member().filter(|_| !order.waits_for_services) else { return Ok(()) };
+    let (own, prefix) = (kept_root::name(order, files.image.as_ref()), kept_root::prefix(order));
+    let search = move || {
+        let tree = Tree::without_links(&dir, None).ok()?;
+        let ids = tree.list(format!("{DIRECTORY}/{ROOTS}")).into_iter();
+        ids.filter(|id| id.starts_with(&prefix) && own.as_ref() != Some(id)).find_map(|id| {
+            let upper = tree.dir(kept_root::upper(&id)).ok()?;
+            let all = documents(&Tree::without_links(&through(&upper), None).ok()?, |_| false);
+            Some((id, all.into_values().next()?))
+        })
+    };
+    if let Some((id, document)) = spawn_blocking(search).await? {
+        instance.log.note(&format!(
+            "warning: this image starts without /{}, which an earlier one has written outside its volumes. To list such \
+             files: scpctl app run {} --service {service} -- find {EARLIER_DIR}/{id}",
+            document.display(),
+            order.name
+        ));
+    }
+    Ok(())
+}
+
 /// The root that is in use, if the next release has another.
 struct Hidden {
     id: String,

@@ -6,6 +6,7 @@
 //! ```
 
 pub(crate) mod city;
+pub(crate) mod dns;
 mod earlier_roots;
 mod front;
 pub(crate) mod group;
@@ -217,6 +218,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     proxy::offer(instance, &mut launch).context("cannot offer the outbound proxy in the sandbox")?;
     city::follow(instance, &files)?;
     relay::listen(instance, &files).context("cannot listen in the sandbox")?;
+    dns::listen(instance, files.image.as_ref()).context("cannot listen for DNS in the sandbox")?;
     let service_image = files.image.clone().filter(|_| spec.order.program.is_composed());
     // A service may be a mail server itself.
     if !service_image.as_ref().is_some_and(|it| it.tcp_ports().contains(&mail::PORT)) {
@@ -234,6 +236,7 @@ async fn prepare(instance: &Arc<Instance>) -> io::Result<Prepared> {
     }
     runtime::mount_below_prefix(&spec.order.program, &files)?;
     if let Some(image) = service_image {
+        earlier_roots::warn_service(instance, &files).await?;
         let own = instance.clone();
         spawn_blocking(move || filesystem::volumes::mount(&own.spec, &image)).await??;
     }
@@ -287,8 +290,12 @@ async fn build(instance: &Instance, prepared: &Prepared) -> io::Result<InstanceR
     if exit.code == 0 {
         prepared.sandbox.kill_processes().await;
         let (from, to) = (instance.paths.root().join(relative(CODE_DIR)?), instance.paths.result());
-        let pack =
-            Job::Pack(Transfer { from, to, owner: spec.owner(), mib_max: spec.config.limits.unpacked_mib });
+        let pack = Job::Pack(Transfer {
+            from,
+            to,
+            owner: spec.owner(),
+            mib_max: spec.build_mib(spec.config.limits.unpacked_mib),
+        });
         pack.run(&spec.config).await.context("cannot pack the build's result")?;
     }
     Ok(outcome(&exit, "the build"))

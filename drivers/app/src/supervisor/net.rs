@@ -15,7 +15,7 @@ use rustix::{
 };
 use scp_model::app::{PORT, order::EnsureInstance};
 use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
     sync::Semaphore,
 };
 
@@ -43,12 +43,22 @@ impl Network {
         })
     }
 
-    /// The calling thread enters the namespace for one system call.
     fn socket(&self, within: &File, address: SocketAddr) -> io::Result<TcpSocket> {
+        self.create(within, || if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() })
+    }
+
+    pub(super) fn bind_udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
+        let socket = self.create(&self.sandbox, || std::net::UdpSocket::bind(address))?;
+        socket.set_nonblocking(true)?;
+        UdpSocket::from_std(socket)
+    }
+
+    /// The calling thread enters the namespace to create a socket.
+    fn create<T>(&self, within: &File, new: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let enter =
             |namespace: &File| move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
         enter(within)?;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        let socket = new();
         enter(&self.node).expect("a thread can return to the namespace that it came from");
         socket
     }
@@ -63,7 +73,7 @@ impl Network {
         self.connect_to((Ipv4Addr::LOCALHOST, PORT).into()).await
     }
 
-    async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
+    pub(super) async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let stream = self.socket(&self.instance, address)?.connect(address).await?;
         stream.set_nodelay(true)?;
         Ok(stream)

@@ -162,7 +162,7 @@ impl Sandbox {
         }
         let (output, capture) = log_pipe(&self.instance)?;
         self.capture.replace(Some(capture));
-        self.start_with(process, ProcessOutput::Pipe(output)).await
+        self.start_in(&self.instance.paths.sandbox, process, ProcessOutput::Pipe(output)).await
     }
 
     /// A second call makes [`Self::ended`] return, and does not return itself.
@@ -176,17 +176,15 @@ impl Sandbox {
         Ok(Running { sandbox: self, oom_kills: 0, status })
     }
 
-    pub(super) async fn start_with(
+    /// `name` is this sandbox's, or that of a service which a terminal enters.
+    pub(super) async fn start_in(
         &self,
+        name: &str,
         process: &Process,
         output: ProcessOutput,
     ) -> io::Result<Running<'_>> {
         let (paths, oom_kills) = (&self.instance.paths, self.oom_kills());
-        let pid = paths
-            .sandboxes
-            .spawn(&paths.sandbox, process, output)
-            .await
-            .context("cannot start the process")?;
+        let pid = paths.sandboxes.spawn(name, process, output).await.context("cannot start the process")?;
         self.main.set(Some(pid));
         Ok(Running { sandbox: self, oom_kills, status: reap(pid)? })
     }

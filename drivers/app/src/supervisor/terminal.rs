@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{Instance, Prepared, sandbox::Exit};
-use crate::{layout::TERMINAL_SOCKET, tree::through};
+use crate::{bridge, layout::TERMINAL_SOCKET, tree::through};
 
 const END_OF_INPUT: u8 = 0x04;
 const HANGUP_POLL: Duration = Duration::from_millis(200);
@@ -32,7 +32,7 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let listener = UnixListener::bind(through(&dir).join(TERMINAL_SOCKET))?;
     let nobody =
         |_| io::Error::other(format!("nobody attached to its terminal within {} s", limit.as_secs()));
-    let (client, _) = timeout(limit, listener.accept()).await.map_err(nobody)??;
+    let (mut client, _) = timeout(limit, listener.accept()).await.map_err(nobody)??;
     drop(listener);
     instance.record_start()?;
 
@@ -41,7 +41,15 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
     let path =
         format!("/proc/{}/fd/{}/console.sock", std::process::id(), std::os::fd::AsRawFd::as_raw_fd(&dir));
     let process = &prepared.launch.process;
-    let mut running = prepared.sandbox.start_with(process, ProcessOutput::Terminal(path.into())).await?;
+    let entered = running_service(instance)?;
+    if let Some(name) = instance.spec.named_service.as_ref().filter(|_| entered.is_none()) {
+        let note = format!("Service {name} is not running. This is a new sandbox with its files.\r\n");
+        client.write_all(note.as_bytes()).await?;
+    }
+    // In a service's sandbox, closing the terminal ends the command by SIGHUP.
+    let sandbox = entered.as_ref().unwrap_or(&instance.paths.sandbox);
+    let mut running =
+        prepared.sandbox.start_in(sandbox, process, ProcessOutput::Terminal(path.into())).await?;
     let master = receive_descriptor(&console.accept().await?.0).await?;
     let size =
         |name: &str, default| process.environment.get(name).and_then(|it| it.parse().ok()).unwrap_or(default);
@@ -81,6 +89,14 @@ pub(super) async fn serve(instance: &Instance, prepared: &Prepared) -> io::Resul
         let _ = timeout(FLUSH_WITHIN, output).await;
     }
     Ok(exit)
+}
+
+/// The sandbox of the service that the user has named.
+fn running_service(instance: &Instance) -> io::Result<Option<String>> {
+    let Some(name) = &instance.spec.named_service else { return Ok(None) };
+    let Some(key) = bridge::running_instance(&instance.spec)? else { return Ok(None) };
+    let paths = instance.spec.config.instance(key).service(name.as_str());
+    Ok(paths.sandboxes.find(&paths.sandbox).is_some().then_some(paths.sandbox))
 }
 
 async fn receive_descriptor(stream: &UnixStream) -> io::Result<OwnedFd> {

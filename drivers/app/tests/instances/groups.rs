@@ -13,6 +13,7 @@ use scp_model::{
     sandbox::RestartPolicy,
 };
 use serde_json::json;
+use tokio::io::AsyncReadExt;
 
 use crate::{
     images::{image_files, make_persistent},
@@ -100,6 +101,12 @@ async fn services_start_in_order_and_share_names_volumes_and_a_database() {
     (task.order.service, task.order.merge) = (Some("back".parse().unwrap()), None);
     let script = "wget -qO- front; echo hi | nc db 5432 | tail -1; cat /srv/index.html";
     assert_eq!(node.output(&task, script).await, "999 own hello fixed\nhi\nregister");
+    let command = "wget -qO- 127.0.0.1/word; busybox nslookup front".into();
+    let (terminal, mut output) = (node.another(&task, Work::Terminal { command }), String::new());
+    node.ensure(&terminal).await;
+    node.driver.attach(terminal.order.key).await.unwrap().read_to_string(&mut output).await.unwrap();
+    assert!(output.starts_with("999 own") && output.contains("172.17.255.4"), "{output}");
+    node.driver.remove(terminal.order.key).await.unwrap();
 
     node.driver.remove(app.order.key).await.unwrap();
     assert_eq!(sh(&share, "cat persistent/paths/volumes/data/bye; ls -A persistent/app"), "bye\nlink\nmotd");

@@ -26,6 +26,7 @@ mod roots;
 mod router;
 mod shares;
 mod staff;
+mod standby;
 mod upkeep;
 
 use std::{
@@ -152,6 +153,11 @@ impl Applications {
             apps: self.clone(),
             proposer: proposer.clone(),
             fresh: fresh.clone(),
+        });
+        core.start_service(standby::StandbyImages {
+            apps: self.clone(),
+            proposer: proposer.clone(),
+            tried_at: Default::default(),
         });
         core.start_service(roots::RootLinks {
             apps: self.clone(),

@@ -210,6 +210,21 @@ impl Adapter<'_> {
         Site { allows_http: saved.allows_http, access, ..Site::default() }
     }
 
+    /// Workers would repeat the original's queued jobs. A Compose file does not say which services are workers.
+    fn disable_workers(&self, name: &Name, app: &mut App) {
+        if !app.template.program.is_composed() {
+            for worker in take(&mut app.template.program.services).into_keys() {
+                app.template.env.retain(|variable, _| !variable.contains('/'));
+                self.say(format!("App {name} does not get the worker {worker}. A push adds it again."));
+            }
+        } else if app.template.program.services.len() > 1 {
+            app.power = Power::Stopped;
+            self.say(format!(
+                "App {name} stays stopped, because its services may repeat the original's jobs and mail: scpctl app start {name}"
+            ));
+        }
+    }
+
     fn copy_app(&self, original: Subject, name: &Name, app: &mut App) {
         // An application that had no host name gets none.
         let omits_default_route =
@@ -226,6 +241,8 @@ impl Adapter<'_> {
         } else if app.template.program.health.kind == HealthKind::Process {
             app.power = Power::Stopped;
             self.say(format!("App {name} is a worker, and stays stopped: scpctl app start {name}"));
+        } else {
+            self.disable_workers(name, app);
         }
         let originals = self.addresses_of_databases();
         if !originals.is_empty() && app.template.databases.is_empty() && app.power == Power::Running {

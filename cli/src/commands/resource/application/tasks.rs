@@ -55,7 +55,7 @@ pub enum Command {
 pub struct Run {
     /// Name or id of the application
     name: String,
-    /// Use the image, variables and volumes of this service [default: the one with the route]
+    /// Use the image, variables and volumes of this service; a shell or --tty enters its running container
     #[arg(long)]
     service: Option<String>,
     /// Give the command a terminal, so that it can read what you type

@@ -3,11 +3,11 @@
 use axum::extract::{Path, Request};
 use scp_cluster::ByteStream;
 use scp_model::{
-    Command, ImageId,
+    Command, ImageId, Level,
     command::{CreateArchive, DeleteArchive},
     image::{Image, Visibility},
 };
-use scp_state::limits::ARCHIVE_BYTES_MAX;
+use scp_state::limits::{ARCHIVE_BYTES_MAX, BUNDLE_BYTES_MAX};
 
 use crate::{
     authorize::{Action, Scope},
@@ -60,7 +60,8 @@ pub(crate) async fn upload_package(
     }
     let (length, needed) = (content_length(&request)?, Command::DeleteArchive(DeleteArchive { id }).level());
     let mut invalid = Invalid::default();
-    invalid.within("package", length, 1..=ARCHIVE_BYTES_MAX);
+    let limit = if call.state.level >= Level::FOURTH { BUNDLE_BYTES_MAX } else { ARCHIVE_BYTES_MAX };
+    invalid.within("package", length, 1..=limit);
     invalid.check(
         call.state.level >= needed,
         "package",

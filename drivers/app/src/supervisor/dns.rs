@@ -1,0 +1,142 @@
+//! A service's name server, at the address of Docker's. Some programs, such as nginx with `resolver`, ignore `/etc/hosts`.
+//!
+//! It answers for the names of that file, and forwards other queries to the project's name server. It forwards all TCP
+//! connections, because its own answers are never truncated.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use scp_model::app::order::EnsureInstance;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpStream, UdpSocket},
+    sync::Semaphore,
+    time::timeout,
+};
+
+use super::{Instance, net};
+use crate::{filesystem, job::image::ImageConfig};
+
+const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+const PORT: u16 = 53;
+const HEADER_BYTES: usize = 12;
+const MESSAGE_BYTES_MAX: usize = 4096;
+const FORWARDED_MAX: usize = 256;
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const NO_ERROR: u8 = 0;
+const SERVER_FAILURE: u8 = 2;
+/// Type A, class IN.
+const IPV4_QUESTION: [u8; 4] = [0, 1, 0, 1];
+/// A pointer to the question's name, its type and class, a TTL of 60 seconds, and the address's length.
+const IPV4_RECORD: [u8; 12] = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4];
+
+/// None: the sandbox is not a service's, or its image needs the port.
+pub(crate) fn address(order: &EnsureInstance, image: Option<&ImageConfig>) -> Option<Ipv4Addr> {
+    (order.program.is_composed() && !image?.tcp_ports().contains(&PORT)).then_some(ADDRESS)
+}
+
+pub(super) fn listen(instance: &Arc<Instance>, image: Option<&ImageConfig>) -> io::Result<()> {
+    let Some(address) = address(&instance.spec.order, image) else { return Ok(()) };
+    let (address, own) = (SocketAddr::from((address, PORT)), instance.clone());
+    tokio::spawn(serve(instance.clone(), Arc::new(instance.network.bind_udp(address)?)));
+    net::serve(instance.network.listen(address)?, FORWARDED_MAX, move |client| {
+        let forwarded = timeout(ANSWER_WITHIN, forward_stream(own.clone(), client));
+        async move { forwarded.await.unwrap_or(Ok(())) }
+    });
+    Ok(())
+}
+
+fn upstream(instance: &Instance) -> io::Result<SocketAddr> {
+    let mut addresses = instance.spec.order.card.iter().flat_map(|it| &it.addresses);
+    let found = addresses.find(|it| it.gateway.is_ipv4()).map(|it| SocketAddr::new(it.gateway, PORT));
+    found.ok_or_else(|| io::ErrorKind::NetworkUnreachable.into())
+}
+
+async fn forward_stream(instance: Arc<Instance>, mut client: TcpStream) -> io::Result<()> {
+    let address = upstream(&instance)?;
+    let mut server = instance.network.connect_to(address).await?;
+    copy_bidirectional(&mut client, &mut server).await.map(drop)
+}
+
+async fn forward(instance: &Instance, query: &[u8]) -> io::Result<Vec<u8>> {
+    let (address, mut answer) = (upstream(instance)?, vec![0; MESSAGE_BYTES_MAX]);
+    let socket = instance.network.bind_udp((Ipv4Addr::UNSPECIFIED, 0).into())?;
+    socket.connect(address).await?;
+    socket.send(query).await?;
+    let length = timeout(ANSWER_WITHIN, socket.recv(&mut answer)).await??;
+    answer.truncate(length);
+    Ok(answer)
+}
+
+/// Clients repeat a query whose answer is lost, so errors are ignored.
+async fn serve(instance: Arc<Instance>, socket: Arc<UdpSocket>) {
+    let (hosts, permits) = (filesystem::hosts(&instance.spec), Arc::new(Semaphore::new(FORWARDED_MAX)));
+    let mut buffer = vec![0; MESSAGE_BYTES_MAX];
+    loop {
+        let Ok((length, client)) = socket.recv_from(&mut buffer).await else { continue };
+        let query = buffer[..length].to_vec();
+        let Some((name, end)) = question(&query) else { continue };
+        if let Some(address) = find(&hosts, &name) {
+            let _ = socket.send_to(&reply(&query[..end], Some(address)), client).await;
+        } else if let Ok(permit) = permits.clone().try_acquire_owned() {
+            let (instance, socket) = (instance.clone(), socket.clone());
+            tokio::spawn(async move {
+                let answer = forward(&instance, &query).await.unwrap_or_else(|_| reply(&query[..end], None));
+                let _ = socket.send_to(&answer, client).await;
+                drop(permit);
+            });
+        }
+    }
+}
+
+/// The name in a standard query with one question, and the offset of that question's end.
+fn question(query: &[u8]) -> Option<(String, usize)> {
+    query.get(..HEADER_BYTES).filter(|it| it[2] & 0xf8 == 0 && it[4..6] == [0, 1])?;
+    let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+    while let length @ 1.. = usize::from(*query.get(at)?) {
+        labels.push(String::from_utf8_lossy(query.get(at + 1..=at + length)?));
+        at += 1 + length;
+    }
+    let end = at + 1 + IPV4_QUESTION.len();
+    (end <= query.len()).then(|| (labels.join("."), end))
+}
+
+fn find(hosts: &str, name: &str) -> Option<Ipv4Addr> {
+    let mut lines = hosts.lines().filter_map(|line| line.split_once(' '));
+    lines.find(|it| it.1.split(' ').any(|host| host.eq_ignore_ascii_case(name)))?.0.parse().ok()
+}
+
+/// `query` ends with its question. Without an address, the reply is a failure.
+fn reply(query: &[u8], address: Option<Ipv4Addr>) -> Vec<u8> {
+    let mut reply = query.to_vec();
+    // The flags QR and RA, and the query's RD.
+    reply[2] = 0x80 | (query[2] & 0x01);
+    reply[3] = 0x80 | if address.is_some() { NO_ERROR } else { SERVER_FAILURE };
+    reply[6..HEADER_BYTES].fill(0);
+    if let Some(address) = address.filter(|_| query.ends_with(&IPV4_QUESTION)) {
+        reply[7] = 1;
+        reply.extend(IPV4_RECORD.into_iter().chain(address.octets()));
+    }
+    reply
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_has_an_ipv4_address_and_no_other_records() {
+        let mut query = b"id\x01\0\0\x01\0\0\0\0\0\0\x03PHP\0\0\x01\0\x01".to_vec();
+        assert!((0..query.len()).all(|length| question(&query[..length]).is_none()));
+        let (name, end) = question(&query).unwrap();
+        let address = find("::1 localhost\n172.17.255.2 php\n", &name);
+        let answer = reply(&query[..end], address);
+        assert!(answer.starts_with(b"id\x81\x80\0\x01\0\x01") && answer.ends_with(&[4, 172, 17, 255, 2]));
+        query[end - 3] = 28;
+        assert!(reply(&query, address).starts_with(b"id\x81\x80\0\x01\0\0"));
+    }
+}

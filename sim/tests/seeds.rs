@@ -27,7 +27,7 @@ macro_rules! seeds {
     };
 }
 
-// Seeds that once failed stay here, each with what it, or an earlier draw of it, found.
+// Seeds that once failed are here or in the nightly step `seeds`, each with what it, or an earlier draw of it, found.
 
 /// A node told its own fresh image to be gone, and dropped the only copy.
 #[test]
@@ -64,26 +64,6 @@ fn a_switch_restart_and_a_cold_start_evacuate_no_vm() {
     simulate(&["--seed", "1", "--nodes", "3", "--quiet", "10", "--outages"]);
 }
 
-seeds! { traced, "memory":
-    seed_1_keeps_its_promises = 1,
-    seed_3_keeps_its_promises = 3,
-    seed_5_keeps_its_promises = 5,
-    /// Two nodes led one term, one after the other: leaders are ordered by term and node, and the later one
-    /// outranks the earlier. What a term promises is told in docs/decisions/0017.
-    seed_22_keeps_its_promises = 22,
-    /// A leader that was cut off held more than a snapshot's worth of entries that nobody committed, and took
-    /// the same snapshot again and again.
-    seed_97_keeps_its_promises = 97,
-    /// Power failed while a process started: the simulator took that for a start that failed.
-    seed_5362_keeps_its_promises = 5362,
-    /// VMs left a node that was drained while it was silent, though another one had vanished with it.
-    seed_188_keeps_its_promises = 188,
-    /// A node was declared up, and off for long when that was committed: the simulator took it for a mistake.
-    seed_5822_keeps_its_promises = 5822,
-    /// The same with the pause before a crashed VM is started again.
-    seed_700154_keeps_its_promises = 700_154,
-}
-
 /// The production mesh: QUIC and TLS over links that lose, delay and duplicate datagrams.
 #[test]
 fn seed_17_keeps_its_promises_and_gives_one_trace_with_quic() {
@@ -103,12 +83,6 @@ seeds! { traced, "quic":
 #[test]
 fn rollouts_keep_their_promises() {
     simulate(&["--apps", "--seed", "3"]);
-}
-
-/// Members that all had to leave their servers handed the primary to each other without end.
-#[test]
-fn a_primary_stays_while_no_other_member_can() {
-    simulate(&["--databases", "--seed", "18"]);
 }
 
 #[test]

@@ -184,9 +184,12 @@ fn waiting_ends_and_lists_are_true_when_a_server_is_excluded_or_dead() {
     play(&Options { count: 3, libvirt: true }, &["answers"]);
 }
 
+/// All rows are slow ones.
 #[test]
 fn mariadb_keeps_large_commits_and_both_engines_restore_the_requested_moment() {
-    play(&Options { count: 3, libvirt: true }, &["mariadb"]);
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["mariadb"]);
+    }
 }
 
 #[test]
@@ -194,9 +197,12 @@ fn a_replaying_or_restored_member_costs_no_acknowledged_row() {
     play(&Options { count: 3, libvirt: true }, &["database-failover"]);
 }
 
+/// All rows are slow ones.
 #[test]
 fn what_stops_a_database_is_repaired_or_reported() {
-    play(&Options { count: 3, libvirt: true }, &["database-health"]);
+    if is_slow() {
+        play(&Options { count: 3, libvirt: true }, &["database-health"]);
+    }
 }
 
 /// All rows are slow ones.

@@ -27,6 +27,8 @@ pub fn test_on_debian_13() -> Result<()> {
     cargo::build_binaries()?;
     let debian = directory("trixie")?;
     let mut tables = cargo(&["test", "--locked", "--workspace", "--test", "inputs"]);
+    tables.env("SCP_SLOW_TABLES", "1").env("SCP_INSTALLER", guest::installer::iso()?);
+    tables.env("SCP_FOREIGN_OVA", guest::foreign::ova()?).env("SCP_TOFU", crate::openstack::install_tofu()?);
     cargo::run(tables.env(VARIABLE, &debian).env("SCP_GUEST_IMAGE", guest::image()?))?;
     cargo::run(Command::new(std::env::current_exe()?).args(["test", "chaos"]).env(VARIABLE, &debian))
 }

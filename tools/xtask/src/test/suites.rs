@@ -96,7 +96,7 @@ pub fn two_cities() -> Result<Counts> {
 }
 
 /// Seeds that once failed, and take too long for `sim/tests/seeds.rs`.
-const LONG_SEEDS: [&str; 5] = [
+const LONG_SEEDS: [&str; 11] = [
     // A seal lay across two sectors, and power was lost with one of them written: the segment counted as damaged.
     "18",
     // A new leader planned before it had applied what the one before committed last, and evacuated a node of several
@@ -107,7 +107,20 @@ const LONG_SEEDS: [&str; 5] = [
     // A volume got a new head on a node that was down, and still had to end the old one.
     "700057",
     // A node began to lead while its clock was months ahead, and waited for that day before it declared anybody down.
-    "700152",
+    "700152", // The same with the pause before a crashed VM is started again.
+    "700154",
+    // Two nodes led one term, one after the other: leaders are ordered by term and node, and the later one
+    // outranks the earlier. What a term promises is told in docs/decisions/0017.
+    "22",
+    // A leader that was cut off held more than a snapshot's worth of entries that nobody committed, and took
+    // the same snapshot again and again.
+    "97",
+    // Power failed while a process started: the simulator took that for a start that failed.
+    "5362",
+    // VMs left a node that was drained while it was silent, though another one had vanished with it.
+    "188",
+    // A node was declared up, and off for long when that was committed: the simulator took it for a mistake.
+    "5822",
 ];
 
 /// Among them are seeds that once failed, and take too long without optimisation:
@@ -118,6 +131,7 @@ const LONG_SEEDS: [&str; 5] = [
 /// - 801507, 802812: a reboot took a resized VM from a node that was down.
 /// - 802407: a backup was listed as held by a node that is not in the city.
 /// - 802665: the simulator waited for a VM whose image was lost with the only server that was not drained.
+/// - 18 with databases: members that all had to leave their servers handed the primary to each other without end.
 /// - 9, 15 and 146 with databases: a simulated replica was said to be further than it was.
 /// - 14, 30, 33, 43, 104, 117, 144 and 171 with data faults: a lost request, a leader's late clock or a switchover delayed the
 ///   failover of a hung primary beyond the simulator's limit.

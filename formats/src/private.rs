@@ -21,6 +21,8 @@ const DUMP_MARKS: [&str; 6] = [
     "-- PostgreSQL database dump",
     "-- PostgreSQL database cluster dump",
 ];
+const DUMP_ENDINGS: [&str; 4] = [".sql", ".sql.gz", ".dump", ".pgdump"];
+const DUMPS_MAX: usize = 20;
 /// Scripts and pages may quote a key or a dump, and media are too many to open.
 const PUBLIC_EXTENSIONS: &str =
     "php phtml jsp html htm js mjs css svg png jpg jpeg gif webp ico woff woff2 ttf pdf";
@@ -81,6 +83,29 @@ impl Privacy {
                 return Ok(by_content(&head).map(Private::description));
             }
         }))
+    }
+}
+
+impl Package {
+    /// The files whose names suggest a dump, from the top down.
+    pub fn dumps(&self) -> Vec<String> {
+        let mut dumps: Vec<String> = (self.tree().files().map(|(name, _)| name))
+            .filter(|name| DUMP_ENDINGS.iter().any(|it| name.to_ascii_lowercase().ends_with(it)))
+            .filter(|name| self.kind() == Kind::Files && !is_in_library(name))
+            .map(str::to_owned)
+            .collect();
+        dumps.sort_by_key(|name| name.matches('/').count());
+        dumps.truncate(DUMPS_MAX);
+        dumps
+    }
+
+    /// Removes a dump from the package, and returns its content.
+    pub fn take_dump(&mut self, name: &str) -> Result<Box<dyn Read>> {
+        let missing =
+            || Error::settings(format!("the dump {name:?} is not in the archive. Upload it separately"));
+        let content = self.tree().file(name).ok_or_else(missing)?.content.open().map_err(Error::temporary)?;
+        self.remove_file(name);
+        Ok(Box::new(content))
     }
 }
 

@@ -35,3 +35,13 @@ fn unpacked_bytes_and_the_memory_for_paths_are_bounded() {
     let error = prepare_upload(&deep, Settings::default(), Workspace::default()).unwrap_err();
     assert!(error.message.contains("the paths of the package exceed"), "{error}");
 }
+
+#[test]
+fn a_dump_is_taken_out_of_its_archive() {
+    let upload = upload(["index.php", "a/old.SQL.gz", "shop.sql", "vendor/schema.sql"].map(String::from));
+    let mut package = prepare_upload(&upload, Settings::default(), Workspace::default()).unwrap().package;
+    assert_eq!(package.dumps(), ["shop.sql", "a/old.SQL.gz"]);
+    assert_eq!(std::io::read_to_string(package.take_dump("shop.sql").unwrap()).unwrap(), "hi");
+    assert_eq!(package.file_count(), 3);
+    assert!(package.take_dump("shop.sql").is_err());
+}

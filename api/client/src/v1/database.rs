@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use scp_model::database::{Engine, settings};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -20,6 +21,9 @@ pub struct Database {
     /// The versions that it had before, the oldest first.
     #[serde(default)]
     pub former_versions: Vec<DatabaseFormerVersion>,
+    /// The versions to which it can be upgraded.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later_versions: Vec<String>,
     /// The current or the last major upgrade.
     #[serde(default)]
     pub upgrade: Option<DatabaseUpgrade>,
@@ -153,7 +157,31 @@ pub struct DatabaseAside {
     pub transactions: u64,
 }
 
+/// An engine setting that a database's owner may change.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseSetting {
+    pub name: String,
+    /// Absent: it has its default.
+    pub value: Option<String>,
+    pub default: String,
+    /// A description of the valid values.
+    pub valid: String,
+    pub needs_restart: bool,
+}
+
 impl Database {
+    pub fn all_settings(&self) -> Vec<DatabaseSetting> {
+        let all = Engine::from_word(&self.engine).map(settings::all).unwrap_or_default();
+        let described = all.iter().map(|setting| DatabaseSetting {
+            name: setting.name.into(),
+            value: self.settings.get(setting.name).cloned(),
+            default: setting.default.into(),
+            valid: setting.values.describe(self.memory_mib),
+            needs_restart: setting.needs_restart,
+        });
+        described.collect()
+    }
+
     /// Who clients are, and which of its databases they use, unless they say otherwise: those that it was created with.
     pub fn main<'a>(&'a self, name: &'a str, of: &'a [String]) -> &'a str {
         let own = of.iter().find(|it| *it == name);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{AppProgram, Reference, Time};
+use super::{AppProgram, Reference, StaffOnly, Time};
 
 /// The largest archive that `POST /v1/packages` takes.
 pub const STAGED_BYTES_MAX: u64 = 1 << 30;
@@ -50,6 +50,9 @@ pub struct StagedPackage {
     pub refusal: Option<String>,
     /// About the archive and its configuration files, such as files that are left out.
     pub warnings: Vec<String>,
+    /// Its files that may be dumps, for `packaged_dump`.
+    #[serde(default)]
+    pub dumps: Vec<String>,
 }
 
 /// The package's stated settings, over those that an existing application keeps, over the detected ones.
@@ -177,6 +180,11 @@ pub struct PackageDeploy {
     /// The id from `PUT /v1/files` of a dump, which is imported if the database has no tables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dump: Option<String>,
+    /// In place of `dump`: the path of a dump in the archive. That file is not deployed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packaged_dump: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staff_only: Option<StaffOnly>,
     /// The number of instances, or with `max_instances` the least.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u8>,

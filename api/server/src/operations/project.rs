@@ -17,9 +17,8 @@ use crate::{
 };
 
 pub(super) fn admit_export(call: &Call, dump: &mut ProjectDump) -> Result<Admitted, Problem> {
-    // The steps choose the password.
-    let (name, database, password) = (dump.name.clone(), Some(dump.database.clone()), Some(String::new()));
-    let mut login = DatabaseLogin { name, database, password, ..Default::default() };
+    let (name, database) = (dump.name.clone(), Some(dump.database.clone()));
+    let mut login = DatabaseLogin { name, database, ..Default::default() };
     let (work, size_mib) = on_database(call, "project_export", &mut login)?;
     dump.name = login.name;
     Ok(Admitted { work, output_bytes: size_mib.saturating_mul(1 << 20) })

@@ -180,7 +180,9 @@ pub(super) fn on_database(
     let found = call.find_resource(Kind::Database, &login.name, login.project.take().as_deref())?;
     call.may(Action::ResourceManage, found.project.map_or(Scope::City, Scope::Project))?;
     call.may_pass_here(Subject::Resource(found.key()))?;
-    login.password.as_ref().ok_or_else(|| Problem::invalid_field("password", "is needed"))?;
+    if login.user.is_some() && login.password.is_none() {
+        return Err(Problem::invalid_field("password", "is needed"));
+    }
     // The client programs would take these as options or as a connection string.
     if login.database.as_ref().is_some_and(|it| it.starts_with('-') || it.contains(['=', '`', '"', '/'])) {
         return Err(Problem::invalid_field("database", "is not the name of a database"));

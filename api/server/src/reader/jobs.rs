@@ -19,8 +19,10 @@ use crate::{problem::shown, v1};
 pub(crate) enum Job {
     /// Gives an [`Analysis`] of the input. `apps` are the project's, by name.
     Analyse { file_name: String, flags: Box<Settings>, apps: BTreeMap<String, v1::App> },
-    /// Writes the input in the form that servers accept, and gives its [`Plan`].
-    Pack { file_name: String, flags: Box<Settings>, before: Option<Box<v1::App>> },
+    /// Writes the input in the form that servers accept, without the `dump`, and gives its [`Plan`].
+    Pack { file_name: String, flags: Box<Settings>, before: Option<Box<v1::App>>, dump: Option<String> },
+    /// Writes the dump at this path of the input, and gives its size.
+    ExtractDump { file_name: String, flags: Box<Settings>, path: String },
     /// Gives the private files that a stored package serves.
     FindExposed { program: Box<Program> },
     /// Gives the [`v1::OvfContents`].
@@ -36,6 +38,7 @@ pub(crate) struct Analysis {
     pub(crate) plan: Result<Plan, String>,
     pub(crate) sources: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) dumps: Vec<String>,
 }
 
 fn json(result: &impl Serialize) -> Result<String, Failure> {
@@ -59,6 +62,7 @@ impl Job {
                 json(&Analysis {
                     files: prepared.package.file_count() as u64,
                     unpacked_bytes: prepared.package.size_bytes(),
+                    dumps: prepared.package.dumps(),
                     advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
                     plan: Plan::new(&prepared, name.as_ref().and_then(|name| apps.get(name)))
                         .map_err(|it| it.message),
@@ -67,12 +71,20 @@ impl Job {
                     warnings: prepared.warnings,
                 })
             }
-            Self::Pack { file_name, flags, before } => {
-                let prepared =
+            Self::Pack { file_name, flags, before, dump } => {
+                let mut prepared =
                     prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                if let Some(path) = dump {
+                    prepared.package.take_dump(&path)?;
+                }
                 let plan = Plan::new(&prepared, before.as_deref())?;
                 prepared.write(&output.ok_or_else(missing)?)?;
                 json(&plan)
+            }
+            Self::ExtractDump { file_name, flags, path } => {
+                let mut prepared =
+                    prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
+                json(&io::copy(&mut prepared.package.take_dump(&path)?, &mut output.ok_or_else(missing)?)?)
             }
             Self::FindExposed { program } => json(&exposed_in_archive(input?, &program)?),
             Self::ReadDescriptor(read) => json(&read_descriptor(&read).map_err(Failure::Content)?),

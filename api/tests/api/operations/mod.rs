@@ -98,3 +98,17 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
     assert_eq!(stored.len(), 2);
     assert!(stored.values().all(|it| !String::from_utf8_lossy(it).contains(ROW)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_dump_needs_no_password_and_leaves_no_user() {
+    let jobs = FakeJobs::new(1);
+    let city = add_services(City::risen().await, &jobs).await;
+    let before = city.get("member", "/v1/databases/ledger").await.ok();
+    let (login, file) = (json!({ "name": "ledger" }), upload(&city, &jobs.dump).await);
+    let import = json!({ "dump_import": { "into": login, "dump": { "file": file } } });
+    for request in [import, json!({ "dump_export": { "from": login } })] {
+        let ended = perform(&city, "member", request).await;
+        assert_eq!(ended["phase"], "succeeded", "{ended}");
+    }
+    assert_eq!(city.get("member", "/v1/databases/ledger").await.ok()["users"], before["users"]);
+}

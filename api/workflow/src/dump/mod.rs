@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use scp_client::{
     client::collect,
-    v1::{App, Database, DatabaseUser, ListQuery, Resource, ServiceState},
+    v1::{App, Database, DatabaseChange, DatabaseUser, ListQuery, Resource, ServiceState},
 };
+use scp_package::push::new_password;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use utoipa::ToSchema;
@@ -55,6 +56,7 @@ pub struct DatabaseLogin {
     pub database: Option<String>,
     /// Default: the first user.
     pub user: Option<String>,
+    /// Without a user and a password, an operation logs in as a temporary user.
     pub password: Option<String>,
 }
 
@@ -82,13 +84,41 @@ impl DatabaseLogin {
         Self { name: database.id.clone(), project: None, database: Some(schema.into()), user, password }
     }
 
+    /// Creates the temporary user of an operation that has no password, and returns its login.
+    async fn add_temporary_user(&self, host: &dyn Host) -> Result<Option<Self>> {
+        let Some(attempt) = host.attempt().filter(|_| self.password.is_none()) else { return Ok(None) };
+        let (name, password) = (format!("dump-{:08x}", attempt.operation.as_u128() as u32), new_password());
+        let login = Self { user: Some(name.clone()), password: Some(password.clone()), ..self.clone() };
+        let change = DatabaseChange { user: Some(DatabaseUser { name, password }), ..Default::default() };
+        let client = host.client().await?;
+        client.change_resource::<Database>(&self.name, None, &change).await?;
+        crate::wait::database(host, client, &self.name).await?;
+        Ok(Some(login))
+    }
+
     pub async fn resolve(&self, host: &dyn Host) -> Result<Login> {
         Ok(Login::new(self, &host.client().await?.get_resource(&self.name, self.project.as_deref()).await?))
     }
 }
 
+/// A failure is only a warning: the dump's outcome stands, and nobody knows the user's password.
+async fn remove_temporary_user(login: Option<DatabaseLogin>, host: &dyn Host) -> Result<()> {
+    let Some(DatabaseLogin { name, user: Some(user), .. }) = login else { return Ok(()) };
+    let change = DatabaseChange { without_user: Some(user.clone()), ..Default::default() };
+    if host.client().await?.change_resource::<Database>(&name, None, &change).await.is_err() {
+        host.say(format!(
+            "warning: a temporary user remains. Remove it: scpctl db user remove {name} {user}"
+        ));
+    }
+    Ok(())
+}
+
 pub(crate) async fn import(request: &DumpImport, host: &dyn Host) -> Result<Outcome> {
-    load(&request.into, &request.dump, Purpose::Import, host).await
+    let temporary = request.into.add_temporary_user(host).await?;
+    let outcome =
+        load(temporary.as_ref().unwrap_or(&request.into), &request.dump, Purpose::Import, host).await;
+    remove_temporary_user(temporary, host).await?;
+    outcome
 }
 
 pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dyn Host) -> Result<Outcome> {
@@ -105,8 +135,11 @@ pub async fn load(into: &DatabaseLogin, dump: &Dump, purpose: Purpose, host: &dy
 }
 
 pub async fn export(request: &DumpExport, host: &dyn Host) -> Result<Outcome> {
-    let login = request.from.resolve(host).await?;
-    watched(Job::ExportDump(login.clone()), &login, &request.path, host).await
+    let temporary = request.from.add_temporary_user(host).await?;
+    let login = temporary.as_ref().unwrap_or(&request.from).resolve(host).await?;
+    let outcome = watched(Job::ExportDump(login.clone()), &login, &request.path, host).await;
+    remove_temporary_user(temporary, host).await?;
+    outcome
 }
 
 /// Runs a job until it ends, or until its database has been unreachable for the host's limit.

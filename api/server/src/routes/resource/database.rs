@@ -4,7 +4,7 @@ pub(super) mod activity;
 pub(super) mod extensions;
 pub(crate) mod import;
 mod restore;
-mod settings;
+pub(crate) mod settings;
 pub(super) mod upgrade;
 mod users;
 
@@ -167,6 +167,7 @@ impl Served for Database {
             product: product(state, self, &status),
             version: Some(self.recipe().version.into()),
             former_versions: self.former_versions.iter().map(former).collect(),
+            later_versions: upgrade::later_versions(self),
             upgrade: status.upgrade.as_deref().map(upgrade::view),
             awaited_runtime: awaited.map(|it| it.name().to_string()),
             build_failure: awaited

@@ -202,6 +202,7 @@ pub(super) fn all() -> OpenApiRouter<Server> {
         .routes(routes!(explain::explain_database))
         .routes(routes!(database::connect))
         .routes(routes!(database::activity::show))
+        .routes(routes!(database::settings::list_database_settings))
         .routes(routes!(database::authority))
         .routes(routes!(database::extensions::show_allowed, database::extensions::change_allowed))
         .routes(routes!(database::log))

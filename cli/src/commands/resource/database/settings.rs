@@ -1,7 +1,6 @@
 //! `scpctl db settings` and `scpctl db allow-extension`.
 
-use scp_client::v1::{DatabaseExtensionChange, DatabaseExtensions};
-use scp_model::database::{Engine, settings};
+use scp_client::v1::{DatabaseExtensionChange, DatabaseExtensions, DatabaseSetting};
 
 use super::{super::yes_no, find};
 use crate::{
@@ -29,16 +28,6 @@ pub enum Command {
     },
 }
 
-#[derive(serde::Serialize)]
-struct Setting {
-    name: &'static str,
-    /// None: it has its default.
-    value: Option<String>,
-    default: &'static str,
-    valid: String,
-    needs_restart: bool,
-}
-
 pub(super) async fn run(command: &Command, app: &App) -> Result<()> {
     match command {
         Command::Settings { name } => show_settings(name, app).await,
@@ -60,22 +49,14 @@ pub(super) async fn run(command: &Command, app: &App) -> Result<()> {
 
 async fn show_settings(name: &str, app: &App) -> Result<()> {
     let database = find(name, app).await?.spec;
-    let all = Engine::from_word(&database.engine).map(settings::all).unwrap_or_default();
-    let shown = all.iter().map(|setting| Setting {
-        name: setting.name,
-        value: database.settings.get(setting.name).cloned(),
-        default: setting.default,
-        valid: setting.values.describe(database.memory_mib),
-        needs_restart: setting.needs_restart,
-    });
-    app.out.data(&shown.collect::<Vec<_>>(), |all| {
-        let row = |it: &Setting| {
+    app.out.data(&database.all_settings(), |all| {
+        let row = |it: &DatabaseSetting| {
             let value = match it.value.as_deref() {
                 None => format!("default: {}", it.default),
                 Some("") => "(empty)".into(),
                 Some(value) => value.into(),
             };
-            [it.name.into(), value, yes_no(it.needs_restart), it.valid.clone()]
+            [it.name.clone(), value, yes_no(it.needs_restart), it.valid.clone()]
         };
         table(["SETTING", "VALUE", "RESTARTS", "VALID"], all.iter().map(row))
     })

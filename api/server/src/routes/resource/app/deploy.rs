@@ -30,7 +30,7 @@ use crate::{
     body::Body,
     call::{Answer, Call, derived},
     invalid::{Invalid, valid},
-    operations::{self, Prefer, workflow},
+    operations::{self, Prefer, files, workflow},
     problem::Code,
     reader::jobs::Job,
     routes::image::About,
@@ -69,7 +69,11 @@ pub(crate) async fn deploy_package(
     }
     let staged = stage::fetch(&call, &id).await?;
     let (project, (name, flags)) = (staged.project, flags(&body)?);
-    let (push, packed) = plan(&call, &staged, &body, flags).await?;
+    let (push, packed) = plan(&call, &staged, &body, flags.clone()).await?;
+    if let Some(path) = &body.packaged_dump {
+        Box::pin(store_dump(&call, &staged, flags, path)).await?;
+        call.renew(Consistency::Stale).await?;
+    }
     drop(staged);
     if !call.state.compute.images.contains_key(&package) {
         let about = About { id: package, project, name, visibility: Visibility::Private };
@@ -96,7 +100,7 @@ async fn plan(
     let (project, name) = (staged.project, body.name.as_str());
     let existing = find::<App>(&call.state, project, name);
     let before = existing.as_ref().map(|it| &it.spec);
-    let (mut plan, packed) = pack(call, staged, flags, before.cloned()).await?;
+    let (mut plan, packed) = pack(call, staged, flags, before.cloned(), body.packaged_dump.clone()).await?;
     plan.select_version(before, &view::app_settings(&call.state))
         .map_err(|it| Problem::new(Code::NotFound, it.what).remedy(it.remedy))?;
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
@@ -107,7 +111,8 @@ async fn plan(
     if let Some(query) = owner.capacity_query(missing, plan.demand(name, before)) {
         owner.city = capacity::check(call, project, &query)?;
     }
-    let mut dump = body.dump.clone().map(|file| Dump { file, ..Dump::default() });
+    let file = body.packaged_dump.as_ref().map(|_| dump_id(call).to_string()).or_else(|| body.dump.clone());
+    let mut dump = file.map(|file| Dump { file, ..Dump::default() });
     let database = |WantedDatabase { name, engine, any_login, scheme, .. }| {
         let engine = engine.map(|it| it.word().into());
         PushDatabase { name, engine, any_login, scheme, dump: dump.take(), ..PushDatabase::default() }
@@ -118,7 +123,12 @@ async fn plan(
     }
     let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
     let (package, conflicts) = (Some(package_id(call).to_string()), body.conflicts.clone());
-    let change = AppChange { package, conflicts, ..plan.into_change(&owner, before) };
+    let change = AppChange {
+        package,
+        conflicts,
+        staff_only: body.staff_only.clone(),
+        ..plan.into_change(&owner, before)
+    };
     Ok((AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, packed))
 }
 
@@ -130,6 +140,27 @@ fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
 /// It follows from the request, so a repeat finds its package, and thereby its project.
 fn package_id(call: &Call) -> ImageId {
     ImageId(derived(call.made_id(), &[b"package"]))
+}
+
+fn dump_id(call: &Call) -> ImageId {
+    ImageId(derived(call.made_id(), &[b"dump"]))
+}
+
+/// Stores a dump from the archive as if the user had uploaded it.
+async fn store_dump(call: &Call, staged: &Staged, flags: Settings, path: &str) -> Result<(), Problem> {
+    let (staging, id) = (&call.server.shared.staging, dump_id(call));
+    if call.state.compute.images.contains_key(&id) {
+        return Ok(());
+    }
+    let dump = staging.new_file().await?;
+    let job =
+        Job::ExtractDump { file_name: staged.file_name.clone(), flags: Box::new(flags), path: path.into() };
+    let size_bytes: u64 = staging.read(job, Some(&staged.file), Some(&dump)).await?;
+    files::has_room(call, staged.project, size_bytes).await?;
+    let record = files::store(call, id, staged.project, files::NAME, stage::contents(dump)?).await?;
+    call.step().commit(record).await?;
+    files::await_replica(call, id).await;
+    Ok(())
 }
 
 fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
@@ -145,6 +176,11 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         body.instances.is_some() || body.max_instances.is_none(),
         "instances",
         "is needed with max_instances",
+    );
+    invalid.check(
+        body.dump.is_none() || body.packaged_dump.is_none(),
+        "packaged_dump",
+        "cannot be combined with dump",
     );
     let instances = body.instances.map(|min| {
         invalid.within("instances", min.into(), 1..=INSTANCES_MAX.into());
@@ -179,9 +215,10 @@ async fn pack(
     staged: &Staged,
     flags: Settings,
     before: Option<v1::App>,
+    dump: Option<String>,
 ) -> Result<(Plan, File), Problem> {
     let (staging, file_name) = (&call.server.shared.staging, staged.file_name.clone());
     let packed = staging.new_file().await?;
-    let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new) };
+    let job = Job::Pack { file_name, flags: Box::new(flags), before: before.map(Box::new), dump };
     Ok((staging.read(job, Some(&staged.file), Some(&packed)).await?, packed))
 }

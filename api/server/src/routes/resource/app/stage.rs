@@ -168,7 +168,7 @@ pub(super) fn find<T: Served>(
 
 /// The response, without the id and the time of expiry.
 fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1::StagedPackage, Problem> {
-    let Analysis { name, files, unpacked_bytes, advice, plan, sources, warnings } = analysis;
+    let Analysis { name, files, unpacked_bytes, advice, plan, sources, warnings, dumps } = analysis;
     let existing = name.as_ref().and_then(|name| find::<App>(state, project, name));
     let plan = plan.and_then(|mut plan| {
         match plan.select_version(existing.as_ref().map(|it| &it.spec), &view::app_settings(state)) {
@@ -194,6 +194,7 @@ fn response(analysis: Analysis, state: &State, project: ProjectId) -> Result<v1:
         refusal: plan.as_ref().err().cloned(),
         settings: plan.ok().map(|plan| settings(plan, sources)),
         warnings,
+        dumps,
     })
 }
 

@@ -1,7 +1,8 @@
 //! A database's engine settings, memory, processors and locale, as requests give them.
 
+use axum::extract::Path;
 use scp_model::{
-    Level,
+    Kind, Level,
     database::{
         Database, locale,
         settings::{self, Setting, Values},
@@ -9,7 +10,28 @@ use scp_model::{
 };
 use scp_state::State;
 
-use crate::{invalid::Invalid, v1};
+use super::super::shown_as;
+use crate::{
+    body::Params,
+    call::{Answer, Call},
+    invalid::Invalid,
+    v1::{self, Problem},
+};
+
+/// The engine settings that can be changed, with their values.
+#[utoipa::path(get, path = "/v1/databases/{name}/settings", tag = "resources",
+    params(("name", description = "id or name"), v1::OneQuery),
+    responses(
+        (status = 200, body = Vec<v1::DatabaseSetting>),
+        (status = "default", body = Problem, content_type = "application/problem+json")))]
+pub(crate) async fn list_database_settings(
+    call: Call,
+    Path(name): Path<String>,
+    Params(query): Params<v1::OneQuery>,
+) -> Answer {
+    let found = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
+    call.ok(&shown_as::<Database>(&call.state, found).map(|it| it.spec.all_settings()).unwrap_or_default())
+}
 
 pub(super) fn change(
     state: &State,

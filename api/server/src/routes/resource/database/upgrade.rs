@@ -36,6 +36,12 @@ pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Re
     Ok((Some(recipe) != software.original()).then(|| recipe.version.to_owned()))
 }
 
+pub(super) fn later_versions(database: &Database) -> Vec<String> {
+    let present = database.recipe();
+    let later = present.software.recipes().skip_while(|it| it.version != present.version).skip(1);
+    later.map(|it| it.version.to_owned()).collect()
+}
+
 pub(super) fn view(upgrade: &Upgrade) -> v1::DatabaseUpgrade {
     v1::DatabaseUpgrade {
         from: upgrade.from.clone(),

@@ -1,17 +1,17 @@
-# For outbound.txt.
+# For outbound.txt. `demo townhall` uses Squid too.
 
-# Squid at port 3128, for the user cloud with the password in proxy-password. It reaches only this server.
+# start_squid [ADDRESS DESTINATION]: at port 3128, for the user cloud with the password in proxy-password. It reaches only the destination.
 start_squid() {
     local dir=/run/squid-test
     echo 'sw@rd:f/sh' >proxy-password && install -d -o proxy $dir
     echo "cloud:$(openssl passwd -apr1 -in proxy-password)" >$dir/users && chmod 644 $dir/users
     cat >$dir/squid.conf <<CONF
-http_port 10.77.0.11:3128
+http_port ${1:-10.77.0.11}:3128
 visible_hostname proxy.test
 dns_nameservers 127.0.0.1
 auth_param basic program /usr/lib/squid/basic_ncsa_auth $dir/users
 acl users proxy_auth REQUIRED
-acl here dst -n 10.77.0.11
+acl here dst -n ${2:-10.77.0.11}
 http_access allow here users
 http_access deny all
 cache deny all

@@ -84,6 +84,8 @@ pub enum Part {
     Operations,
     /// All servers are destroyed, and new ones restore WordPress, PostgreSQL, a VM and a volume of 2 TiB from a backup target
     Disaster,
+    /// A city behind Squid and nginx, with Samba, Postfix and ACME by DNS: a clerk logs in and leaves, and mail outlasts an outage
+    Townhall,
     /// The web console in Chromium: a screenshot of every screen, accessibility, size and speed
     Console,
 }

@@ -1,6 +1,6 @@
 //! The figures that a part of the demo measures, their goals, and the report at its end.
 
-use std::fmt;
+use std::{fmt, fs, path::Path};
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -65,6 +65,14 @@ impl Figures {
 
     pub fn set(&mut self, name: &str, value: impl Into<Value>) {
         self.values[name] = value.into();
+    }
+
+    /// Sets the figures that a script has written as lines of `NAME VALUE`. The last value of each counts.
+    pub fn read(&mut self, file: &Path) {
+        let measured = fs::read_to_string(file).unwrap_or_default();
+        for (name, value) in measured.lines().filter_map(|line| line.split_once(' ')) {
+            self.set(name, serde_json::from_str::<Value>(value).unwrap_or(Value::Null));
+        }
     }
 
     pub fn add(&mut self, name: &str, amount: usize) {

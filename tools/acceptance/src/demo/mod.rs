@@ -38,6 +38,7 @@ mod sovereignty;
 mod storage;
 mod theft;
 mod timeline;
+mod townhall;
 mod volume;
 mod watch;
 
@@ -98,6 +99,7 @@ fn scenario(part: Part) -> Play {
         Part::Debian13 => Play::Separate(debian13::play),
         Part::Hardship => Play::Separate(hardship::play),
         Part::Operations => Play::Separate(operations::play),
+        Part::Townhall => Play::Separate(townhall::play),
         Part::Legacy => Play::Separate(legacy::play),
         Part::Disaster => Play::Separate(disaster::play),
     }
@@ -109,6 +111,8 @@ fn servers(part: Part) -> Options {
         // These have a partner city.
         Part::Cities | Part::Pilots | Part::Console | Part::Theft => 4,
         Part::Sovereignty => 5,
+        // With the gateway.
+        Part::Townhall => SERVERS.len() + 1,
         // The lost servers, the new ones, and the target.
         Part::Disaster => 7,
         _ => SERVERS.len(),

@@ -89,6 +89,7 @@ pub const NIGHTLY: &[TestStep] = &[
     ("disaster", || demo::disaster::check("sftp").map(|()| ONE_PASSED)),
     ("disaster-s3", || demo::disaster::check("s3").map(|()| ONE_PASSED)),
     ("disaster-partner", || demo::disaster::check("partner").map(|()| ONE_PASSED)),
+    ("townhall", || demo_part(Part::Townhall)),
     ("restart", || demo_part(Part::Restart)),
     ("shutdown", || demo_part(Part::Shutdown)),
 ];

@@ -10,11 +10,10 @@
 //! - The 40 days pass only for the platform's own programs (`clock.c`), and not with S3: MinIO checks the time of a signature.
 //! - With less data, the system disks are no longer smaller than the data.
 
-use std::{env, fs, process::Stdio};
+use std::{env, process::Stdio};
 
 use anyhow::{Context, Result, bail};
 use scp_servers::{City, output_of};
-use serde_json::Value;
 
 use super::{
     SERVERS,
@@ -61,10 +60,7 @@ pub fn check(target: &str) -> Result<()> {
 fn play_with(city: &mut City, target: &str, options: Demo) -> Result<()> {
     prepare(city, target)?;
     let (played, mut figures) = (scenes(city), Figures::new(GOALS));
-    let measured = fs::read_to_string(city.share().join("figures")).unwrap_or_default();
-    for (name, value) in measured.lines().filter_map(|line| line.split_once(' ')) {
-        figures.set(name, serde_json::from_str::<Value>(value).unwrap_or(Value::Null));
-    }
+    figures.read(&city.share().join("figures"));
     figures.report(played, options)
 }
 

@@ -11,9 +11,9 @@ esac
 # A password, a chroot and no shell. The accounts exist only in this server's mount namespace.
 serve_sftp() {
     local helper options=()
-    mkdir -p -m 755 /run/sshd /run/nas ../n7/nas
-    install -d -o 34 ../n7/nas/city
-    mount --bind ../n7/nas /run/nas
+    mkdir -p -m 755 /run/sshd /run/nas "../$HOSTNAME/nas"
+    install -d -o 34 "../$HOSTNAME/nas/city"
+    mount --bind "../$HOSTNAME/nas" /run/nas
     # The sshd of Debian 13 would start these from their installed paths.
     for helper in session auth; do
         [ ! -e openssh/usr/lib/openssh/sshd-$helper ] || options+=(-o "Sshd${helper}Path=$PWD/openssh/usr/lib/openssh/sshd-$helper")

@@ -125,6 +125,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let node = client.get_node(name).await?;
             if *force {
                 app.out.talk(losses(&node.name, &client.preview_drain(&node.id).await?));
+                app.out.talk("Any mail that is still in its queue is lost.");
                 let question = format!(
                     "Remove {} for good? Its {} start elsewhere, those with ephemeral disks again from their images.",
                     node.name,

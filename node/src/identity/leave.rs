@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::{
+    apps::Applications,
     daemon::LifeError,
     issuer::Issuer,
     proposer::{Proposer, Try},
@@ -32,7 +33,12 @@ const NEEDED_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Has this node removed from its city. When it cannot be, it is a member as before.
-pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
+pub async fn leave(
+    proposer: &Proposer,
+    issuer: &Issuer,
+    apps: Option<&Applications>,
+) -> Result<(), LifeError> {
+    check_mail_queue(apps).await?;
     let node = proposer.me();
     let state = proposer.published.state();
     if state.nodes.len() <= 1 {
@@ -43,6 +49,8 @@ pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError
     let gone = async {
         hand_over(proposer).await?;
         dispensable(proposer, issuer).await?;
+        // Instances may have accepted mail during the drain.
+        check_mail_queue(apps).await?;
         remove(proposer).await
     };
     let gone = gone.await;
@@ -53,6 +61,12 @@ pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError
         }
     }
     gone
+}
+
+async fn check_mail_queue(apps: Option<&Applications>) -> Result<(), LifeError> {
+    let Some(apps) = apps else { return Ok(()) };
+    let (total, _) = apps.mail_queue().await.context("cannot read the mail queue")?;
+    if total == 0 { Ok(()) } else { Err(LifeError::QueuedMail(total)) }
 }
 
 async fn change(proposer: &Proposer, command: Command) -> Result<(), LifeError> {

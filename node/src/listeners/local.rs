@@ -336,6 +336,13 @@ impl IntoResponse for Failure {
                 "cannot_leave",
                 self.held.clone().unwrap_or_else(|| "See how the city is with scpctl status, then repeat".into()),
             ),
+            LifeError::QueuedMail(_) => (
+                StatusCode::CONFLICT,
+                "cannot_leave",
+                "Repair the delivery, and wait until `scpctl mail queue` is empty. To give the mail up, switch this \
+                 server off, then on another: scpctl node remove NAME --force"
+                    .into(),
+            ),
             LifeError::NotRecovered { remedy, .. } => (StatusCode::CONFLICT, "not_recovered", remedy.clone()),
             LifeError::Backup { remedy, .. } => (StatusCode::CONFLICT, "backup", remedy.clone()),
             LifeError::Failed(_) => {

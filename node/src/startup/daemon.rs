@@ -54,6 +54,8 @@ pub enum LifeError {
     Join(#[from] JoinError),
     #[error("the city does not let this server go: {0}")]
     Leave(Rejection),
+    #[error("this server has undelivered mail, which no other server has: {0} in its queue")]
+    QueuedMail(u64),
     #[error("{why}")]
     NotRecovered { why: String, remedy: String },
     #[error("{why}")]
@@ -326,7 +328,7 @@ impl Daemon {
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
-        leave::leave(&member.proposer, &member.issuer).await?;
+        leave::leave(&member.proposer, &member.issuer, self.server.engines.apps.as_deref()).await?;
         self.member.store(None);
         member.shutdown().await;
         if let Some(city) = &member.proposer.published.state().city {

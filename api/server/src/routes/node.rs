@@ -3,12 +3,13 @@
 use axum::extract::Path;
 use scp_cluster::{
     ClusterError, LeftVms,
-    requests::{QUICK, Reboot},
+    requests::{GetMailQueue, QUICK, Reboot},
 };
 use scp_model::{
-    Command, Digest, JoinTokenId, NodeId, Subject,
+    Command, Digest, JoinTokenId, Level, NodeId, Subject,
     command::{CreateJoinToken, DrainNode, RemoveNode, RevokeJoinToken, SetNodeSchedulable},
 };
+use scp_state::level::knows;
 use sha2::Digest as _;
 
 use crate::{
@@ -141,6 +142,24 @@ pub(crate) async fn restart(
     shown(&call, node)
 }
 
+/// Only the node has its mail queue, and it delivers nothing after its removal.
+async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
+    let Some(node) = call.state.nodes.get(&id).filter(|it| knows(it, Level::FOURTH)) else { return Ok(()) };
+    let queue = if node.is_up() { call.cluster().call(id, GetMailQueue {}, QUICK).await.ok() } else { None };
+    let name = &node.profile.name;
+    let (detail, first) = match queue {
+        Some((0, _)) => return Ok(()),
+        Some((total, _)) => {
+            (format!("{name} has undelivered mail: {total} in its queue"), "Repair the delivery")
+        }
+        None if call.state.app_settings().mail.is_none() => return Ok(()),
+        None => (format!("{name} does not respond, and may have undelivered mail"), "Bring it back"),
+    };
+    Err(Problem::new(Code::InUse, detail).reason("no other server has that mail").remedy(format!(
+        "{first}, and wait until `scpctl mail queue` is empty. To give the mail up, switch the server off, then: scpctl node remove {name} --force"
+    )))
+}
+
 /// End its membership; with force, of one that is down and will not come back.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
     params(("node", description = "id or name"), v1::NodeRemoveQuery),
@@ -158,6 +177,9 @@ pub(crate) async fn remove(
     }
     let node = find(&call, &node)?;
     let name = view::node_reference(&call.state, node).name;
+    if !query.force {
+        check_mail_queue(&call, node).await?;
+    }
     let removed = call.commit(Command::RemoveNode(RemoveNode { node, force: query.force })).await;
     removed.map_err(|problem| match (problem.code == Code::InUse.text(), call.state.hold(node)) {
         (true, Some(hold)) => problem.remedy(release_node(&name, hold)),

@@ -1,10 +1,15 @@
 //! Logins to staff-only sites through the city's [providers](crate::providers). They need no user and no quorum.
 //!
-//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. The refresh token, which only OpenID logins have, is useless without the
-//! client secret.
+//! A person's subject is `PROVIDER REFRESH_TOKEN ACCOUNT`. Only OpenID logins have a refresh token. Passes appear in URLs, so it is
+//! encrypted, with a key derived from the client secret.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
+use data_encoding::BASE64URL_NOPAD;
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
+    hmac,
+};
 use scp_model::staff::{Login, Methods, Person, Redirect, Refusal};
 use scp_state::State;
 
@@ -22,8 +27,35 @@ use crate::{
 const LIFETIME_MS: u64 = 10 * 3_600_000;
 /// Of a login that cannot be rechecked.
 const UNCHECKED_LIFETIME_MS: u64 = 5 * 60_000;
-/// A pass must fit a cookie.
-const REFRESH_TOKEN_BYTES_MAX: usize = 2000;
+/// A pass must fit a cookie, after the token is encoded in Base64 twice.
+const REFRESH_TOKEN_BYTES_MAX: usize = 1700;
+
+fn cipher(client_secret: &str) -> LessSafeKey {
+    let key = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, client_secret.as_bytes()),
+        b"scp staff refresh token 1",
+    );
+    LessSafeKey::new(
+        UnboundKey::new(&CHACHA20_POLY1305, key.as_ref()).expect("a SHA-256 has the length of a key"),
+    )
+}
+
+fn encrypt(client_secret: &str, token: &str) -> Option<String> {
+    let (nonce, mut bytes) = (rand::random::<[u8; NONCE_LEN]>(), token.as_bytes().to_vec());
+    cipher(client_secret)
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut bytes)
+        .ok()?;
+    Some(BASE64URL_NOPAD.encode(&[nonce.as_slice(), bytes.as_slice()].concat()))
+}
+
+/// None: the client secret has changed.
+fn decrypt(client_secret: &str, text: &str) -> Option<String> {
+    let mut bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
+    let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
+    let token =
+        cipher(client_secret).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest).ok()?;
+    String::from_utf8(token.to_vec()).ok()
+}
 
 fn refusal(problem: Problem) -> Refusal {
     match problem.code.as_str() {
@@ -99,7 +131,7 @@ pub(super) async fn start_oidc(
 
 /// Whether a refresh token can serve for all rechecks. Some providers accept it only once, or not from this client.
 async fn is_reusable(issuer: &Issuer, token: &str) -> bool {
-    let mut is_usable = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len()) && !token.contains(' ');
+    let mut is_usable = (1..=REFRESH_TOKEN_BYTES_MAX).contains(&token.len());
     for _ in 0..2 {
         is_usable = is_usable && matches!(issuer.refresh(token).await, Ok(Some(_)));
     }
@@ -125,6 +157,8 @@ pub(super) async fn finish_oidc(
     };
     let (account, token) = exchange(server, &provider, work).await?;
     tracing::info!(directory = %provider.name, user = %account.login, %client, "a staff login");
+    let secret = &provider.settings.secret.0;
+    let token = token.filter(|_| !secret.is_empty()).and_then(|it| encrypt(secret, &it));
     let (token, lifetime_ms) = token.as_deref().map_or(("", UNCHECKED_LIFETIME_MS), |it| (it, LIFETIME_MS));
     let expires_at = server.shared.cluster.now().plus_ms(lifetime_ms);
     Ok(Login { person: person_of(&provider, account, token, groups), expires_at })
@@ -151,7 +185,21 @@ pub(super) async fn recheck(
     if token.is_empty() {
         return Ok(person.clone());
     }
-    let work = async { Issuer::discover(server, &provider).await?.refresh(token).await };
+    let token = decrypt(&provider.settings.secret.0, token).ok_or(Refusal::Denied)?;
+    let work = async { Issuer::discover(server, &provider).await?.refresh(&token).await };
     let own = exchange(server, &provider, work).await?.ok_or(Refusal::Denied)?;
     Ok(Person { groups: among(groups, &own), ..person.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{decrypt, encrypt};
+
+    #[test]
+    fn only_the_client_secret_opens_a_refresh_token() {
+        let text = encrypt("secret", "a token").expect("it is short");
+        assert_eq!(decrypt("secret", &text).as_deref(), Some("a token"));
+        assert_eq!((decrypt("other", &text), decrypt("secret", &text[..8])), (None, None));
+        assert_ne!(encrypt("secret", "a token"), Some(text));
+    }
 }

@@ -35,6 +35,11 @@ pub(super) struct Adapter<'a> {
     pub operation: OperationId,
 }
 
+/// A copy has none of its original's host names.
+fn copy_site(saved: &Site) -> Site {
+    Site { allows_http: saved.allows_http, access: saved.access.clone(), ..Site::default() }
+}
+
 impl Adapter<'_> {
     fn is_proof(&self) -> bool {
         self.request.purpose == Purpose::Proof
@@ -108,7 +113,7 @@ impl Adapter<'_> {
                 control.is_locked = false;
                 self.copy_vm(name, spec);
             }
-            SavedSpec::Resource(Spec::App(app)) => self.copy_app(subject, name, app),
+            SavedSpec::Resource(Spec::App(app)) => self.copy_app(name, app),
             SavedSpec::Resource(Spec::Port(port)) if self.shares_networks() => self.copy_port(port),
             SavedSpec::Resource(Spec::Network(network)) => network.external = None,
             SavedSpec::Resource(Spec::Subnet(subnet)) => self.unbridge(subject, subnet),
@@ -129,7 +134,7 @@ impl Adapter<'_> {
                 ));
             }
             SavedSpec::Resource(Spec::LoadBalancer(balancer)) => match &mut balancer.front {
-                Front::Http(site) => *site = self.copy_site(subject, site),
+                Front::Http(site) => *site = copy_site(site),
                 Front::Tcp(port) => *port = None,
                 Front::Private(_) | Front::Closed => {}
             },
@@ -198,18 +203,6 @@ impl Adapter<'_> {
         all
     }
 
-    /// A copy has none of its original's host names. It is restricted like the original, also if the backup predates that rule.
-    fn copy_site(&self, original: Subject, saved: &Site) -> Site {
-        let present = match original {
-            Subject::Resource(key) => self.run.call.state.resources.get(&key),
-            _ => None,
-        };
-        let present =
-            present.filter(|it| it.project == Some(self.request.project)).and_then(|it| it.spec.site());
-        let access = present.filter(|it| !it.access.is_public()).unwrap_or(saved).access.clone();
-        Site { allows_http: saved.allows_http, access, ..Site::default() }
-    }
-
     /// Workers would repeat the original's queued jobs. A Compose file does not say which services are workers.
     fn disable_workers(&self, name: &Name, app: &mut App) {
         if !app.template.program.is_composed() {
@@ -225,11 +218,11 @@ impl Adapter<'_> {
         }
     }
 
-    fn copy_app(&self, original: Subject, name: &Name, app: &mut App) {
+    fn copy_app(&self, name: &Name, app: &mut App) {
         // An application that had no host name gets none.
         let omits_default_route =
             self.is_proof() || app.site.omits_default_route && app.site.routes.is_empty();
-        app.site = Site { omits_default_route, ..self.copy_site(original, &app.site) };
+        app.site = Site { omits_default_route, ..copy_site(&app.site) };
         for (job, it) in take(&mut app.cron) {
             self.say(format!(
                 "App {name} does not get the cron job {job} ({}): scpctl app cron add --help",
@@ -274,6 +267,14 @@ impl Adapter<'_> {
         }
         if self.request.purpose == Purpose::Return && state.trashed(subject).is_some() {
             self.say(format!("The trash has {title} as it was at its deletion: scpctl trash list"));
+        }
+        if let SavedSpec::Resource(spec) = &record.spec
+            && spec.site().is_some_and(|site| site.access.is_public())
+            && state.name_of(subject).is_none()
+        {
+            self.say(format!(
+                "warning: {title} is public, as in its backup. If it became staff-only later, set --staff-group or --staff-network again"
+            ));
         }
         if let Some(annotations) = &mut record.annotations {
             annotations.display_name.take_if(|it| it.stands_for != record.name);

@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, io};
 use futures::TryStreamExt;
 use scp_model::{
     Digest, Subject, Timestamp,
+    app::App,
     backup_target::CatalogEntry,
+    resource::Spec,
     saved::{SETTINGS_FILE, SETTINGS_VERSION, SavedRecord, SavedSettings, SavedSpec},
+    site::{Front, LoadBalancer},
 };
 use scp_state::State;
 use serde::Deserialize;
@@ -53,6 +56,21 @@ async fn settings(source: &Source) -> Result<SavedSettings, Problem> {
     serde_json::from_slice(&json).map_err(malformed)
 }
 
+/// A resource's settings in its newest backup. Damage there must not prevent the restore of an older one.
+async fn newest_spec(
+    repository: &Repository,
+    state: &State,
+    request: &Request,
+    subject: Subject,
+) -> Option<Spec> {
+    let mut all = entries(state, request);
+    all.retain(|entry| entry.backup.objects().any(|it| it.subject == subject));
+    let newest = all.into_iter().max_by_key(|it| it.backup.at)?;
+    let source = repository.open(&newest).await.ok()?;
+    let record = settings(&source).await.ok()?.objects.into_iter().find(|it| it.subject == subject)?;
+    if let SavedSpec::Resource(spec) = record.spec { Some(spec) } else { None }
+}
+
 impl Loaded {
     pub async fn read(call: &Call, request: &Request) -> Result<Self, Problem> {
         let (state, repository) = (&*call.state, Repository::connect(call, &request.repository()).await?);
@@ -91,7 +109,29 @@ impl Loaded {
             }
         }
         loaded.records.extend(project.map(|it| (owner, it)));
+        loaded.restrict_sites(state, request).await;
         Ok(loaded)
+    }
+
+    /// A site gets the last known staff-only rule of its original, also if the backup predates that rule.
+    async fn restrict_sites(&mut self, state: &State, request: &Request) {
+        for record in self.records.values_mut() {
+            let Subject::Resource(key) = record.subject else { continue };
+            let SavedSpec::Resource(
+                Spec::App(App { site, .. })
+                | Spec::LoadBalancer(LoadBalancer { front: Front::Http(site), .. }),
+            ) = &mut record.spec
+            else {
+                continue;
+            };
+            let last = match state.resources.get(&key) {
+                Some(it) => (it.project == Some(request.project)).then(|| it.spec.clone()),
+                None => newest_spec(&self.repository, state, request, record.subject).await,
+            };
+            if let Some(last) = last.as_ref().and_then(Spec::site).filter(|it| !it.access.is_public()) {
+                site.access = last.access.clone();
+            }
+        }
     }
 
     /// A service gets the settings from the instant of its data. Other objects keep the first settings that were read.

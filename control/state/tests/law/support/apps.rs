@@ -9,12 +9,15 @@ use scp_model::{
         order::{InstanceFact, InstanceRun, Load},
         persistence::{Conflicts, FileAccess, Persistence},
         serving::Serving,
-        settings::{Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailRelay, WildcardOrder},
+        settings::{
+            Acme, AddedRoot, AppSettings, AppSupport, DnsUpdates, MacKey, MailOauth, MailRelay, WildcardOrder,
+        },
         status::Job,
     },
     command::*,
     database::Engine,
     image::{ImageContent, ImageFormat, Visibility},
+    outbound::OutboundProxy,
     sandbox::Power,
     site::{Certificate, Front, Issued, LoadBalancer, Site},
 };
@@ -301,7 +304,24 @@ pub fn settings(world: &mut World, line: &Line<'_>) -> AppSettings {
             .collect(),
         https_port: line.setting("https").map_or(443, number),
         roots: line.setting("root").map(root).into_iter().collect(),
-        mail: line.setting("relay").map(|url| MailRelay::new(url.into(), "a@town.example".into())),
+        mail: line.setting("relay").map(|url| MailRelay {
+            rewrites_from: line.setting("rewrite-from").is_some(),
+            oauth: line.setting("mail-oauth").map(|client| MailOauth {
+                token_url: "https://login.example/token".into(),
+                client_id: client.into(),
+                client_secret: "secret".into(),
+                scope: "mail".into(),
+            }),
+            authority: line.setting("mail-ca").map(Into::into),
+            ..MailRelay::new(url.into(), "a@town.example".into())
+        }),
+        outbound_proxy: line.setting("proxy").map(|url| OutboundProxy {
+            url: url.into(),
+            login: Some("cloud:secret".into()),
+            exceptions: vec!["town.example".into()],
+            authority: Some("pem".into()),
+            build_domains: vec!["vendor.example".into()],
+        }),
         acme: line.setting("acme-dns").map(|host| {
             let key = MacKey { id: "hmac-sha256:acme".into(), secret: "a2V5".into() };
             Acme {

@@ -106,7 +106,8 @@ async fn start(mut call: Call, project: ProjectId, import: Import) -> Result<Cal
     let _place = upload_place(&call)?;
     let images: Vec<ImageId> = {
         let named = import.volumes.iter().map(|it| &it.order.image).chain([&import.vm.hardware.cdrom]);
-        named.flatten().filter_map(|text| Some(call.state.find_image(project, text)?.id)).collect()
+        let found = named.flatten().filter_map(|text| call.state.find_image(project, text));
+        found.filter(|it| !it.is_in_replicas()).map(|it| it.id).collect()
     };
     for image in images {
         files::await_replica(&call, image).await;
@@ -234,6 +235,10 @@ async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Proble
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
         let Some(image) = volume.image.and_then(|id| state.compute.images.get(&id)) else { continue };
+        // A snapshot, as of a clone, has no unencrypted file.
+        if image.is_in_replicas() {
+            continue;
+        }
         let name = &resource.name;
         notes.push(match release(call, resource.id, image).await {
             Ok(()) => format!(

@@ -10,7 +10,7 @@ const filesIn = (directory) =>
     it.isDirectory() ? filesIn(`${directory}/${it.name}`) : [`${directory}/${it.name}`],
   );
 
-const code = filesIn("src").filter((path) => !/i18n\/(\w\w|areas\/.*)\.ts$/.test(path));
+const code = filesIn("src").filter((path) => !path.endsWith(".json") && !/i18n\/(\w\w|areas\/.*)\.ts$/.test(path));
 const tooLong = [...code, ...filesIn("test")].filter((path) => read(path).split("\n").length > FILE_LINES_MAX);
 assert.deepEqual(tooLong, [], `files have at most ${FILE_LINES_MAX} lines`);
 

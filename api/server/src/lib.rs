@@ -28,6 +28,7 @@ pub mod body;
 pub mod call;
 mod cities;
 mod city_status;
+mod coded;
 mod countersign;
 pub mod credential;
 pub mod errors;

@@ -117,4 +117,5 @@ fn assemble(server: Server, console: Option<Bundle>) -> Router {
         .merge(translated.unwrap_or_default())
         .layer(middleware::from_fn_with_state(server.clone(), frame::frame))
         .layer(middleware::from_fn_with_state(server, upload::resumable))
+        .layer(middleware::from_fn(crate::coded::add_codes))
 }

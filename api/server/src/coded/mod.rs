@@ -1,0 +1,126 @@
+//! Adds the translatable form of its sentences to a response.
+//!
+//! A request with `X-Scp-Messages: coded` gets one more member, `coded`, in a JSON object. It maps English sentences of that
+//! response to their codes and parameters. A parameter that is a phrase itself has an entry of its own.
+//!
+//! The codes are found by matching templates, because many sentences exist only as text: the state of release 0.3 stores them,
+//! and servers report them to each other. `web/test/coded.mjs` checks the templates against the sources and the translations.
+
+mod matcher;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use axum::{
+    body::{Body, HttpBody, to_bytes},
+    extract::Request,
+    http::{StatusCode, header},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
+use serde_json::Value;
+
+use crate::v1::PROBLEM_JSON;
+
+const MESSAGES_HEADER: &str = "x-scp-messages";
+/// Larger responses and streams pass unchanged.
+const BODY_BYTES_MAX: usize = 1 << 20;
+/// Bounds the work for one response.
+const SENTENCES_MAX: usize = 500;
+/// The members whose strings are sentences.
+#[rustfmt::skip]
+const PROSE_FIELDS: &[&str] = &[
+    "advice", "compute_reason", "detail", "error", "fault", "in_use", "message", "notes", "only_copies", "protection", "reason",
+    "reasons", "refusal", "refused", "remedy", "staying_apps", "title", "unknown", "waits_for", "warnings", "why", "write_error",
+];
+
+pub(crate) async fn add_codes(request: Request, next: Next) -> Response {
+    let is_requested = request.headers().get(MESSAGES_HEADER).is_some_and(|it| it == "coded");
+    let response = next.run(request).await;
+    if !is_requested || !is_small_json(&response) {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    let Ok(plain) = to_bytes(body, BODY_BYTES_MAX).await else {
+        return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    };
+    let json = plain.clone();
+    let Ok(Some(coded)) = tokio::task::spawn_blocking(move || with_codes(&json)).await else {
+        return Response::from_parts(parts, Body::from(plain));
+    };
+    parts.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(parts, Body::from(coded))
+}
+
+fn is_small_json(response: &Response) -> bool {
+    let media = response.headers().get(header::CONTENT_TYPE);
+    media.is_some_and(|it| it == "application/json" || it == PROBLEM_JSON)
+        && response.body().size_hint().exact().is_some_and(|bytes| bytes <= BODY_BYTES_MAX as u64)
+}
+
+/// Appends the member, so that the other members keep their bytes. None: there is nothing to add.
+fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
+    let mut body = json.strip_suffix(b"}")?.to_vec();
+    let value: Value = serde_json::from_slice(json).ok()?;
+    let mut sentences = BTreeSet::new();
+    collect_sentences("", &value, &mut sentences);
+    let mut coded = BTreeMap::new();
+    for sentence in sentences.into_iter().take(SENTENCES_MAX) {
+        matcher::recognize(sentence, &mut coded);
+    }
+    if coded.is_empty() {
+        return None;
+    }
+    body.extend_from_slice(b",\"coded\":");
+    serde_json::to_writer(&mut body, &coded).ok()?;
+    body.push(b'}');
+    Some(body)
+}
+
+fn collect_sentences<'a>(field: &str, value: &'a Value, found: &mut BTreeSet<&'a str>) {
+    match value {
+        Value::String(text) if PROSE_FIELDS.contains(&field) => {
+            found.insert(text.as_str());
+        }
+        Value::Array(items) => items.iter().for_each(|item| collect_sentences(field, item, found)),
+        Value::Object(members) => members.iter().for_each(|(name, it)| collect_sentences(name, it, found)),
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn coded(message: &str) -> Value {
+        let plain = json!({ "warnings": [{ "message": message }] });
+        let Some(body) = with_codes(plain.to_string().as_bytes()) else { return Value::Null };
+        let body: Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!(body["warnings"], plain["warnings"]);
+        body["coded"].clone()
+    }
+
+    #[test]
+    fn nested_phrases_have_codes_and_names_have_none() {
+        let list = "volume (the replica on n2 is unreachable), b (a replica has no server yet) and 3 more";
+        let message = format!("5 volumes on fewer servers than wanted: {list}");
+        let found = coded(&message);
+        assert_eq!(found["5 volumes"], json!({ "code": "count_volumes", "parameters": { "count": "5" } }));
+        assert_eq!(found["is unreachable"]["code"], "unreachable");
+        assert_eq!(found["volume"], Value::Null);
+    }
+
+    #[test]
+    fn a_message_of_the_catalogue_keeps_its_code() {
+        let message = scp_model::message::target_full("nas", "δίσκος: no space, 0 bytes");
+        assert_eq!(coded(&message.english())[message.english()], json!(message));
+    }
+
+    #[test]
+    fn unknown_and_highly_ambiguous_texts_get_no_code() {
+        for text in [String::new(), "Ωμέγα: one, two.".into(), "é, (: ; ".repeat(100)] {
+            assert_eq!(coded(&text), Value::Null);
+        }
+    }
+}

@@ -4,6 +4,7 @@ import { basename, dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { build } from "esbuild";
 import { catalogs } from "./catalogs.mjs";
+import { manual } from "./manual.mjs";
 
 const here = dirname(fileURLToPath(import.meta.url));
 
@@ -17,7 +18,7 @@ export async function bundle(directory) {
     entryNames: "[name]-[hash]",
     chunkNames: "[name]-[hash]",
     loader: { ".svg": "copy" },
-    plugins: [catalogs],
+    plugins: [catalogs, manual],
     bundle: true,
     splitting: true,
     minify: true,

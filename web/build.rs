@@ -8,7 +8,7 @@ use std::{
 
 const LOCK: &str = "package-lock.json";
 /// All that the bundle is built from.
-const SOURCES: [&str; 7] = [".npmrc", "package.json", LOCK, "build.mjs", "catalogs.mjs", "embed.mjs", "src"];
+const SOURCES: [&str; 9] = [".npmrc", "package.json", LOCK, "build.mjs", "catalogs.mjs", "embed.mjs", "manual.mjs", "src", "../docs"];
 
 fn main() -> ExitCode {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
@@ -23,7 +23,7 @@ fn main() -> ExitCode {
 
 fn build(out: &Path) -> io::Result<()> {
     let (source, bundle) = (out.join("source"), out.join("bundle"));
-    for directory in [source.join("src"), bundle.clone()].iter().filter(|it| it.exists()) {
+    for directory in [source.join("src"), out.join("docs"), bundle.clone()].iter().filter(|it| it.exists()) {
         fs::remove_dir_all(directory)?;
     }
     fs::create_dir_all(&source)?;

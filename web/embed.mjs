@@ -27,10 +27,10 @@ function included(directory) {
   return `\n${read("vendor/pako/LICENSE")}\n${read("core/crypto/des.js").split("*/")[0]}*/\n`;
 }
 
-// esbuild only builds the bundle.
+// esbuild and marked only build the bundle.
 const { packages } = JSON.parse(readFileSync("package-lock.json", "utf8"));
 const notices = Object.entries(packages)
-  .filter(([directory, it]) => directory && !it.dev && !it.optional && !directory.endsWith("/esbuild"))
+  .filter(([directory, it]) => directory && !it.dev && !it.optional && !/\/(esbuild|marked)$/.test(directory))
   .map(([directory, it]) => {
     const name = directory.split("node_modules/").at(-1);
     return `\n==== ${name} ${it.version} (${it.license})\n\n${notice(directory).trim()}\n${included(directory)}`;

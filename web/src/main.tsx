@@ -3,7 +3,8 @@ import { render } from "preact";
 import { enrolling, resumeSession } from "./api/access";
 import { session } from "./api/client";
 import { openForm } from "./forms/model";
-import { chosenLanguage, language, loadLanguage } from "./i18n";
+import { chosenLanguage, language, loadLanguage, t } from "./i18n";
+import { Manual } from "./manual";
 import { route } from "./route";
 import { Enrolment } from "./shell/Enrolment";
 import { Login, LoginApproval } from "./shell/Login";
@@ -15,7 +16,15 @@ function Console() {
   const { code } = useStore(language);
   const user = useStore(enrolling);
   const [page, challenge] = useStore(route);
-  if (!useStore(session)) return <Login key={code} />;
+  const isLoggedIn = !!useStore(session);
+  if (page === "manual" && (!isLoggedIn || user))
+    return (
+      <main class="public-manual">
+        <a href="#/">{t("Log in")}</a>
+        <Manual rest={route.get().slice(1)} />
+      </main>
+    );
+  if (!isLoggedIn) return <Login key={code} />;
   if (!user && page === "approve-login") return <LoginApproval key={challenge} challenge={challenge ?? ""} />;
   return user ? <Enrolment key={code} user={user} /> : <Shell key={code} />;
 }

@@ -27,6 +27,7 @@ export async function asReader(reader) {
 export async function asNeighbour(neighbour) {
   await neighbour.logIn("rui", PASSWORD);
   const check = async (screen) =>
+    screen === "manual" ||
     assert.doesNotMatch(
       await neighbour.main.innerText(),
       /guestbook|counter|\brecords\b(?! of)/,

@@ -2,6 +2,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { catalogOf, LANGUAGES } from "../catalogs.mjs";
+import { readManual } from "../manual.mjs";
 
 const FILE_LINES_MAX = 500;
 const read = (path) => readFileSync(path, "utf8");
@@ -34,4 +35,15 @@ assert.deepEqual(
   Object.keys(reasons).sort(),
   Object.keys({ ...dependencies, ...devDependencies }).sort(),
   "each dependency has its reason",
+);
+
+const sections = Object.entries(readManual()).flatMap(([page, all]) => [
+  page,
+  ...all.map((it) => `${page}/${it.anchor}`),
+]);
+const linked = [...text.matchAll(/"(operating\/[\w/#-]+)"/g)].map((it) => it[1].replace("#", "/"));
+assert.deepEqual(
+  linked.filter((it) => !sections.includes(it)),
+  [],
+  "every link to the manual has its section",
 );

@@ -173,6 +173,10 @@ export async function longListMs(admin) {
   await admin.press("Next");
   await admin.main.getByText("Page 2").waitFor();
   await admin.inspect("keypairs-10000");
+  await admin.press("Name");
+  await admin.main.locator("[aria-sort=ascending]").waitFor();
+  await admin.press("Name");
+  await admin.row("key-9999").waitFor();
   await admin.main.getByRole("searchbox").fill("key-9876");
   await until(
     "the search finds one key",

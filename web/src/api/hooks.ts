@@ -58,3 +58,15 @@ export async function scan<T>(path: string, count: number, matches: (item: T) =>
   } while (page_token && found.length <= count);
   return found;
 }
+
+const TYPING_MS = 200;
+
+/** The text, once the user has stopped typing. */
+export function useSettled(text: string): string {
+  const [settled, setSettled] = useState(text);
+  useEffect(() => {
+    const timer = setTimeout(() => setSettled(text), TYPING_MS);
+    return () => clearTimeout(timer);
+  }, [text]);
+  return settled;
+}

@@ -38,7 +38,9 @@ export async function loadStatus(): Promise<void> {
   } catch (error) {
     const known = city.get();
     if (!known) throw error;
-    city.set({ ...known, answers: asApiError(error).problem.status !== 0 });
+    // "http" is the error page of a proxy in front of the server.
+    const { status, code } = asApiError(error).problem;
+    city.set({ ...known, answers: status !== 0 && code !== "http" });
   }
 }
 

@@ -4,7 +4,8 @@ import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, asApiError, isUncertain, session, unanswered } from "../api/client";
 import { city, isPaused, refresh } from "../api/live";
 import { t } from "../i18n";
-import { go } from "../route";
+import { go, route } from "../route";
+import { helpFor } from "../shell/help";
 import { useStore } from "../store";
 import { announce, Command, Problem } from "../ui/notices";
 import { ManualLink } from "../ui/parts";
@@ -49,7 +50,7 @@ export function FormPage({ form }: { form: Form }) {
     dismiss(form);
     setTimeout(refresh);
     if (result.show) reopen(form, result);
-    else announce(t("Accepted: {action}", { action: form.title }));
+    else announce(`${form.title}\n${t("Your request was accepted.")}`);
   };
   return (
     <div class="form-page" ref={page}>
@@ -86,7 +87,7 @@ function Dialog({ form }: { form: Form }) {
     // After the old page is gone.
     setTimeout(refresh);
     if (result.show) return isOpen ? setOutcome(result) : reopen(form, result);
-    announce(t("Accepted: {action}", { action: form.title }));
+    announce(`${form.title}\n${t("Your request was accepted.")}`);
     close();
   };
   return (
@@ -258,7 +259,7 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
           </div>
         )}
         {busy && <Waiting />}
-        {form.manual && <ManualLink page={form.manual} />}
+        {(form.manual || isPage(form)) && <ManualLink page={form.manual ?? helpFor(route.get())} />}
         {busy && <progress value={progress} aria-label={t("Working…")} />}
         <button type="button" onClick={onCancel}>
           {busy ? t("Close") : t("Cancel")}

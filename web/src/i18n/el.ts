@@ -41,7 +41,6 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Μια VM ξεκινά από εικόνα δίσκου, όπως η εικόνα cloud του Debian.",
   "Accept a treaty": "Αποδοχή συμφωνίας",
-  "Accepted: {action}": "Έγινε δεκτό: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Πρόσβαση για προγράμματα, όπως η αυτόματη εγκατάσταση ή η παρακολούθηση.",
   Account: "Λογαριασμός",

@@ -26,7 +26,6 @@ export const messages = [
   "A VM needs attention",
   "A VM starts from a disk image, such as Debian's cloud image.",
   "Accept a treaty",
-  "Accepted: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.",
   "Account",
   "Action",

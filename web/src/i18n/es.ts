@@ -40,7 +40,6 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Una MV parte de una imagen de disco, como la imagen cloud de Debian.",
   "Accept a treaty": "Aceptar un convenio",
-  "Accepted: {action}": "Aceptado: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Acceso para programas, como una cadena de despliegue o la monitorización.",
   Account: "Cuenta",

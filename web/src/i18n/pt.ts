@@ -39,7 +39,6 @@ export const catalog: Catalog = {
   "A VM starts from a disk image, such as Debian's cloud image.":
     "Uma VM arranca de uma imagem de disco, como a imagem cloud do Debian.",
   "Accept a treaty": "Aceitar um acordo",
-  "Accepted: {action}": "Aceite: {action}",
   "Access for programs, such as a deployment pipeline or monitoring.":
     "Acesso para programas, como um pipeline de instalação ou a monitorização.",
   Account: "Conta",

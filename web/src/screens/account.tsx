@@ -8,10 +8,11 @@ import { showSecret } from "../forms/common";
 import { action, checkboxField, destructive, type Field, nameField, orNone, thenOpen } from "../forms/model";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
+import { Preferences } from "../shell/Preferences";
 import { Actions } from "../ui/Actions";
 import { type Screen, screenOf } from "../ui/kind";
 import { Command, Loaded } from "../ui/notices";
-import { Ago, Facts, PageHeader, Time } from "../ui/parts";
+import { Ago, Facts, PageHeader, Section, Time } from "../ui/parts";
 import { configureOpenStack, lifetimeField } from "./openstack";
 import { anyProjectField, disableTotp, endSessions, newPasswordField, roleField, rolesOf } from "./users";
 
@@ -100,6 +101,11 @@ function Account() {
           !!me.expires_at && [t("This session ends"), <Time time={me.expires_at} />],
         ]}
       />
+      <Section title={t("Preferences")}>
+        <div class="card">
+          <Preferences />
+        </div>
+      </Section>
     </>
   );
 }

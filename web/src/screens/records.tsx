@@ -35,6 +35,14 @@ const TimeFilter = ({ label, onTime }: { label: string; onTime(time: string): vo
   </Labelled>
 );
 
+const NameFilter = ({ label, onName }: { label: string; onName(name: string): void }) => (
+  <Labelled label={label}>
+    {(id) => (
+      <input id={id} type="search" autocapitalize="none" onChange={(it) => onName(it.currentTarget.value.trim())} />
+    )}
+  </Labelled>
+);
+
 const basis = (text: string) => word(text.split(":")[0] ?? text);
 
 function Countries({ holdings }: { holdings: Api["Holding"][] }) {
@@ -182,28 +190,28 @@ const Entries = ({ entries }: { entries: Api["AuditEntry"][] }) => (
     empty={t("Nothing matches.")}
     columns={[
       [t("Time"), (it) => <Time time={it.time} />],
-      [t("User"), (it) => (it.api_token ? `${it.who} (${it.api_token})` : it.who)],
+      [t("User"), (it) => <span class="breaks">{it.api_token ? `${it.who} (${it.api_token})` : it.who}</span>],
       [
         t("Action"),
         (it) => (
-          <>
+          <div class="breaks">
             <Said text={it.what} />
             {it.refused && (
               <p>
                 <Phase of="refused" /> <Said text={it.refused} />
               </p>
             )}
-          </>
+          </div>
         ),
       ],
-      [t("Project"), (it) => it.project?.name],
+      [t("Project"), (it) => it.project && <span class="breaks">{it.project.name}</span>],
       [t("Address"), (it) => it.address && <code>{it.address}</code>],
     ]}
   />
 );
 
 function Audit({ siblings }: ScreenProps) {
-  const [filter, setFilter] = useState({ user: "", since: "", nodes: false });
+  const [filter, setFilter] = useState({ user: "", object: "", since: "", nodes: false });
   /** The `before` of each page after the first. */
   const [cursors, setCursors] = useState<number[]>([]);
   const change = (changed: Partial<typeof filter>) => {
@@ -217,6 +225,7 @@ function Audit({ siblings }: ScreenProps) {
     "export",
     file,
     option("--user", filter.user),
+    option("--object", filter.object),
     option("--since", filter.since),
     filter.nodes && "--nodes",
     inProject(query.project),
@@ -231,16 +240,8 @@ function Audit({ siblings }: ScreenProps) {
       </PageHeader>
       {siblings}
       <div class="toolbar">
-        <Labelled label={t("User name")}>
-          {(id) => (
-            <input
-              id={id}
-              type="search"
-              autocapitalize="none"
-              onChange={(it) => change({ user: it.currentTarget.value.trim() })}
-            />
-          )}
-        </Labelled>
+        <NameFilter label={t("User name")} onName={(user) => change({ user })} />
+        <NameFilter label={t("Object")} onName={(object) => change({ object })} />
         <TimeFilter label={t("Since")} onTime={(since) => change({ since })} />
         <label class="check">
           <input type="checkbox" onChange={(it) => change({ nodes: it.currentTarget.checked })} />

@@ -1,5 +1,5 @@
 // The frame around all screens: navigation, the choice of project, and the banner for outdated data.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { loadViewer, logOut, projectName, projects, scope, viewer } from "../api/access";
 import { asApiError } from "../api/client";
 import { type CityState, city, follow, loadStatus, onEveryChange, pulse } from "../api/live";
@@ -12,7 +12,9 @@ import { href, route } from "../route";
 import { useStore } from "../store";
 import { announce, Empty, Toast } from "../ui/notices";
 import { PageHeader, Tabs } from "../ui/parts";
-import { Brand, Preferences } from "./Preferences";
+import { Operations } from "./Operations";
+import { Brand } from "./Preferences";
+import { Search } from "./Search";
 import { type Entry, visibleSections } from "./sections";
 
 function useLiveData() {
@@ -34,13 +36,17 @@ export function Shell() {
   const main = useRef<HTMLElement>(null);
   const page = `${first}/${rest[0]}`;
   const shownPage = useRef(page);
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (shownPage.current === page) return;
     shownPage.current = page;
     setMenuOpen(false);
     main.current?.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [page]);
+  const onNavigate = () => {
+    setMenuOpen(false);
+    openForm.set(undefined);
+  };
   const entry = visibleSections()
     .flatMap((it) => it.entries)
     .find((it) => it.screens.some((screen) => screen.route === first));
@@ -50,7 +56,7 @@ export function Shell() {
         {t("Skip to the content")}
       </button>
       <TopBar isMenuOpen={isMenuOpen} onMenu={() => setMenuOpen(!isMenuOpen)} />
-      <Sidebar current={entry} onNavigate={() => setMenuOpen(false)} />
+      <Sidebar current={entry} onNavigate={onNavigate} />
       <main ref={main} tabIndex={-1}>
         <Outdated />
         {form && isPage(form) && <FormPage key={form.title} form={form} />}
@@ -101,6 +107,8 @@ function TopBar({ isMenuOpen, onMenu }: { isMenuOpen: boolean; onMenu(): void })
           ))}
         </select>
       )}
+      <Search />
+      <Operations />
       <span class="health" role="status">
         <a href={href()} class={`badge ${health.tone}`}>
           {t(health.label)}
@@ -140,12 +148,30 @@ function Sidebar({ current, onNavigate }: { current?: Entry; onNavigate(): void 
       >
         {t("Log out")}
       </button>
-      <Preferences />
     </nav>
   );
 }
 
-const otherServers = ({ status }: CityState) => status.nodes.filter((node) => node.id !== status.answered_by);
+function OtherServers({ status }: Pick<CityState, "status">) {
+  useStore(route);
+  const others = status.nodes.filter((node) => node.id !== status.answered_by && !node.down);
+  if (others.length === 0)
+    return <p>{t("If the city has another server, open its address. Your administrator knows it.")}</p>;
+  return (
+    <>
+      <p>
+        {t("Every server has this console.")} {t("You log in again there. This page reconnects by itself.")}
+      </p>
+      <p class="actions">
+        {others.slice(0, 5).map(({ id, name, api_address }) => (
+          <a key={id} class="button" href={`https://${api_address}/${location.hash}`} target="_blank" rel="noreferrer">
+            {t("Continue on {name}", { name })} <code>{api_address}</code>
+          </a>
+        ))}
+      </p>
+    </>
+  );
+}
 
 /** An ordinary election is over sooner, and needs no banner. */
 const ELECTION_MS = 5000;
@@ -164,16 +190,7 @@ function Outdated() {
         </strong>
       </p>
       <p>{t("You see the last known state, from {time} ({age} old).", age)}</p>
-      {!state.answers && (
-        <p class="inline-list">
-          {t("Every server has this console.")}
-          {otherServers(state).map((node) => (
-            <a key={node.id} href={`https://${node.api_address}/${location.hash}`}>
-              {node.name}
-            </a>
-          ))}
-        </p>
-      )}
+      {!state.answers && <OtherServers status={state.status} />}
     </div>
   );
 }

@@ -1,6 +1,7 @@
 // The navigation: all screens, and who is offered each.
 import { may } from "../api/access";
 import type { Label } from "../i18n";
+import { manual } from "../manual";
 import { account, tokens } from "../screens/account";
 import { apps } from "../screens/apps";
 import { balancers } from "../screens/balancers";
@@ -43,6 +44,7 @@ const ICONS = {
   cities: "M2 14h12M3 14V7h4v7M7 14V2h6v12M9.5 5h1M9.5 8h1",
   where: "M8 14.5C1 7 4 2 8 2s7 5 0 12.5zM8 5a1.5 1.5 0 100 3 1.5 1.5 0 000-3z",
   audit: "M3 2h10v12H3zM6 5h4M6 8h4M6 11h2",
+  manual: "M8 4C6 2.5 4 2.5 2 3v10c2-.5 4-.5 6 1 2-1.5 4-1.5 6-1V3c-2-.5-4-.5-6 1v10",
   account: "M8 2a3 3 0 100 6 3 3 0 000-6zM2.5 14.5c0-6 11-6 11 0",
 };
 
@@ -86,7 +88,7 @@ export function visibleSections(): { title?: Label; entries: Entry[] }[] {
         entry("Audit log", "audit", records && audit, records && events),
       ],
     },
-    { entries: [entry("Account", "account", account)] },
+    { entries: [entry("Account", "account", account), entry("Manual", "manual", manual)] },
   ];
   return sections.map((it) => ({ ...it, entries: it.entries.filter(({ screens }) => screens.length > 0) }));
 }

@@ -1,7 +1,9 @@
 // Buttons that open forms. Those beyond the first few are in a menu.
-import { useEffect, useRef } from "preact/hooks";
+import type { ComponentChildren } from "preact";
+import { useEffect, useRef, useState } from "preact/hooks";
 import { type Action, openForm } from "../forms/model";
 import { t } from "../i18n";
+import { Icon } from "./parts";
 
 /** An action that needs a page of its own. */
 export interface Shortcut {
@@ -37,12 +39,31 @@ export function Actions({ of, look }: { of: Offered[]; look?: "small" }) {
       {shown.map((action) => (
         <ActionButton key={action.label} action={action} look={look} />
       ))}
-      {all.length > shown.length && <Menu actions={all.slice(shown.length)} />}
+      {all.length > shown.length && <Popover summary={t("More")}>{() => buttons(all.slice(shown.length))}</Popover>}
     </div>
   );
 }
 
-function Menu({ actions }: { actions: (Action | Shortcut)[] }) {
+const buttons = (actions: Offered[]) => actions.map((it) => it && <ActionButton key={it.label} action={it} />);
+
+export function RowMenu({ name, of }: { name: string; of: Offered[] }) {
+  if (!of.some(Boolean)) return null;
+  return (
+    <Popover look="row-menu" label={`${t("Actions")}: ${name}`} summary={<Icon path="M8 3v.1M8 8v.1M8 13v.1" />}>
+      {(isOpen) => isOpen && buttons(of)}
+    </Popover>
+  );
+}
+
+interface PopoverProps {
+  summary: ComponentChildren;
+  label?: string;
+  look?: string;
+  children(isOpen: boolean): ComponentChildren;
+}
+
+export function Popover({ summary, label, look = "", children }: PopoverProps) {
+  const [isOpen, setOpen] = useState(false);
   const menu = useRef<HTMLDetailsElement>(null);
   useEffect(() => {
     // It stays open behind a dialog, so that the focus can return to the button.
@@ -66,13 +87,11 @@ function Menu({ actions }: { actions: (Action | Shortcut)[] }) {
     };
   }, []);
   return (
-    <details class="menu" ref={menu}>
-      <summary class="button">{t("More")}</summary>
-      <div>
-        {actions.map((action) => (
-          <ActionButton key={action.label} action={action} />
-        ))}
-      </div>
+    <details class={`menu ${look}`} ref={menu} onToggle={(it) => setOpen(it.currentTarget.open)}>
+      <summary class="button" aria-label={label}>
+        {summary}
+      </summary>
+      <div>{children(isOpen)}</div>
     </details>
   );
 }

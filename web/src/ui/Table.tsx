@@ -12,9 +12,44 @@ interface Props<T> {
   rows: T[];
   columns: Column<T>[];
   empty?: string;
+  /** The caller sorts, because `rows` is only one page. */
+  sorting?: { order?: Order; onOrder(order: Order): void };
+  selection?: { has(row: T): boolean; toggle(rows: T[]): void; nameOf(row: T): string };
 }
 
-export function Table<T>({ label, rows, columns, empty }: Props<T>) {
+export interface Order {
+  title: string;
+  direction: "ascending" | "descending";
+}
+
+const collator = new Intl.Collator("en", { numeric: true });
+
+export function sorted<T>(rows: T[], columns: Column<T>[], order: Order | undefined): T[] {
+  const keyOf = columns.filter((it) => it !== false).find(([title]) => title === order?.title)?.[2];
+  if (!keyOf) return rows;
+  const sign = order?.direction === "descending" ? -1 : 1;
+  const compare = (a: string | number, b: string | number) =>
+    typeof a === "number" && typeof b === "number" ? a - b : collator.compare(String(a), String(b));
+  return rows
+    .map((row) => ({ row, key: keyOf(row) ?? "" }))
+    .sort((a, b) => sign * compare(a.key, b.key))
+    .map((it) => it.row);
+}
+
+function Heading({ title, sorting }: { title: string; sorting: Props<never>["sorting"] }) {
+  if (!sorting) return <th scope="col">{title || <span class="unseen">{t("Actions")}</span>}</th>;
+  const current = sorting.order?.title === title ? sorting.order.direction : undefined;
+  const direction = current === "ascending" ? "descending" : "ascending";
+  return (
+    <th scope="col" aria-sort={current}>
+      <button type="button" onClick={() => sorting.onOrder({ title, direction })}>
+        {title}
+      </button>
+    </th>
+  );
+}
+
+export function Table<T>({ label, rows, columns, empty, sorting, selection }: Props<T>) {
   if (rows.length === 0) return <p class="card muted">{empty ?? t("None")}</p>;
   const shown = columns.filter((column) => column !== false);
   return (
@@ -22,16 +57,37 @@ export function Table<T>({ label, rows, columns, empty }: Props<T>) {
       <table aria-label={label}>
         <thead>
           <tr>
-            {shown.map(([title]) => (
-              <th key={title} scope="col">
-                {title || <span class="unseen">{t("Actions")}</span>}
+            {selection && (
+              <th scope="col" class="select">
+                <label>
+                  <span class="unseen">{t("Select this page")}</span>
+                  <input
+                    type="checkbox"
+                    checked={rows.every(selection.has)}
+                    indeterminate={rows.some(selection.has) && !rows.every(selection.has)}
+                    onChange={() => selection.toggle(rows)}
+                  />
+                </label>
               </th>
+            )}
+            {shown.map(([title, , key]) => (
+              <Heading key={title} title={title} sorting={key && sorting} />
             ))}
           </tr>
         </thead>
         <tbody>
           {rows.map((row, at) => (
             <tr key={(row as { id?: string }).id ?? at}>
+              {selection && (
+                <td class="select">
+                  <input
+                    type="checkbox"
+                    aria-label={t("Select {name}", { name: selection.nameOf(row) })}
+                    checked={selection.has(row)}
+                    onChange={() => selection.toggle([row])}
+                  />
+                </td>
+              )}
               {shown.map(([title, cell]) => (
                 <td key={title} data-title={title || undefined} class={title ? undefined : "row-actions"}>
                   <div>{cell(row) ?? (title && <Nothing />)}</div>

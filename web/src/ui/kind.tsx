@@ -1,17 +1,16 @@
-// The list and the detail page of any kind of object. A new kind needs a `Kind` and a line in shell/sections.ts.
+// The description and the detail page of a kind of object. A new kind needs a `Kind` and a line in shell/sections.ts.
 import type { ComponentChildren, ComponentType } from "preact";
-import { useEffect, useState } from "preact/hooks";
 import { projectName, projects, scope } from "../api/access";
-import { url } from "../api/client";
-import { scan, useGet, useLoad } from "../api/hooks";
+import { useGet } from "../api/hooks";
 import type { Named } from "../api/types";
 import type { Place } from "../forms/common";
 import { type Label, t } from "../i18n";
 import { href } from "../route";
-import { ActionButton, Actions, type Offered } from "./Actions";
+import { Actions, type Offered } from "./Actions";
+import { List } from "./List";
 import { Empty, Loaded } from "./notices";
-import { Ago, Codes, type Fact, Facts, Link, PageHeader, Phase, Tabs, Time } from "./parts";
-import { type Column, PAGE_ROWS, Pager, Table } from "./Table";
+import { Codes, type Fact, Facts, Link, PageHeader, Phase, Tabs, Time } from "./parts";
+import type { Column } from "./Table";
 
 type View<T> = (props: { item: T }) => ComponentChildren;
 
@@ -63,100 +62,6 @@ export function screenOf<T extends Named>(kind: Kind<T>): Screen {
   return { route: kind.route ?? kind.path, title: kind.title, View };
 }
 
-/** The API lists by id. A list up to this long is loaded whole, and sorted by name. */
-const SORTED_MAX = 200;
-const TYPING_MS = 200;
-
-function useSettled(text: string): string {
-  const [settled, setSettled] = useState(text);
-  useEffect(() => {
-    const timer = setTimeout(() => setSettled(text), TYPING_MS);
-    return () => clearTimeout(timer);
-  }, [text]);
-  return settled;
-}
-
-function List<T extends Named>({ kind, siblings }: { kind: Kind<T>; siblings: ComponentChildren }) {
-  const [typed, setTyped] = useState("");
-  const [page, setPage] = useState(0);
-  const search = useSettled(typed.trim());
-  const filter = /^[^=]+=[^=]+$/.test(search) ? { label: search } : { search };
-  const path = url(`/v1/${kind.path}`, { ...filter, project: kind.owner === "project" ? scope.get() : "" });
-  const count = Math.max((page + 1) * PAGE_ROWS, SORTED_MAX);
-  const list = useLoad(`${path} ${count}`, async () => {
-    const items = await scan<T>(path, count, (item) => kind.keep?.(item) ?? true);
-    return items.length > SORTED_MAX
-      ? items
-      : items.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
-  });
-  const isEmpty = list.data?.length === 0 && !search && !typed;
-  const onSearch = (event: { currentTarget: HTMLInputElement }) => {
-    setTyped(event.currentTarget.value);
-    setPage(0);
-  };
-  const create = (
-    <div class="actions">
-      {[kind.create?.()].flat().map((it, at) => (
-        <ActionButton key={at} action={it} look={at === 0 ? "primary" : undefined} />
-      ))}
-    </div>
-  );
-  return (
-    <>
-      <PageHeader title={t(kind.title)} about={!isEmpty && t(kind.about)}>
-        {!isEmpty && create}
-      </PageHeader>
-      {siblings}
-      {isEmpty ? (
-        <Empty title={t("Nothing here yet")} text={t(kind.about)}>
-          {create}
-        </Empty>
-      ) : (
-        <div class="stack">
-          <input
-            type="search"
-            class="search"
-            aria-label={t("Search by name, or label=value")}
-            placeholder={t("Search by name, or label=value")}
-            value={typed}
-            onInput={onSearch}
-          />
-          <Loaded from={list}>
-            {(items) => (
-              <Table
-                label={t(kind.title)}
-                rows={items.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)}
-                columns={columnsOf(kind)}
-                empty={t("Nothing matches.")}
-              />
-            )}
-          </Loaded>
-          <Pager page={page} hasNext={(list.data?.length ?? 0) > (page + 1) * PAGE_ROWS} onPage={setPage} />
-        </div>
-      )}
-    </>
-  );
-}
-
-function columnsOf<T extends Named>(kind: Kind<T>): Column<T>[] {
-  const { phase } = kind;
-  const showsProject = kind.owner === "project" && !scope.get() && projects().length > 1;
-  return [
-    [
-      t("Name"),
-      (item) => (
-        <a class="name" href={href(kind.route ?? kind.path, item.id)}>
-          {item.name}
-        </a>
-      ),
-    ],
-    phase !== undefined && [t("Status"), (item) => <Phase of={phase(item)} />],
-    ...kind.columns(),
-    showsProject && [t("Project"), (item) => item.project?.name],
-    kind.path !== "nodes" && [t("Created"), (item) => <Ago time={item.created_at} />],
-  ];
-}
-
 function commonFacts(item: Named): Fact[] {
   const pairs = (items: Record<string, string> = {}) => Object.entries(items).map((pair) => pair.join("="));
   const { display_name, description, metadata } = item.annotations ?? {};
@@ -171,9 +76,34 @@ function commonFacts(item: Named): Fact[] {
     !!description && [t("Description"), description],
     items.length > 0 && [t("Metadata"), <Codes of={items} />],
     labels.length > 0 && [t("Labels"), <Codes of={labels} />],
-    item.created_at !== undefined && [t("Created"), <Time time={item.created_at} />],
-    ["ID", <Codes of={[item.id]} />],
   ];
+}
+
+function Summary<T extends Named>({ kind, item }: { kind: Kind<T>; item: T }) {
+  const essentials = kind.essentials?.(item) ?? [];
+  return (
+    <>
+      {essentials.some(Boolean) && (
+        <div class="essentials">
+          <Facts of={essentials} />
+        </div>
+      )}
+      <div class="object-facts">
+        <Facts of={[...kind.facts(item), ...commonFacts(item)]} />
+      </div>
+      {kind.Summary && <kind.Summary item={item} />}
+      <p class="identity hint inline-list">
+        {item.created_at && (
+          <span>
+            {t("Created")}: <Time time={item.created_at} />
+          </span>
+        )}
+        <span>
+          ID: <code>{item.id}</code>
+        </span>
+      </p>
+    </>
+  );
 }
 
 function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string; tab?: string }) {
@@ -208,12 +138,7 @@ function Detail<T extends Named>({ kind, id, tab }: { kind: Kind<T>; id: string;
       </PageHeader>
       {kind.Notice && <kind.Notice item={item} />}
       <Tabs label={item.name} tabs={links} />
-      {current ? (
-        <current.View key={current.route} item={item} />
-      ) : (
-        <Facts of={[...kind.facts(item), ...commonFacts(item)]} />
-      )}
-      {!current && kind.Summary && <kind.Summary item={item} />}
+      {current ? <current.View key={current.route} item={item} /> : <Summary kind={kind} item={item} />}
     </>
   );
 }

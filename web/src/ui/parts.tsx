@@ -2,11 +2,13 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useId } from "preact/hooks";
 import { may } from "../api/access";
+import { session } from "../api/client";
 import type { Reference } from "../api/types";
 import { t } from "../i18n";
 import { dateTime, number, relative } from "../i18n/format";
 import { phase } from "../i18n/words";
-import { href, manualHref } from "../route";
+import { href, manualHref, route } from "../route";
+import { helpFor } from "../shell/help";
 
 export function Phase({ of }: { of: string }) {
   const { text, tone } = phase(of);
@@ -28,7 +30,14 @@ export const Time = ({ time }: { time: string }) => <time dateTime={time}>{dateT
 export const byServer = <T extends { node: Reference }>(rows: T[]) =>
   [...rows].sort((a, b) => a.node.name.localeCompare(b.node.name, "en", { numeric: true }));
 
-export const Nothing = () => <span class="muted">–</span>;
+export const Nothing = () => <span class="muted nothing">–</span>;
+
+/** An SVG path in a box of 16 by 16. */
+export const Icon = ({ path }: { path: string }) => (
+  <svg class="icon" viewBox="0 0 16 16" aria-hidden="true">
+    <path d={path} />
+  </svg>
+);
 
 export function Link({ to, item }: { to: string; item?: Reference | null }) {
   if (!item) return <Nothing />;
@@ -71,7 +80,7 @@ export function WebLink({ url }: { url?: string | null }) {
 
 /** Opens a new tab, so that an open form keeps its values. */
 export const ManualLink = ({ page }: { page: string }) => (
-  <a class="manual-link" href={manualHref(page)} target="scp-manual">
+  <a class="manual-link" href={manualHref(page)} target="_blank" rel="noreferrer">
     {t("Manual")}
   </a>
 );
@@ -99,6 +108,9 @@ export function PageHeader({ title, about, badge, parent, children }: HeaderProp
         <div class="title">
           <h1>{title}</h1>
           {badge}
+          {route.get()[0] !== "manual" && (
+            <ManualLink page={session.get() ? helpFor(route.get()) : "operating/logins"} />
+          )}
         </div>
         {about && <p class="muted">{about}</p>}
       </div>

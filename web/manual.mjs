@@ -1,0 +1,70 @@
+// Converts ../docs into the module `scp:manual`, which src/manual/pages.d.ts describes.
+import { readdirSync, readFileSync } from "node:fs";
+import { posix } from "node:path";
+import { Marked } from "marked";
+
+const docs = new URL("../docs/", import.meta.url);
+const pagesIn = (directory) =>
+  readdirSync(new URL(directory, docs), { withFileTypes: true }).flatMap((it) => {
+    if (it.isDirectory()) return pagesIn(`${directory}${it.name}/`);
+    return it.name.endsWith(".md") ? [directory + it.name.slice(0, -3)] : [];
+  });
+const escaped = (text) => text.replace(/[&<>"]/g, (it) => `&#${it.charCodeAt(0)};`);
+const plain = (token) => token.tokens?.map(plain).join("") ?? token.text;
+/** As on GitHub. */
+const anchorOf = (title) =>
+  title
+    .toLowerCase()
+    .replace(/[^\p{L}\p{N} _-]/gu, "")
+    .replaceAll(" ", "-");
+
+/** Raw HTML becomes text. A link to a file that is not served, such as source code, keeps only its text. */
+const rendererFor = (page, pages) => ({
+  html: ({ text }) => (text.startsWith("<!--") ? "" : escaped(text)),
+  image: ({ text }) => escaped(text),
+  code: ({ text }) => `<pre tabindex="0"><code>${escaped(text)}</code></pre>\n`,
+  link({ href, tokens }) {
+    const text = this.parser.parseInline(tokens);
+    if (/^https?:/.test(href)) return `<a href="${escaped(href)}" target="_blank" rel="noreferrer">${text}</a>`;
+    const [file, anchor] = href.split("#");
+    const path = file ? posix.join(posix.dirname(page), file).replace(/\.md$|\/$/, "") : page;
+    const target = [path, `${path}/README`].find((it) => pages.includes(it));
+    return target ? `<a href="#/manual/${target}${anchor ? `/${escaped(anchor)}` : ""}">${text}</a>` : text;
+  },
+});
+
+function sectionsOf(page, pages) {
+  const marked = new Marked({ renderer: rendererFor(page, pages) });
+  const sections = [];
+  const repeats = new Map();
+  for (const token of marked.lexer(readFileSync(new URL(`${page}.md`, docs), "utf8"))) {
+    if (token.type === "heading") {
+      const title = plain(token);
+      const base = anchorOf(title);
+      const count = repeats.get(base) ?? 0;
+      repeats.set(base, count + 1);
+      sections.push({ title, anchor: count ? `${base}-${count}` : base, depth: token.depth, html: "" });
+    } else if (sections.length > 0) {
+      sections.at(-1).html += marked
+        .parser([token])
+        .replaceAll("<table>", '<table tabindex="0">')
+        .replaceAll("<th></th>", "<td></td>");
+    }
+  }
+  return sections;
+}
+
+export function readManual() {
+  const pages = pagesIn("").sort();
+  return Object.fromEntries(pages.map((page) => [page, sectionsOf(page, pages)]));
+}
+
+export const manual = {
+  name: "manual",
+  setup(build) {
+    build.onResolve({ filter: /^scp:manual$/ }, () => ({ path: "manual", namespace: "manual" }));
+    build.onLoad({ filter: /./, namespace: "manual" }, () => ({
+      contents: `export const pages = new Map(${JSON.stringify(Object.entries(readManual()))});`,
+    }));
+  },
+};

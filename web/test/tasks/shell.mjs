@@ -1,0 +1,133 @@
+// What all pages share: search, lists, operations, the manual, the failure of the console's server, and Firefox.
+import assert from "node:assert/strict";
+import { scpctl, settings, shell, until } from "../city.mjs";
+import { inFirefox } from "../firefox.mjs";
+
+async function search(admin) {
+  const { id } = await scpctl("vm show counter");
+  await admin.page.keyboard.press("Control+k");
+  await admin.page.keyboard.type("counter");
+  await admin.inspect("search");
+  await admin.page.keyboard.press("Enter");
+  await admin.page.waitForURL(`**/vms/${id}`);
+}
+
+async function readManual(admin) {
+  await admin.go("#/trash");
+  const link = admin.main.getByRole("link", { name: "Manual" });
+  const [tab] = await Promise.all([admin.page.context().waitForEvent("page"), link.click()]);
+  await tab.locator("article", { hasText: "scpctl trash restore" }).waitFor();
+  await tab.close();
+  await admin.go("#/manual");
+  await admin.main.getByRole("searchbox").fill("history of load");
+  await admin.inspect("manual-results");
+  await admin.main.getByRole("link", { name: /› History of load/ }).click();
+  await admin.main.locator("h2:focus", { hasText: "History of load" }).waitFor();
+  await admin.inspect("manual-page");
+}
+
+async function actOnRows(admin) {
+  const shows = (names) =>
+    until(`the list is ${names}`, async () => String(await admin.main.locator("a.name").allTextContents()) === names);
+  await admin.go("#/volumes");
+  for (const Name of ["box-10", "box-9", "box-11"]) {
+    await admin.submit("Create a volume", { Name, "Size (GiB)": "0.125" });
+    await admin.go("#/volumes");
+  }
+  await admin.main.getByRole("searchbox").fill("box-");
+  await shows("box-9,box-10,box-11");
+  await admin.press("Name");
+  await shows("box-11,box-10,box-9");
+  await admin.submit("Protect from deletion", {}, admin.row("box-10"));
+  await admin.main.getByLabel("Select this page").check();
+  const selection = admin.main.locator(".selection");
+  await selection.getByText("Allow deletion").waitFor();
+  await admin.inspect("volumes-selection");
+  await admin.submit("Delete", { "Type 2 to confirm": "2" }, selection);
+  await shows("box-10");
+  assert.deepEqual((await shell("scpctl volume list")).match(/box-\d+/g), ["box-10"]);
+}
+
+/** The release command of the application never ends, and the client that pushed it is gone. */
+async function cancelOperation(admin) {
+  await shell(`mkdir -p endless; echo '<?php' >endless/index.php; echo 'release: sleep 600' >endless/Procfile
+    scpctl app push endless --name endless --detach`);
+  await admin.page.locator(".operations > summary .badge").click();
+  const row = admin.page.locator(".operations li", { hasText: "endless" }).first();
+  await row.getByRole("progressbar").waitFor();
+  await admin.inspect("operations");
+  const command = await admin.submit("Cancel the operation", {}, row);
+  await until(
+    "it is cancelled",
+    async () => (await scpctl(`operation show ${command.split(" ").at(-1)}`)).phase === "cancelled",
+  );
+}
+
+async function filterAudit(admin) {
+  await admin.go("#/audit");
+  await admin.main.getByLabel("Object").fill("counter");
+  await admin.page.keyboard.press("Enter");
+  await admin.main.getByText("create vm counter").first().waitFor();
+  assert.doesNotMatch(await admin.main.innerText(), /demo: |create user/);
+  assert.doesNotMatch(await shell("scpctl audit list --object counter"), /create user/);
+}
+
+/** The test's port would move to another server after a power cut, so the browser drops the requests instead. */
+async function continueElsewhere(admin) {
+  const { api_address } = await scpctl("node show n2");
+  await admin.go("#/vms");
+  admin.expected = ["net::ERR_"];
+  await admin.page.route("**/v1/**", (route) => route.abort());
+  const link = admin.main.getByRole("link", { name: "Continue on n2" });
+  assert.equal(await link.getAttribute("href"), `https://${api_address}/#/vms`);
+  assert.match(await shell(`curl -skf --noproxy '*' https://${api_address}/`), /Storm Cloud Platform/);
+  await admin.inspect("own-server-down");
+  await admin.page.unrouteAll();
+  await link.waitFor({ state: "detached" });
+}
+
+async function workInFirefox(firefox) {
+  await firefox.click("[name=user]");
+  await firefox.type(`${settings.user}\t${settings.password}\n`);
+  await firefox.find(".sidebar");
+  const pages = await firefox.evaluate(() => [...document.querySelectorAll(".sidebar a")].map((it) => it.hash));
+  for (const { value: hash } of pages.value) {
+    await firefox.click(`.sidebar a[href="${hash}"]`);
+    await firefox.find(`.sidebar a[href="${hash}"][aria-current]`);
+    await firefox.settle();
+    await firefox.screenshot(hash.slice(2) || "overview");
+    assert.equal((await firefox.evaluate(() => window.scrollMaxX)).value, 0, `${hash} fits the window`);
+  }
+  await firefox.click(".sidebar a", "Volumes");
+  await firefox.click("main button", "Create a volume");
+  await firefox.click("[name=name]");
+  await firefox.type("from-firefox\t");
+  await firefox.evaluate(() => {
+    const size = document.querySelector("form [type=number]");
+    size.focus();
+    size.select();
+  });
+  await firefox.type("0.125\n");
+  await firefox.find("h1", "from-firefox");
+  assert.equal((await scpctl("volume show from-firefox")).size_mib, 128);
+  await firefox.type("/counter\n");
+  await firefox.find("h1", "counter");
+  for (const [tab, element] of [
+    ["Screen", "canvas"],
+    ["Serial console", ".xterm"],
+  ]) {
+    await firefox.click(".tabs a", tab);
+    await firefox.find(`main:has(${element}) .badge`, "Connected");
+    await firefox.screenshot(tab);
+  }
+}
+
+export const tasks = [
+  { name: "search", needs: ["create-vm"], run: search },
+  { name: "read-manual", run: readManual },
+  { name: "act-on-rows", run: actOnRows },
+  { name: "cancel-operation", run: cancelOperation },
+  { name: "filter-audit", needs: ["create-vm"], run: filterAudit },
+  { name: "continue-elsewhere", isCheck: true, run: continueElsewhere },
+  { name: "firefox", isCheck: true, needs: ["create-vm"], run: () => inFirefox(workInFirefox) },
+];

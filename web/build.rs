@@ -8,7 +8,17 @@ use std::{
 
 const LOCK: &str = "package-lock.json";
 /// All that the bundle is built from.
-const SOURCES: [&str; 9] = [".npmrc", "package.json", LOCK, "build.mjs", "catalogs.mjs", "embed.mjs", "manual.mjs", "src", "../docs"];
+const SOURCES: [&str; 9] = [
+    ".npmrc",
+    "package.json",
+    LOCK,
+    "build.mjs",
+    "catalogs.mjs",
+    "embed.mjs",
+    "manual.mjs",
+    "src",
+    "../docs",
+];
 
 fn main() -> ExitCode {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));

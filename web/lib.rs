@@ -1,4 +1,4 @@
-//! The web console, built by `build.rs` and embedded. `scp-node` passes it to the API, which serves it.
+//! The web console, built by `build.rs` and embedded. `scp-daemon` passes it to the API, which serves it.
 
 /// `index.html`, with `{{nonce}}` wherever the content security policy's nonce belongs.
 pub const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/bundle/index.html"));

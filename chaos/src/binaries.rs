@@ -46,7 +46,7 @@ fn build(cargo: &OsStr, order: &[&str], target: &Path) -> Result<()> {
 
 /// What cargo is told, so that `scpd` is built as what lies in `dir` was.
 fn order(dir: &Path) -> Vec<&str> {
-    let mut order = vec!["build", "--package", "scp-node", "--bin", "scpd"];
+    let mut order = vec!["build", "--package", "scp-daemon", "--bin", "scpd"];
     match dir.file_name().and_then(|name| name.to_str()) {
         // The directory of cargo's usual profile, which is called dev.
         Some("debug") | None => {}
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn scpd_is_built_with_the_profile_of_this_program() {
-        assert_eq!(order(Path::new("/target/debug")).join(" "), "build --package scp-node --bin scpd");
+        assert_eq!(order(Path::new("/target/debug")).join(" "), "build --package scp-daemon --bin scpd");
         assert!(order(Path::new("/target/release")).ends_with(&["--profile", "release"]));
     }
 }

@@ -46,6 +46,9 @@ async fn entries_are_read_by_those_whom_they_concern_and_by_nobody_else() {
             assert_eq!(sees, may.contains(&user), "{what:?} by {user}: {:#?}", list.items);
         }
     }
+    let of_object = read(&city, "member", "&object=web").await.items;
+    assert!(!of_object.is_empty() && of_object.iter().all(|it| it.what.contains("web")), "{of_object:#?}");
+    assert!(read(&city, "stranger", "&object=web").await.items.is_empty());
     let of_project = read(&city, "member", "&project=default").await;
     assert!(of_project.items.iter().all(|it| it.project.as_ref().is_some_and(|it| it.name == "default")));
     city.get("stranger", "/v1/audit?project=default").await.problem("not_found");

@@ -34,6 +34,9 @@ pub struct AuditFilter {
     /// Only what this user did
     #[arg(long, value_name = "USER")]
     user: Option<String>,
+    /// Only entries about the object with this name or id
+    #[arg(long, value_name = "NAME")]
+    object: Option<String>,
     /// Only from then on: a day, or a time as in 2026-06-30T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<v1::Time>,
@@ -50,6 +53,7 @@ impl AuditFilter {
         v1::AuditQuery {
             project: app.global.project.clone(),
             user: self.user.clone(),
+            object: self.object.clone(),
             since: self.since.map(|time| time.to_string()),
             nodes: self.nodes,
             deleted: self.deleted,

@@ -12,17 +12,13 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use scp_api::server::{Bundle, listen};
+use scp_api::server::listen;
 use scp_host::keys::Keyring;
 use scp_mesh::{HttpsIdentity, Identity};
 use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 
 use crate::{machine::Published, secrets};
-
-/// The web console that is built into this program.
-pub static CONSOLE: Bundle =
-    Bundle { page: scp_web::PAGE, licenses: scp_web::LICENSES, files: scp_web::FILES };
 
 /// The certificates in use; looked up for each handshake and swapped when they are renewed.
 ///

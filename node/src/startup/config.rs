@@ -135,6 +135,8 @@ pub struct Config {
     pub socket: PathBuf,
     /// Starts the process that reads tenants' files. Only `scpd` itself can be one.
     pub reader: Option<scp_api::server::reader::Program>,
+    /// The web console, which only `scpd` itself embeds.
+    pub console: Option<scp_api::server::Bundle>,
     /// As configured; what is not keeps the value that the city has for this node.
     pub names: Names,
     pub accelerator: Accelerator,
@@ -187,6 +189,7 @@ impl Config {
         Ok(Self {
             file: flags.config,
             reader: None,
+            console: None,
             data_dir: flags.data_dir.or(file.data_dir).unwrap_or_else(|| "/var/lib/scp".into()),
             mesh_address: (listen, port(flags.mesh_port, file.mesh_port, MESH_PORT)).into(),
             api_address: (listen, port(flags.api_port, file.api_port, API_PORT)).into(),

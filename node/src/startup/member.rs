@@ -134,7 +134,8 @@ impl Member {
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
             ..Options::default()
         };
-        let api = Api::new(cluster.clone(), options).with_console(serve::CONSOLE);
+        let api =
+            start.config.console.into_iter().fold(Api::new(cluster.clone(), options), Api::with_console);
         core.open_to_clients(Native::new(cluster.clone()));
         let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));

@@ -102,7 +102,7 @@ async fn a_server_that_went_back_is_told_so_when_the_city_has_gone_on() {
 
 /// What `scpd` says and how it ends, on the directory of a server that runs no more.
 fn run_scpd(config: &Config) -> (Option<i32>, String) {
-    let mut scpd = Process::new(env!("CARGO_BIN_EXE_scpd"));
+    let mut scpd = Process::new(crate::site::process::program());
     scpd.arg("--data-dir").arg(&config.data_dir).arg("--socket").arg(&config.socket);
     scpd.args(["--listen", &config.mesh_address.ip().to_string(), "--name", "n1", "--accelerator", "none"]);
     let output = scpd.stdin(Stdio::null()).output().expect("scpd starts");

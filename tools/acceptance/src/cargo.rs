@@ -59,14 +59,14 @@ pub fn build_binaries_with(options: &[&str]) -> Result<Binaries> {
     if let Some(dir) = std::env::var_os("SCP_BINARIES").map(PathBuf::from) {
         return binaries_in(&dir);
     }
-    build_programs(&["--package", "scp-node", "--package", "scp-cli"], options)?;
+    build_programs(&["--package", "scp-daemon", "--package", "scp-cli"], options)?;
     binaries_in(&target_dir()?.join("debug"))
 }
 
 /// Compiles `scp-chaos`, and returns its path.
 pub fn build_chaos() -> Result<PathBuf> {
     // With the other two, so that their dependencies have the same features.
-    build_programs(&["--package", "scp-node", "--package", "scp-cli", "--package", "scp-chaos"], &[])?;
+    build_programs(&["--package", "scp-daemon", "--package", "scp-cli", "--package", "scp-chaos"], &[])?;
     Ok(target_dir()?.join("debug/scp-chaos"))
 }
 
@@ -121,5 +121,5 @@ pub fn build_release() -> Result<Binaries> {
 
 /// Builds `scpd` as it is shipped.
 pub fn build_release_scpd() -> Result<PathBuf> {
-    build_alone("release", "scpd", &["--package", "scp-node"])
+    build_alone("release", "scpd", &["--package", "scp-daemon"])
 }

@@ -86,7 +86,6 @@ function Page({ path, anchor, sections }: { path: string; anchor?: string; secti
                   {it.title}
                 </Heading>
               )}
-              {/* biome-ignore lint/security/noDangerouslySetInnerHtml: the build generates it from docs/. */}
               <div dangerouslySetInnerHTML={{ __html: it.html }} />
             </div>
           );

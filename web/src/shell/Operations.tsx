@@ -18,7 +18,7 @@ const KINDS: [RegExp, Label][] = [
   [/push/, "Deployment"],
   [/import|pull/, "Import of data"],
   [/export/, "Export of data"],
-  [/restore|recovery|revert/, "Recovery of data"],
+  [/restore|recovery|revert|rollback/, "Recovery of data"],
   [/snapshot/, "Snapshot"],
   [/upgrade/, "Version upgrade"],
   [/node_restart/, "Server restart"],

@@ -154,7 +154,7 @@ function Sidebar({ current, onNavigate }: { current?: Entry; onNavigate(): void 
 
 function OtherServers({ status }: Pick<CityState, "status">) {
   useStore(route);
-  const others = status.nodes.filter((node) => node.id !== status.answered_by && !node.down);
+  const others = status.nodes.filter((node) => node.id !== status.answered_by && node.phase !== "down");
   if (others.length === 0)
     return <p>{t("If the city has another server, open its address. Your administrator knows it.")}</p>;
   return (

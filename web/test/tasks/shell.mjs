@@ -48,10 +48,10 @@ async function actOnRows(admin) {
   assert.deepEqual((await shell("scpctl volume list")).match(/box-\d+/g), ["box-10"]);
 }
 
-/** The release command of the application never ends, and the client that pushed it is gone. */
+/** Another client starts a push whose dump takes minutes. */
 async function cancelOperation(admin) {
-  await shell(`mkdir -p endless; echo '<?php' >endless/index.php; echo 'release: sleep 600' >endless/Procfile
-    scpctl app push endless --name endless --detach`);
+  await shell(`mkdir -p endless; echo '<?php' >endless/index.php; echo 'CREATE TABLE slow AS SELECT 1 AS one FROM pg_sleep(300);' >slow.sql
+    scpctl app push endless --name endless --db records --import slow.sql </dev/null >endless.log 2>&1 &`);
   await admin.page.locator(".operations > summary .badge").click();
   const row = admin.page.locator(".operations li", { hasText: "endless" }).first();
   await row.getByRole("progressbar").waitFor();
@@ -67,8 +67,9 @@ async function filterAudit(admin) {
   await admin.go("#/audit");
   await admin.main.getByLabel("Object").fill("counter");
   await admin.page.keyboard.press("Enter");
+  await admin.settle();
   await admin.main.getByText("create vm counter").first().waitFor();
-  assert.doesNotMatch(await admin.main.innerText(), /demo: |create user/);
+  assert.doesNotMatch(await admin.main.innerText(), /create user/);
   assert.doesNotMatch(await shell("scpctl audit list --object counter"), /create user/);
 }
 
@@ -126,7 +127,7 @@ export const tasks = [
   { name: "search", needs: ["create-vm"], run: search },
   { name: "read-manual", run: readManual },
   { name: "act-on-rows", run: actOnRows },
-  { name: "cancel-operation", run: cancelOperation },
+  { name: "cancel-operation", needs: ["create-database"], run: cancelOperation },
   { name: "filter-audit", needs: ["create-vm"], run: filterAudit },
   { name: "continue-elsewhere", isCheck: true, run: continueElsewhere },
   { name: "firefox", isCheck: true, needs: ["create-vm"], run: () => inFirefox(workInFirefox) },

@@ -22,6 +22,9 @@ pub struct AuditQuery {
     /// Only what this user did (id, or the name of then).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// Only entries about this object (its id, or its name at that time).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub object: Option<String>,
     /// Only what was done from this time on (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,

@@ -33,6 +33,7 @@ struct AuditFilter {
     /// Empty: all.
     projects: Vec<ProjectId>,
     user: Option<String>,
+    object: Option<String>,
     nodes: bool,
 }
 
@@ -42,6 +43,7 @@ impl AuditFilter {
         (self.nodes || !is_by_node)
             && (self.projects.is_empty() || entry.note.project.is_some_and(|it| self.projects.contains(&it)))
             && self.user.as_deref().is_none_or(|user| is_by(entry, user))
+            && self.object.as_deref().is_none_or(|object| is_about(entry, object))
     }
 }
 
@@ -49,6 +51,10 @@ impl AuditFilter {
 enum Purpose {
     List,
     Export,
+}
+
+fn is_about(entry: &AuditEntry, object: &str) -> bool {
+    entry.note.name.as_ref().is_some_and(|name| name.as_str() == object) || entry.note.subject.id() == object
 }
 
 fn is_by(entry: &AuditEntry, user: &str) -> bool {
@@ -96,7 +102,12 @@ async fn found(call: &Call, query: &v1::AuditQuery, purpose: Purpose) -> Result<
     invalid.check(query.project.is_some() || !query.deleted, "deleted", "needs the name of a project");
     invalid.finish()?;
     let ids = projects.iter().map(|(id, _)| *id).collect();
-    let wanted = AuditFilter { projects: ids, user: query.user.clone(), nodes: query.nodes };
+    let wanted = AuditFilter {
+        projects: ids,
+        user: query.user.clone(),
+        object: query.object.clone(),
+        nodes: query.nodes,
+    };
     let identity = call.identity.clone();
     let search = AuditSearch {
         before: query.before,
@@ -175,6 +186,7 @@ fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)])
     let conditions = [
         (!projects.is_empty()).then(|| format!("project {}", projects.join(" or "))),
         query.user.as_ref().map(|user| format!("user {user}")),
+        query.object.as_ref().map(|object| format!("object {object}")),
         query.since.as_ref().map(|since| format!("since {since}")),
         query.before.map(|before| format!("before entry {before}")),
         (!query.nodes).then(|| "without what servers do automatically".to_owned()),

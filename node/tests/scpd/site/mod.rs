@@ -90,6 +90,7 @@ impl Site {
         Config {
             file: None,
             reader: None,
+            console: None,
             data_dir: dir.path().join("data"),
             mesh_address: (address, 7600).into(),
             api_address: (address, 8443).into(),

@@ -39,7 +39,7 @@ impl Scpd {
         let log = std::fs::File::options().create(true).append(true).open(dir.join("scpd.log"));
         let listen = SUBNET.get_or_init(Subnet::claim).address(number).to_string();
         let socket = dir.join("sock");
-        let mut command = Command::new(env!("CARGO_BIN_EXE_scpd"));
+        let mut command = Command::new(program());
         command.arg("--data-dir").arg(dir.join("data")).arg("--socket").arg(&socket);
         command.args(["--listen", &listen, "--name", &format!("n{number}"), "--accelerator", "none"]);
         command.envs(variables.iter().copied());
@@ -58,4 +58,12 @@ impl Scpd {
     pub fn client(&self) -> Client {
         Client::unix(&self.socket).expect("a client").with_deadline(PATIENCE)
     }
+}
+
+/// `scpd` belongs to the package `scp-daemon`. Cargo puts it above the directory of the tests.
+pub fn program() -> std::path::PathBuf {
+    let test = std::env::current_exe().expect("the test has a path");
+    let path = test.ancestors().nth(2).expect("the test is in deps/").join("scpd");
+    assert!(path.exists(), "scpd is not built: cargo nextest run --workspace --test scpd");
+    path
 }

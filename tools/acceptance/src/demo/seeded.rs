@@ -45,7 +45,7 @@ pub fn check(names: &[String]) -> Result<()> {
         );
     }
     packages::install(&[Step::Build, Step::Servers])?;
-    let binaries = cargo::build_binaries_with(&["--features", "scp-node/mutations"])?;
+    let binaries = cargo::build_binaries_with(&["--features", "scp-daemon/mutations"])?;
     let mut unchanged = Vec::new();
     for (figure, bug) in
         FIGURES.into_iter().filter(|(figure, _)| names.is_empty() || names.iter().any(|it| it == figure))

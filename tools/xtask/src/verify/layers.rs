@@ -72,7 +72,24 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "scp-package",
             "scp-workflow",
             "scp-api",
+        ],
+    ),
+    (
+        "scp-daemon",
+        &[
+            "scp-api",
+            "scp-app",
+            "scp-database",
+            "scp-drivers",
+            "scp-host",
+            "scp-mutant",
+            "scp-node",
+            "scp-raft",
+            "scp-router",
+            "scp-share",
+            "scp-volume",
             "scp-web",
+            "scp-workflow",
         ],
     ),
     ("scp-workflow", &["scp-model", "scp-client", "scp-package"]),
@@ -145,13 +162,13 @@ fn seeded_bugs(package: &Value) -> Findings {
                 || part.ends_with("/mutations")
                 || part == "seeded"
         });
-        seeded && !(["scp-sim", "scp-node"].contains(&name) && feature == "mutations")
+        seeded && !(["scp-sim", "scp-daemon"].contains(&name) && feature == "mutations")
     };
     let features = package["features"].as_object();
     let by_feature = features.into_iter().flatten().any(turns_on);
     if dependencies.iter().any(|dependency| asks(&dependency)) || by_feature {
         return vec![format!(
-            "{name} turns seeded bugs on; only the features `mutations` of scp-sim and scp-node may"
+            "{name} turns seeded bugs on; only the features `mutations` of scp-sim and scp-daemon may"
         )];
     }
     Findings::new()

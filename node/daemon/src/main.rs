@@ -7,7 +7,7 @@ use std::{fs::File, path::Path, process::ExitCode, sync::Arc};
 use anyhow::{Context, Result, bail};
 use clap::{CommandFactory, Parser};
 use rustix::fs::{FlockOperation, flock};
-use scp_api::server::reader;
+use scp_api::server::{Bundle, reader};
 use scp_host::priority;
 use scp_node::{
     config::{Config, Flags},
@@ -25,6 +25,9 @@ use tracing_subscriber::EnvFilter;
 
 /// An operation calls routes from within its steps. Without optimisation, that comes close to the default of 2 MiB.
 const STACK_BYTES: usize = 8 << 20;
+
+/// The web console and the manual.
+static CONSOLE: Bundle = Bundle { page: scp_web::PAGE, licenses: scp_web::LICENSES, files: scp_web::FILES };
 
 fn main() -> Result<ExitCode> {
     allocator::keep_freed_memory();
@@ -68,10 +71,11 @@ fn main() -> Result<ExitCode> {
     }
     // The notices of the console's third-party code, for packages.
     if arguments == ["licenses"] {
-        print!("{}", serve::CONSOLE.licenses);
+        print!("{}", CONSOLE.licenses);
         return Ok(ExitCode::SUCCESS);
     }
-    let config = Config { reader: Some(reader_program), ..Config::load(Flags::parse())? };
+    let config =
+        Config { reader: Some(reader_program), console: Some(CONSOLE), ..Config::load(Flags::parse())? };
     log(&config);
     let refused = priority::raise();
     if !refused.is_empty() {

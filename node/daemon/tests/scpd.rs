@@ -1,0 +1,9 @@
+//! The program as it is built. This test has the name of `scp-node`'s, so `--workspace --test scpd` builds the program for both.
+
+use std::process::Command;
+
+#[test]
+fn the_program_contains_the_console() {
+    let output = Command::new(env!("CARGO_BIN_EXE_scpd")).arg("licenses").output().expect("scpd starts");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("==== preact "), "{output:?}");
+}

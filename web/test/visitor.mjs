@@ -178,6 +178,8 @@ export class Visitor {
   async screenshot(screen) {
     mkdirSync(join(settings.screenshots, this.name), { recursive: true });
     const fullPage = (await this.page.getByRole("dialog").count()) === 0;
+    // Otherwise the top bar is in the middle of the picture.
+    if (fullPage) await this.page.evaluate(() => scrollTo(0, 0));
     await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.png`), fullPage });
   }
 

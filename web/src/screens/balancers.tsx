@@ -133,8 +133,8 @@ export const balancers = screenOf<Balancer>({
     [t("Protocol"), (it) => it.protocol.toUpperCase()],
     [t("Members"), (it) => <Links to="vms" items={it.members} />],
   ],
+  essentials: (it) => [[t("Address"), address(it)]],
   facts: (it) => [
-    [t("Address"), address(it)],
     [t("Protocol"), it.protocol.toUpperCase()],
     [t("Routes"), <Codes of={it.routes} />],
     [t("Port of the members"), it.member_port],

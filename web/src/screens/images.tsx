@@ -98,7 +98,7 @@ export const images = screenOf<Api["Image"]>({
       deletion(IMAGES, it, t("No VM or volume can start from it any more.")),
   ],
   columns: () => [
-    [t("Size"), (it) => bytes(it.size_bytes)],
+    [t("Size"), (it) => bytes(it.size_bytes), (it) => it.size_bytes],
     [t("Visibility"), (it) => word(it.visibility)],
     [t("Project"), (it) => it.project.name],
   ],
@@ -174,7 +174,7 @@ export const flavors = screenOf<Api["Flavor"]>({
   actions: (it) => [may.operate() && deletion(FLAVORS, it, t("Existing VMs keep their size."))],
   columns: () => [
     [t("vCPUs"), (it) => it.resources.vcpus],
-    [t("Memory"), (it) => mib(it.resources.memory_mib)],
+    [t("Memory"), (it) => mib(it.resources.memory_mib), (it) => it.resources.memory_mib],
     [t("Disk"), (it) => mib(it.resources.disk_mib)],
   ],
   facts: ({ resources }) => [

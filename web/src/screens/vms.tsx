@@ -8,7 +8,7 @@ import { href } from "../route";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
-import { History } from "../ui/History";
+import { CpuLoad, History } from "../ui/History";
 import { type Screen, screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
 import { Empty, Loaded } from "../ui/notices";
@@ -101,11 +101,13 @@ const Pages = screenOf<Vm>({
   create: () => [createVm(), may.write() && { label: t("Import a VM"), href: href("vms", "import") }],
   actions: vmActions,
   columns: () => [
-    [t("Size"), (vm) => resources(vm.resources)],
+    [t("Size"), (vm) => resources(vm.resources), (vm) => vm.resources.memory_mib],
+    [t("CPU"), (vm) => (vmPhase(vm) === "running" ? <CpuLoad kind="vm" id={vm.id} /> : undefined)],
     [t("Addresses"), (vm) => <Codes of={[vm.floating_ip, vm.addresses?.[0]]} />],
     [
       t("Server"),
       (vm) => (vm.phase === "pending" ? <WhyLink route="vms" id={vm.id} /> : <Link to="servers" item={vm.node} />),
+      (vm) => vm.node?.name,
     ],
   ],
   Notice: ({ item }) => (item.phase === "pending" || item.message ? <Obstacle route="vms" {...item} /> : null),

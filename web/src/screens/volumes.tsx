@@ -174,7 +174,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
   phase: volumePhase,
   actions,
   columns: () => [
-    [t("Size"), (it) => mib(it.size_mib)],
+    [t("Size"), (it) => mib(it.size_mib), (it) => it.size_mib],
     [t("Replicas"), replicas],
     [t("Used by"), user],
   ],

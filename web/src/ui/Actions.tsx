@@ -1,7 +1,7 @@
 // Buttons that open forms. Those beyond the first few are in a menu.
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type Action, openForm } from "../forms/model";
+import { type Action, isPage, openForm } from "../forms/model";
 import { t } from "../i18n";
 import { Icon } from "./parts";
 
@@ -69,7 +69,8 @@ export function Popover({ summary, label, look = "", children }: PopoverProps) {
     // It stays open behind a dialog, so that the focus can return to the button.
     const dismiss = (event: Event) => {
       const details = menu.current;
-      if (!details?.open || openForm.get()) return;
+      const isBehindForm = isPage(openForm.get()) ? details?.closest("main") : openForm.get();
+      if (!details?.open || isBehindForm) return;
       const isEscape = event instanceof KeyboardEvent && event.key === "Escape";
       if (isEscape) details.querySelector("summary")?.focus();
       if (isEscape || !details.contains(event.target as Node)) details.open = false;

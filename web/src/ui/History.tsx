@@ -4,10 +4,11 @@ import { url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Named } from "../api/types";
 import { type Label, t } from "../i18n";
+import { number } from "../i18n/format";
 import type { Tab } from "./kind";
 import { Loaded } from "./notices";
 import { Plot } from "./Plot";
-import { Section } from "./parts";
+import { Nothing, Section } from "./parts";
 
 /** Each plot with its series. A plot is shown if the object has the first of them. */
 const PLOTS: [Label, Record<string, Label>][] = [
@@ -62,6 +63,14 @@ export function History({ kind, id }: { kind: Kind; id?: string }) {
       <Loaded from={history}>{(data) => <Plots history={data} />}</Loaded>
     </Section>
   );
+}
+
+/** For a row of a list. It is loaded once, because each row needs a request. */
+export function CpuLoad({ kind, id }: { kind: Kind; id: string }) {
+  const { data } = useGet<Api["History"]>(url("/v1/history", { kind, id, range: "hour" }), "once");
+  const lastMinute = data?.series.find((it) => it.name === "cpu")?.values.slice(-4);
+  const percent = lastMinute?.findLast((it) => it !== null);
+  return percent === undefined ? <Nothing /> : <span>{`${number(Math.round(percent))}\u00a0%`}</span>;
 }
 
 /** Call it once for each kind: the view must stay the same component between renders. */

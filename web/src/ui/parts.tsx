@@ -80,7 +80,8 @@ export function WebLink({ url }: { url?: string | null }) {
 
 /** Opens a new tab, so that an open form keeps its values. */
 export const ManualLink = ({ page }: { page: string }) => (
-  <a class="manual-link" href={manualHref(page)} target="_blank" rel="noreferrer">
+  <a class="manual-link" href={manualHref(page)} target="scp-manual">
+    <Icon path="M8 1.5a6.5 6.5 0 100 13 6.5 6.5 0 000-13zM6.2 6.3C6.2 4 9.8 4 9.8 6.3 9.8 7.7 8 7.6 8 9M8 11.2v.1" />
     {t("Manual")}
   </a>
 );

@@ -134,8 +134,7 @@ impl Member {
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
             ..Options::default()
         };
-        let api =
-            start.config.console.into_iter().fold(Api::new(cluster.clone(), options), Api::with_console);
+        let api = with_console(Api::new(cluster.clone(), options), &start.config);
         core.open_to_clients(Native::new(cluster.clone()));
         let vaults = start_vaults(&core, &backups);
         cities.open(mesh.clone(), proposer.clone(), api.router_for_cities().merge(vaults));
@@ -387,5 +386,12 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(SnapshotUpkeep::new(&core.proposer, &server.engines, fresh.clone()));
         let (published, fresh) = (published.clone(), fresh.clone());
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
+    }
+}
+
+fn with_console(api: Api, config: &Config) -> Api {
+    match config.console {
+        Some(bundle) => api.with_console(bundle),
+        None => api,
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the files that users bring: applications' packages, database [dumps](dump) and [exported VMs](ovf).
+//! Reads the files that users bring: applications' packages, [Compose files](compose), database [dumps](dump) and [exported VMs](ovf).
 //!
 //! For a package, it detects how to run it, and writes it in the one form that servers accept.
 //!
@@ -22,6 +22,7 @@
 //! error is incomplete and must be discarded.
 
 pub mod advisor;
+pub mod compose;
 mod config;
 mod detect;
 pub mod dump;

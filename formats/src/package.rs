@@ -122,7 +122,7 @@ impl Package {
         let metadata = path.metadata().map_err(|error| Error::unreadable(path, &error))?;
         let workspace = Workspace { limits, ..Workspace::default() };
         let unpacked = if metadata.is_dir() {
-            read::directory(path, &workspace)
+            read::directory(path, &|_| true, &workspace)
         } else if metadata.is_file() {
             read::archive(&read::local_file(path, &metadata), &workspace)
         } else {
@@ -135,16 +135,15 @@ impl Package {
         let size = upload.file.metadata().map_err(Error::temporary)?.len();
         let content = Content { location: Location::Spooled { file: upload.file.clone(), offset: 0 }, size };
         let file = FileEntry { content, mtime_s: write::FIXED_MTIME_S, is_executable: false };
+        if crate::compose::is_yaml(&upload.name) {
+            let tree = Tree { entries: [(upload.name.clone(), Entry::File(file))].into() };
+            return Ok(Self { tree, ..Self::empty(workspace, BadLinks::Refuse) });
+        }
         Self::new(read::archive(&file, &workspace), &upload.name, workspace, BadLinks::Refuse)
     }
 
-    fn new(
-        unpacked: Result<Unpacked>,
-        name: &str,
-        workspace: Workspace,
-        bad_links: BadLinks,
-    ) -> Result<Self> {
-        let mut package = Self {
+    pub(crate) fn empty(workspace: Workspace, bad_links: BadLinks) -> Self {
+        Self {
             tree: Tree::default(),
             kind: Kind::Files,
             workspace,
@@ -154,7 +153,16 @@ impl Package {
             warnings: Vec::new(),
             bad_links,
             omitted_links: Vec::new(),
-        };
+        }
+    }
+
+    fn new(
+        unpacked: Result<Unpacked>,
+        name: &str,
+        workspace: Workspace,
+        bad_links: BadLinks,
+    ) -> Result<Self> {
+        let mut package = Self::empty(workspace, bad_links);
         match unpacked.and_then(|unpacked| package.adopt(unpacked, name, 0)) {
             Ok(()) => Ok(package),
             Err(error) if error.kind == ErrorKind::Package => Err(Error::package(format!("{name}: {error}"))),
@@ -259,6 +267,24 @@ impl Package {
 
     pub(crate) fn tree(&self) -> &Tree {
         &self.tree
+    }
+
+    /// Keeps only the needed entries, or reads them from a local folder. Returns warnings.
+    pub(crate) fn select(
+        &mut self,
+        folder: Option<&Path>,
+        is_needed: &dyn Fn(&str) -> bool,
+    ) -> Result<Vec<String>> {
+        let known = self.warnings.len();
+        match folder {
+            Some(folder) => self.tree = read::directory(folder, is_needed, &self.workspace)?.tree,
+            None => self.tree.entries.retain(|name, _| is_needed(name)),
+        }
+        (self.kind, self.original) = (Kind::Files, None);
+        self.drop_virtual_environments();
+        self.drop_config_files();
+        self.tree.check_links()?;
+        Ok(self.warnings[known..].to_vec())
     }
 
     pub(crate) fn remove_file(&mut self, name: &str) {

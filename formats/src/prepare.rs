@@ -15,8 +15,11 @@ use scp_model::{
 
 use crate::{
     BadLinks, Detection, Error, Finding, Kind, Limits, Manifest, ManifestQuery, Package, Parsed, Result,
-    Settings, Topic, Workspace, config, detect, package::PROCFILE, parse_manifest, parse_procfile,
-    parse_toml, path,
+    Settings, Topic, Workspace,
+    compose::{Composition, is_yaml},
+    config, detect,
+    package::PROCFILE,
+    parse_manifest, parse_procfile, parse_toml, path,
 };
 
 const TOML: [&str; 1] = ["scp.toml"];
@@ -30,7 +33,7 @@ pub struct Request {
     pub config: Option<PathBuf>,
     /// The same for `manifest.yml`.
     pub manifest: Option<PathBuf>,
-    /// Values of the manifest's `((name))`. They win over `vars_files`, of which the last wins.
+    /// Values of the manifest's `((name))` or a Compose file's `${name}`. They win over `vars_files`, of which the last wins.
     pub vars: BTreeMap<String, String>,
     pub vars_files: Vec<PathBuf>,
     pub flags: Settings,
@@ -74,6 +77,13 @@ pub struct Prepared {
     /// The files that were read, as `origins` calls them.
     pub(crate) origin_files: Vec<String>,
     pub(crate) reset: Vec<String>,
+    /// The canonical path of a local package's directory, or of a Compose file's.
+    pub(crate) folder: Option<PathBuf>,
+    /// Local configuration files and the dump, which are never deployed.
+    pub(crate) local_files: Vec<PathBuf>,
+    pub(crate) vars: BTreeMap<String, String>,
+    /// Set by [`Self::with_compose`].
+    pub(crate) composition: Option<Composition>,
 }
 
 impl Prepared {
@@ -141,18 +151,33 @@ fn is_overridden(topic: Topic, stated: &Settings) -> bool {
 
 /// Opens the package and reads its configuration.
 pub fn prepare(request: &Request) -> Result<Prepared> {
-    let flags = request.flags.clone().validated()?;
+    let mut flags = request.flags.clone().validated()?;
     let start = request.path.clone().unwrap_or_else(|| ".".into());
     start.metadata().map_err(|error| Error::unreadable(&start, &error))?;
+    flags.compose.reset |= request.reset.iter().any(|it| it == "compose");
+    let real = |path: &Path| path.canonicalize().map_err(|error| Error::unreadable(path, &error));
+    if start.is_file() && is_yaml(&start.to_string_lossy()) {
+        // Only the mounted parts of its folder are read, once they are known.
+        flags.compose.file = start.file_name().map(|it| it.to_string_lossy().into_owned());
+        let empty = Package::empty(Workspace::default(), request.bad_links);
+        let prepared = configure(request, flags, Some(&start), Some(empty))?;
+        let folder = real(&start.with_file_name("."))?;
+        return Ok(Prepared { default_name: default_name(&folder), folder: Some(folder), ..prepared });
+    }
     // A directory is opened last, since its manifest may point to a small part of it.
     let archive = if start.is_dir() { None } else { Some(request.open(&start)?) };
     let prepared = configure(request, flags, Some(&start), archive)?;
-    Ok(Prepared { default_name: default_name(&start), ..prepared })
+    let folder = real(&start.join(prepared.package.top_folder())).ok().filter(|it| it.is_dir());
+    Ok(Prepared { default_name: default_name(&start), folder, ..prepared })
 }
 
 /// The same for an upload. It reads no file of this computer, whatever the archive's configuration names.
 pub fn prepare_upload(upload: &Upload, flags: Settings, workspace: Workspace) -> Result<Prepared> {
-    let (flags, archive) = (flags.validated()?, Package::open_upload(upload, workspace)?);
+    let (mut flags, archive) = (flags.validated()?, Package::open_upload(upload, workspace)?);
+    if is_yaml(&upload.name) {
+        flags.compose.file = Some(upload.name.clone());
+        return configure(&Request::default(), flags, None, Some(archive));
+    }
     let prepared = configure(&Request::default(), flags, None, Some(archive))?;
     Ok(Prepared { default_name: archive_name(&upload.name), ..prepared })
 }
@@ -173,10 +198,7 @@ fn configure(
     let mut manifest = manifest.transpose()?.unwrap_or_default();
 
     let mut package = open_package(request, start, archive, manifest_file.as_ref(), &mut manifest)?;
-    let toml = match toml {
-        Some(file) => Some(file),
-        None => Source::packaged(&package, &TOML)?,
-    };
+    let toml = if toml.is_some() { toml } else { Source::packaged(&package, &TOML)? };
     if let (Some(file), None) = (&toml, &from_toml) {
         from_toml = Some(parse_toml(&file.name, &file.text)?);
     }
@@ -197,15 +219,12 @@ fn configure(
         (&manifest.settings, manifest_origin.as_ref()),
     ]);
     let files: Vec<Source> = [toml, manifest_file, procfile].into_iter().flatten().collect();
-    for local in files.iter().filter_map(|file| file.local.as_ref()).chain(&request.vars_files) {
-        package.omit_local(local);
-    }
+    let local_files = files.iter().filter_map(|file| file.local.as_ref()).chain(&request.vars_files);
+    local_files.clone().for_each(|local| package.omit_local(local));
     let mut warnings = package.warnings().to_vec();
     if let Some(dump) = &request.dump {
-        let copies = package.omit_copies(dump)?.into_iter();
-        warnings.extend(
-            copies.map(|name| format!("{name} is the imported dump, and is left out of the package")),
-        );
+        let warning = |name| format!("{name} is the imported dump, and is left out of the package");
+        warnings.extend(package.omit_copies(dump)?.into_iter().map(warning));
     }
     warnings.extend(files.iter().filter_map(|file| file.shadow_warning(start?, &package)));
     let mut stated = flags;
@@ -221,11 +240,15 @@ fn configure(
         package: package.with_overlays(&overlays)?,
         stated,
         default_name: None,
-        sources: files.into_iter().map(|file| file.name).collect(),
+        sources: files.iter().map(|file| file.name.clone()).collect(),
         warnings,
         origins,
         origin_files: toml_origin.into_iter().chain(manifest_origin).collect(),
         reset: request.reset.clone(),
+        folder: None,
+        local_files: local_files.chain(&request.dump).cloned().collect(),
+        vars: query.vars,
+        composition: None,
     })
 }
 

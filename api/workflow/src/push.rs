@@ -56,6 +56,15 @@ pub struct PushDatabase {
     pub scheme: Option<String>,
     pub memory_mib: Option<u64>,
     pub storage_mib: Option<u64>,
+    /// The major version of a new database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The locale of a new database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
+    /// An extension to install.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub extension: Option<String>,
     /// Settings of the engine.
     pub settings: BTreeMap<String, String>,
     /// Imported if the database has no tables.
@@ -84,22 +93,41 @@ impl AppPush {
     }
 }
 
+impl From<WantedDatabase> for PushDatabase {
+    fn from(it: WantedDatabase) -> Self {
+        Self {
+            engine: it.engine.map(|engine| engine.word().into()),
+            name: it.name,
+            schema: it.schema,
+            any_login: it.any_login,
+            scheme: it.scheme,
+            memory_mib: it.memory_mib,
+            storage_mib: it.storage_mib,
+            version: it.version,
+            locale: it.locale,
+            extension: it.extension,
+            settings: it.settings.into_iter().collect(),
+            dump: None,
+        }
+    }
+}
+
 impl PushDatabase {
     fn wanted(&self) -> WantedDatabase {
-        let Self { name, engine, schema, any_login, scheme, memory_mib, storage_mib, settings, dump } =
-            self.clone();
-        let engine = Engine::ALL.into_iter().find(|it| Some(it.word()) == engine.as_deref());
-        let (settings, has_dump) = (settings.into_iter().collect(), dump.is_some());
+        let it = self.clone();
         WantedDatabase {
-            name,
-            engine,
-            schema,
-            any_login,
-            scheme,
-            memory_mib,
-            storage_mib,
-            settings,
-            has_dump,
+            engine: Engine::ALL.into_iter().find(|engine| Some(engine.word()) == self.engine.as_deref()),
+            name: it.name,
+            schema: it.schema,
+            any_login: it.any_login,
+            scheme: it.scheme,
+            memory_mib: it.memory_mib,
+            storage_mib: it.storage_mib,
+            version: it.version,
+            locale: it.locale,
+            extension: it.extension,
+            settings: it.settings.into_iter().collect(),
+            has_dump: it.dump.is_some(),
         }
     }
 }
@@ -224,7 +252,13 @@ async fn create_database(owner: &Owner<'_>, wanted: &WantedDatabase, host: &dyn 
     let (client, name) = (host.client().await?, &wanted.name);
     let existing = client.get_resource::<Database>(name, owner.project.as_deref()).await;
     let Some(engine) = wanted.engine else { return Ok(existing.map(drop)?) };
-    let order = owner.database_order(wanted, found(existing)?.as_ref().map(|it| &it.spec));
+    let existing = found(existing)?;
+    // All major versions have two digits, so they compare as texts.
+    let versions = existing.as_ref().and_then(|it| it.spec.version.as_ref()).zip(wanted.version.as_ref());
+    if let Some((present, needed)) = versions.filter(|it| it.0 < it.1) {
+        host.say(format!("warning: the database {name} has version {present}, and the application expects a later one: scpctl db upgrade {name} --to {needed}"));
+    }
+    let order = owner.database_order(wanted, existing.as_ref().map(|it| &it.spec));
     let order = order.map_err(|it| Error::new(Exit::Refused, "name_taken", it.what).remedy(it.remedy))?;
     let Some(order) = order else { return Ok(()) };
     let made = client.create_resource::<Database>(&order).await?;

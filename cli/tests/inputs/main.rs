@@ -116,6 +116,11 @@ fn a_plain_push_keeps_everything_that_the_application_writes() {
 }
 
 #[test]
+fn a_compose_file_becomes_one_application_with_a_managed_database() {
+    play(&Options { count: 2, libvirt: true }, &["compose"]);
+}
+
+#[test]
 fn a_push_denies_private_files_and_keeps_what_was_stated() {
     play(&Options { count: 1, libvirt: true }, &["pushes"]);
 }

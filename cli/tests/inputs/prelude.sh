@@ -82,6 +82,7 @@ within() {
 . "$HERE/database-archive.sh"
 . "$HERE/database-hardship.sh"
 . "$HERE/apps.sh"
+. "$HERE/compose.sh"
 . "$HERE/runtimes.sh"
 . "$HERE/logins.sh"
 . "$HERE/office.sh"

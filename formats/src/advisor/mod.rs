@@ -12,6 +12,7 @@
 //!   the stated variables and the commands of cron jobs.
 //! - Only a blocker rules out a path. What may be optional or unused is marked as suspected, and affects no verdict.
 
+mod compose;
 mod database;
 mod dependencies;
 mod dump;
@@ -272,13 +273,17 @@ impl crate::Prepared {
     pub fn analyse(&self, dump: Option<&Dump>) -> Result<Analysis> {
         let name = self.stated.name.clone().or_else(|| self.default_name.clone());
         let name = name.unwrap_or_else(|| Name::new("application").expect("it is a valid name"));
-        analyse(&Input {
+        let input = Input {
             name,
             files: &self.package,
             size_bytes: self.package.size_bytes(),
             stated: &self.stated,
             dump,
             omitted_links: self.package.omitted_links(),
-        })
+        };
+        match &self.composition {
+            Some(composition) => Ok(compose::analyse(self, composition, &input)),
+            None => analyse(&input),
+        }
     }
 }

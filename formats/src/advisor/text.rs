@@ -57,12 +57,14 @@ impl Analysis {
             format!("Capacity: {}", self.capacity.summary()),
             format!("          {}", self.capacity.basis),
         ]);
+        // Every key of a Compose file is accounted for.
+        let shown_max = if self.settings.compose.file.is_some() { usize::MAX } else { SHOWN_MAX };
         for (heading, findings) in self.sections() {
             if !findings.is_empty() {
                 lines.extend([String::new(), format!("{heading}:")]);
             }
             for group in findings.chunk_by(|a, b| a.subject == b.subject) {
-                add_group(group[0].subject, group, &mut lines);
+                add_group(group[0].subject, group, shown_max, &mut lines);
             }
         }
         lines.extend([String::new(), "What this analysis cannot tell:".to_owned()]);
@@ -71,9 +73,9 @@ impl Analysis {
     }
 }
 
-fn add_group(subject: Subject, findings: &[&Observation], lines: &mut Vec<String>) {
+fn add_group(subject: Subject, findings: &[&Observation], shown_max: usize, lines: &mut Vec<String>) {
     lines.push(format!("  {}", subject.title()));
-    let shown = &findings[..findings.len().min(SHOWN_MAX)];
+    let shown = &findings[..findings.len().min(shown_max)];
     for (position, finding) in shown.iter().enumerate() {
         let place = finding.place();
         lines.push(format!("    {place}{}{}", if place.is_empty() { "" } else { ": " }, finding.message));
@@ -84,8 +86,8 @@ fn add_group(subject: Subject, findings: &[&Observation], lines: &mut Vec<String
             lines.push(format!("      {}", sentence(&finding.advice)));
         }
     }
-    if findings.len() > SHOWN_MAX {
-        lines.push(format!("    and {} more; --output json lists all", findings.len() - SHOWN_MAX));
+    if findings.len() > shown_max {
+        lines.push(format!("    and {} more; --output json lists all", findings.len() - shown_max));
     }
 }
 

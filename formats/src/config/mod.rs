@@ -6,7 +6,7 @@ mod procfile;
 mod scp_toml;
 mod settings;
 mod values;
-mod yaml_limits;
+pub(crate) mod yaml_limits;
 
 use std::{fs::File, io::Read, path::Path};
 
@@ -68,7 +68,7 @@ pub(crate) fn line_at(text: impl AsRef<[u8]>, offset: usize) -> usize {
 }
 
 /// Advice for a syntax error in a text that was pasted from a document.
-fn paste_hint(text: &str) -> String {
+pub(crate) fn paste_hint(text: &str) -> String {
     match text.find(['\u{a0}', '\u{200b}', '“', '”', '‘', '’']) {
         Some(offset) => format!(
             ". Line {} has a non-breaking or invisible space, or a curly quotation mark: type it again",
@@ -79,7 +79,7 @@ fn paste_hint(text: &str) -> String {
     }
 }
 
-fn at_line(file: &str, line: usize, message: &str) -> Error {
+pub(crate) fn at_line(file: &str, line: usize, message: &str) -> Error {
     Error::settings(format!("{file}, line {line}: {message}"))
 }
 

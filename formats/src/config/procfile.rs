@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::app::Runtime;
+use scp_model::{Name, app::Runtime};
 
 use super::{Parsed, at_line, plain_lines, values};
 use crate::{Result, Settings};
 
 const FILE: &str = "Procfile";
+/// Parts of the names of workers. Other types, such as `console` or `seed`, may be commands that must not run unasked.
+const WORKERS: [&str; 10] =
+    ["worker", "clock", "scheduler", "queue", "consumer", "jobs", "cron", "beat", "celery", "sidekiq"];
 
 pub fn parse_procfile(text: &str) -> Result<Parsed> {
     let mut parsed = Parsed::default();
@@ -30,9 +33,12 @@ pub fn parse_procfile(text: &str) -> Result<Parsed> {
         match &*kind {
             "web" => web(command, &mut parsed.settings).map_err(invalid)?,
             "release" => parsed.settings.release = Some(values::free_text(command).map_err(invalid)?),
+            name if WORKERS.iter().any(|it| name.contains(it)) && Name::new(name).is_ok() => {
+                parsed.settings.workers.insert(name.to_owned(), values::free_text(command).map_err(invalid)?);
+            }
             _ => parsed.warnings.push(format!(
-                "{FILE}, line {number}: the process type {kind} is not started. Push it as an application of its \
-                 own, with its command and the health check \"process\""
+                "{FILE}, line {number}: the process type {kind} is not started. If it is to run permanently, \
+                 put \"worker\" into its name"
             )),
         }
     }

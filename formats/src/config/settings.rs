@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, str::FromStr};
 
+use scp_client::v1::ComposeOptions;
 use scp_model::{
     Name,
     app::{HealthKind, Program, Runtime},
@@ -9,7 +10,7 @@ use scp_model::{
 };
 
 use super::values;
-use crate::{Error, Overlay, Result};
+use crate::{Error, Overlay, Result, compose::StockDatabase};
 
 /// `None` and a missing key of a map mean "not stated". An empty command or list means "none", and so overrides a
 /// lower source.
@@ -46,6 +47,10 @@ pub struct Settings {
     pub health_timeout_s: Option<u32>,
     /// Host names in lower case, each possibly with a path. Empty: the application has no route at all.
     pub routes: Option<Vec<String>>,
+    /// The commands of a Procfile's workers, by their names.
+    pub workers: BTreeMap<String, String>,
+    /// Only flags state these.
+    pub compose: ComposeOptions,
 }
 
 /// `php`, or `php7.4` for PHP in the root file system of that name.
@@ -71,6 +76,8 @@ pub struct Database {
     /// Of `DATABASE_URL`.
     pub scheme: Option<String>,
     pub any_login: Option<bool>,
+    /// If it replaces a service of a Compose file.
+    pub stock: StockDatabase,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -122,6 +129,8 @@ impl Settings {
             health: self.health.or(lower.health),
             health_timeout_s: self.health_timeout_s.or(lower.health_timeout_s),
             routes: self.routes.or(lower.routes),
+            workers: merged(self.workers, lower.workers),
+            compose: if self.compose == ComposeOptions::default() { lower.compose } else { self.compose },
         }
     }
 

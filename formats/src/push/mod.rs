@@ -5,6 +5,7 @@
 //! ```
 //! Each step reuses what exists, so a push can be repeated after any failure.
 
+mod composed;
 mod earlier;
 mod mode;
 mod recorded;
@@ -14,7 +15,7 @@ mod version;
 use std::collections::{BTreeMap, BTreeSet};
 
 use scp_client::v1::{self, AppChange, AppMount};
-use scp_model::app::{MEMORY_MIB, Scale};
+use scp_model::app::Scale;
 
 use self::recorded::Record;
 pub use self::{
@@ -23,7 +24,13 @@ pub use self::{
     services::{Binding, Owner, SHARE_SIZE_MIB, ShareStep, WantedDatabase, new_password},
     version::check_runtime,
 };
-use crate::{Finding, Instances, Prepared, Result, Settings, detect::requirement::Requirement};
+use crate::{
+    Error, Finding, Instances, Prepared, Result, Settings, compose::is_composed,
+    detect::requirement::Requirement,
+};
+
+pub const NEEDS_PERSISTENCE: &str =
+    "the city cannot run a Compose file until all of its servers are upgraded and one serves shares";
 
 /// Why a push cannot continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +59,15 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(prepared: &Prepared, before: Option<&v1::App>) -> Result<Self> {
+        if before.is_some_and(|it| is_composed(&it.program) != prepared.is_composed()) {
+            return Err(Error::settings(
+                "an application cannot change between a Compose file and another kind of package, because its files would \
+                 stay behind. Push under another --name",
+            ));
+        }
+        if let Some(composition) = &prepared.composition {
+            return Self::composed(prepared, composition, before);
+        }
         let record = before.map(|before| Record::new(before, prepared)).transpose()?.unwrap_or_default();
         let prepared =
             &Prepared { stated: record.settings.clone().over(prepared.stated.clone()), ..prepared.clone() };
@@ -72,7 +88,7 @@ impl Plan {
         }
         let is_version_stated = prepared.stated.runtime.as_ref().is_some_and(|it| it.root.is_some());
         let (findings, requirement) = (found.findings, found.requirement);
-        Ok(Self {
+        let plan = Self {
             settings,
             program,
             serving,
@@ -82,13 +98,21 @@ impl Plan {
             mode,
             requirement,
             is_version_stated,
-        })
+        };
+        Ok(plan.with_workers(before))
     }
 
-    /// For a city, or a client, that does not support persistent applications.
+    /// For a city, or a client, that does not support persistent applications. A Compose file has no other mode.
     #[must_use]
-    pub fn without_new_persistence(self) -> Self {
-        Self { mode: if self.is_newly_persistent() { Mode::Disposable } else { self.mode }, ..self }
+    pub fn without_new_persistence(mut self) -> Self {
+        if self.is_newly_persistent() && !self.is_composed() {
+            self.mode = Mode::Disposable;
+            let workers = std::mem::take(&mut self.program.services).into_keys();
+            self.changes.extend(
+                workers.map(|name| format!("{name} is not started, because workers need persistence")),
+            );
+        }
+        self
     }
 
     fn is_newly_persistent(&self) -> bool {
@@ -119,7 +143,8 @@ impl Plan {
     /// The capacity that a new application needs beside its databases. An existing one needs some only for larger instances.
     pub fn demand(&self, name: &str, before: Option<&v1::App>) -> v1::CapacityQuery {
         if let Some(before) = before {
-            let larger = self.settings.memory_mib.filter(|mib| *mib > before.memory_mib);
+            let present = composed::total_memory_mib(&before.program, before.memory_mib, None);
+            let larger = Some(self.memory_mib(Some(before))).filter(|mib| *mib > present);
             let (instance_memory_mib, resized_app) = (larger.unwrap_or(0), larger.map(|_| name.to_owned()));
             return v1::CapacityQuery { instance_memory_mib, resized_app, ..v1::CapacityQuery::default() };
         }
@@ -131,7 +156,7 @@ impl Plan {
         v1::CapacityQuery {
             share_mib: if has_share { self.share_size_mib().unwrap_or(SHARE_SIZE_MIB) } else { 0 },
             instances: instances.into(),
-            instance_memory_mib: settings.memory_mib.unwrap_or(MEMORY_MIB),
+            instance_memory_mib: self.memory_mib(None),
             needs_build: self.program.needs_build,
             ..v1::CapacityQuery::default()
         }
@@ -157,6 +182,7 @@ impl Plan {
             // The default route is the last.
             it.routes[..it.routes.len().saturating_sub(it.default_route.into())].to_vec()
         };
+        let dropped = before.into_iter().flat_map(composed::variables_of_file).map(|name| (name, None));
         AppChange {
             program: Some(program),
             packages: Some(settings.packages.unwrap_or_default())
@@ -166,7 +192,7 @@ impl Plan {
             inherited_directories,
             serving: Some(serving),
             stated: Some(recorded),
-            env: settings.env.into_iter().map(|(name, value)| (name, Some(value))).collect(),
+            env: dropped.chain(settings.env.into_iter().map(|(name, value)| (name, Some(value)))).collect(),
             memory_mib: settings.memory_mib,
             vcpus: settings.vcpus,
             min_instances,

@@ -3,7 +3,7 @@
 use scp_client::v1;
 use scp_model::app::Runtime;
 
-use crate::Prepared;
+use crate::{Package, Prepared};
 
 /// A share has one inode for so many bytes.
 const INODE_BYTES: u64 = 16 << 10;
@@ -11,6 +11,8 @@ const INODE_BYTES: u64 = 16 << 10;
 const FREE_MIB: u64 = 512;
 /// For installed dependencies, whose size is not known before the build.
 const BUILD_MIB: u64 = 2048;
+/// For the volumes of a Compose file, into which images often copy their code.
+const VOLUMES_MIB: u64 = 3584;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Mode {
@@ -48,4 +50,10 @@ pub fn persistent_share_mib(program: &v1::AppProgram, size_bytes: u64, files: u6
     let package_mib =
         if program.runtime == Runtime::Oci.word() { 0 } else { size_bytes.max(files * INODE_BYTES) >> 20 };
     (FREE_MIB + 2 * package_mib + if program.needs_build { BUILD_MIB } else { 0 }).next_multiple_of(1024)
+}
+
+/// The same for a Compose file and the files that it mounts.
+pub(super) fn composed_share_mib(package: &Package) -> u64 {
+    let package_mib = package.size_bytes().max(package.file_count() as u64 * INODE_BYTES) >> 20;
+    (VOLUMES_MIB + 2 * package_mib).next_multiple_of(1024)
 }

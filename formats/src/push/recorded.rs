@@ -12,7 +12,7 @@ use scp_model::app::Program;
 use crate::{Error, Prepared, Result, RuntimeChoice, Settings, SharedDirectory, detect::index::quoted};
 
 /// The settings that `--reset` takes.
-pub const RESETTABLE: [&str; 15] = [
+pub const RESETTABLE: [&str; 16] = [
     "runtime",
     "packages",
     "command",
@@ -28,6 +28,7 @@ pub const RESETTABLE: [&str; 15] = [
     "php",
     "allow_private",
     "overlay",
+    "compose",
 ];
 /// They mean nothing to another language.
 const OF_THE_RUNTIME: [&str; 5] = ["packages", "command", "build", "release", "document_root"];

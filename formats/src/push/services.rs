@@ -47,6 +47,10 @@ pub struct WantedDatabase {
     /// Of a new one.
     pub memory_mib: Option<u64>,
     pub storage_mib: Option<u64>,
+    pub version: Option<String>,
+    pub locale: Option<String>,
+    /// It is installed if necessary.
+    pub extension: Option<String>,
     /// Of its engine.
     pub settings: Vec<(String, String)>,
     /// A dump is imported, which takes a login.
@@ -120,6 +124,11 @@ impl<'a> Owner<'a> {
                 engine: it.engine,
                 any_login: it.any_login,
                 scheme: it.scheme.clone(),
+                schema: it.stock.schema.clone(),
+                version: it.stock.version.clone(),
+                locale: it.stock.locale.clone(),
+                extension: it.stock.extension.clone(),
+                settings: it.stock.settings.clone(),
                 ..WantedDatabase::default()
             }
         });
@@ -162,6 +171,8 @@ impl<'a> Owner<'a> {
                 name: name.clone(),
                 project: self.project.clone(),
                 engine: engine.into(),
+                version: wanted.version.clone(),
+                locale: wanted.locale.clone(),
                 memory_mib: wanted.memory_mib.or(Some(DATABASE_MEMORY_MIB)),
                 storage_mib: wanted.storage_mib.or(Some(DATABASE_STORAGE_MIB)),
                 // The database gets its replicas when further servers join.
@@ -191,6 +202,7 @@ impl<'a> Owner<'a> {
             if bound.is_none() { Some(login("app")) } else { wanted.has_dump.then(|| login("import")) };
         let change = DatabaseChange {
             user: user.clone(),
+            extension: wanted.extension.clone().filter(|it| !spec.extensions.contains(it)),
             database: Some(schema.clone()).filter(|schema| !spec.databases.contains(schema)),
             settings: wanted.settings.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect(),
             ..DatabaseChange::default()

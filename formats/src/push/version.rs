@@ -22,6 +22,9 @@ impl Plan {
         before: Option<&v1::App>,
         city: &v1::AppSettings,
     ) -> Result<(), Refusal> {
+        if before.is_none() {
+            self.select_database_versions(city);
+        }
         let language = self.program.runtime.clone();
         let Some(default) =
             city.runtimes.iter().find(|it| it.default && series(&language, &it.name).is_some())

@@ -19,7 +19,7 @@ use crate::{
 /// In the root, with the patterns of `.gitignore`. The later file wins.
 const IGNORE_FILES: [&str; 2] = [".cfignore", ".scpignore"];
 
-pub(super) fn read(root: &Path, builder: &mut Builder) -> Result<()> {
+pub(super) fn read(root: &Path, is_needed: &dyn Fn(&str) -> bool, builder: &mut Builder) -> Result<()> {
     let root = root.canonicalize().map_err(|error| Error::unreadable(root, &error))?;
     let ignored = ignore_rules(&root)?;
     let mut pending = vec![root.clone()];
@@ -28,6 +28,9 @@ pub(super) fn read(root: &Path, builder: &mut Builder) -> Result<()> {
             let unreadable = |error| Error::unreadable(&local, &error);
             let relative = local.strip_prefix(&root).expect("the walk stays below its root");
             let raw = path::from_bytes(relative.as_os_str().as_bytes());
+            if !is_needed(&raw) {
+                continue;
+            }
             let metadata = local.symlink_metadata().map_err(unreadable)?;
             // Configuration is read even if it is ignored; it is never written.
             let is_ignored =

@@ -63,9 +63,14 @@ pub(crate) fn local_file(path: &Path, metadata: &fs::Metadata) -> FileEntry {
     }
 }
 
-pub(crate) fn directory(root: &Path, workspace: &Workspace) -> Result<Unpacked> {
+/// Reads the entries whose paths are needed. Other directories are not entered.
+pub(crate) fn directory(
+    root: &Path,
+    is_needed: &dyn Fn(&str) -> bool,
+    workspace: &Workspace,
+) -> Result<Unpacked> {
     let mut builder = Builder::new(workspace);
-    directory::read(root, &mut builder)?;
+    directory::read(root, is_needed, &mut builder)?;
     Ok(Unpacked { tree: builder.tree, original: None, warnings: builder.warnings })
 }
 

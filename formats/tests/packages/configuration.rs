@@ -135,8 +135,8 @@ fn manifest_keys_are_translated_or_reported() {
 fn procfile_gives_the_web_and_release_commands() {
     let rows = [
         (
-            "\u{feff}# x\r\nweb: a b:c\r\n\r\nrelease:d\r\nworker: e",
-            "command = a b:c\n & release = d\n & line 5 & worker",
+            "\u{feff}# x\r\nweb: a b:c\r\n\r\nrelease:d\r\nconsole: e",
+            "command = a b:c\n & release = d\n & line 5 & console",
         ),
         ("web: vendor/bin/heroku-php-apache2 -C a.conf web/", "=document_root = web\nruntime = php\n"),
         ("gunicorn a:b", "line 1 & expected a type"),

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::support::{Scratch, check};
 
 /// The application after a push, as the API shows it.
-fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
+pub fn pushed(plan: Plan, before: Option<&v1::App>) -> v1::App {
     let shared = plan.settings.shared.iter().flatten();
     let mounts: Vec<_> =
         shared.map(|it| json!({ "path": it.path, "share": "files", "directory": "" })).collect();

@@ -2,6 +2,7 @@
 
 mod advisor;
 mod archives;
+mod compose;
 mod configuration;
 mod descriptors;
 mod detection;

@@ -80,6 +80,8 @@ pub enum Part {
     Hardship,
     /// WordPress with its web installer, SQLite and an image that starts as root: a push, a rollback, a drain and power cuts
     Legacy,
+    /// A Compose file with five services under load: an update, a power cut without the registry, and a restore
+    Compose,
     /// A dump and an OVA are imported although the upload is cut, the client is killed and a server loses power
     Operations,
     /// All servers are destroyed, and new ones restore WordPress, PostgreSQL, a VM and a volume of 2 TiB from a backup target

@@ -184,6 +184,10 @@ pub fn install_tofu() -> Result<PathBuf> {
     install_from_conda("opentofu", &TOFU)
 }
 
+pub fn install_docker_compose() -> Result<PathBuf> {
+    Ok(install_from_conda("docker-compose", &["docker-compose=5.5.1"])?.join("bin/docker-compose"))
+}
+
 /// Installs packages of conda-forge once, and returns their prefix.
 fn install_from_conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let dir = cached(name, packages, |dir| {

@@ -30,6 +30,8 @@ pub enum Step {
     Servers,
     /// Testing applications of all runtimes, beyond the PHP of the demo.
     Runtimes,
+    /// Making the images of the Compose demo.
+    Compose,
     /// Running Debian as servers have it.
     Debian,
     /// Destroying and rebuilding a city, and measuring its backups.
@@ -95,6 +97,8 @@ const TABLE: &[(Step, &str, &str)] = &[
     (Step::Build, "libvirt-dev", "headers of libvirt, for the compute driver"),
     (Step::Build, "npm", "builds the web console, with Node.js"),
     (Step::Build, "pkg-config", "finds libvirt"),
+    (Step::Compose, "nginx", "the web server of the Compose demo"),
+    (Step::Compose, "redis-server", "the queue of the Compose demo"),
     (Step::Debian, "e2fsprogs", "makes the disks of a Debian server without mounting them"),
     (Step::Debian, "mmdebstrap", "installs Debian into a directory"),
     (Step::Debian, "wireguard-tools", "configures encrypted tunnels, on Debian's kernel"),

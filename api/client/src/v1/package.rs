@@ -1,6 +1,6 @@
 //! Deploying a raw archive without `scpctl`.
 //!
-//! 1. `POST /v1/packages?file_name=shop.zip` takes a ZIP, tar, WAR or JAR as its body, and returns a [`StagedPackage`].
+//! 1. `POST /v1/packages?file_name=shop.zip` takes a ZIP, tar, WAR, JAR or Compose file as its body, and returns a [`StagedPackage`].
 //! 2. `POST /v1/packages/{id}/deploy` takes a [`PackageDeploy`], does what `scpctl app push --no-wait` does, and returns the
 //!    application. It waits for a new database first, so the response can take minutes. The rollout's progress is in the
 //!    application's `releases`. After a failure the package is still staged, and the request can be repeated.
@@ -28,6 +28,9 @@ pub struct PackageStage {
     /// The application that it is for, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The Compose file to run, in an archive that also has code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose_file: Option<String>,
 }
 
 /// An archive that waits for its deployment.
@@ -216,4 +219,29 @@ pub struct PackageDeploy {
     /// Further host names, as `HOST` or `HOST/PATH`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compose: Option<ComposeOptions>,
+}
+
+/// How a Compose file is read. Paths are relative to its folder.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ComposeOptions {
+    /// Needed for an unusual name, and in an archive that also has code.
+    pub file: Option<String>,
+    /// Files that are laid over it, in place of `compose.override.yaml`.
+    pub overrides: Vec<String>,
+    /// In place of `.env`.
+    pub env_files: Vec<String>,
+    /// They take precedence over those files.
+    pub variables: BTreeMap<String, String>,
+    pub profiles: Vec<String>,
+    /// The `SERVICE:PORT` that gets the route, or `none`. Later deployments keep it.
+    pub web: Option<String>,
+    /// Services that become managed databases at their first deployment.
+    pub managed: Vec<String>,
+    /// Databases that stay containers.
+    pub containers: Vec<String>,
+    /// Forgets `web`, and permits omitting files, variables and profiles that the last deployment had.
+    pub reset: bool,
 }

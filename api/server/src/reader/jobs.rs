@@ -59,13 +59,20 @@ impl Job {
                     prepare_upload(&Upload { file: Arc::new(input?), name: file_name }, *flags, workspace)?;
                 let name =
                     prepared.stated.name.as_ref().or(prepared.default_name.as_ref()).map(Name::to_string);
+                let before = name.as_ref().and_then(|name| apps.get(name));
+                let mut dumps = prepared.package.dumps();
+                let prepared = prepared.with_compose(before)?;
+                if prepared.is_composed() {
+                    // An import would take a mounted script away from its service.
+                    let mounted = prepared.package.dumps();
+                    dumps.retain(|it| !mounted.contains(it));
+                }
                 json(&Analysis {
                     files: prepared.package.file_count() as u64,
                     unpacked_bytes: prepared.package.size_bytes(),
-                    dumps: prepared.package.dumps(),
+                    dumps,
                     advice: serde_json::to_value(prepared.analyse(None)?).map_err(io::Error::other)?,
-                    plan: Plan::new(&prepared, name.as_ref().and_then(|name| apps.get(name)))
-                        .map_err(|it| it.message),
+                    plan: Plan::new(&prepared, before).map_err(|it| it.message),
                     name,
                     sources: prepared.sources,
                     warnings: prepared.warnings,
@@ -77,6 +84,7 @@ impl Job {
                 if let Some(path) = dump {
                     prepared.package.take_dump(&path)?;
                 }
+                let prepared = prepared.with_compose(before.as_deref())?;
                 let plan = Plan::new(&prepared, before.as_deref())?;
                 prepared.write(&output.ok_or_else(missing)?)?;
                 json(&plan)

@@ -3,6 +3,7 @@
 mod analyse;
 mod catalog;
 mod change;
+mod compose;
 mod env;
 pub(super) mod logs;
 mod persistent;

@@ -155,22 +155,6 @@ fn addresses(state: &State, network: Option<ResourceId>) -> Result<BTreeSet<std:
     one_of_each_family(state, network, &BTreeSet::new())
 }
 
-/// What the engines and the platform call their own users and databases.
-const RESERVED: [&str; 12] = [
-    "scp",
-    "postgres",
-    "public",
-    "none",
-    "template0",
-    "template1",
-    "mysql",
-    "mariadb.sys",
-    "root",
-    "sys",
-    "information_schema",
-    "performance_schema",
-];
-
 fn names_fit(asked: &Database) -> Result<(), Rejection> {
     for (field, count) in [
         ("users", asked.users.len()),
@@ -181,10 +165,8 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
             return Err(Rejection::LimitReached { what: field.into(), limit: NAMES_MAX as u64 });
         }
     }
-    let is_reserved =
-        |name: &str| ["scp_", "pg_"].iter().any(|it| name.starts_with(it)) || RESERVED.contains(&name);
     let mut names = asked.users.keys().chain(&asked.schemas);
-    if let Some(name) = names.find(|name| is_reserved(name.as_str())) {
+    if let Some(name) = names.find(|name| scp_model::database::is_reserved(name.as_str())) {
         return Err(invalid(
             "name",
             format!("{name} is for the platform or the engine; choose another name"),

@@ -19,6 +19,7 @@ pub mod browser;
 mod cities;
 mod clients;
 pub(crate) mod common;
+mod compose;
 pub mod database;
 mod debian13;
 pub mod disaster;
@@ -100,6 +101,7 @@ fn scenario(part: Part) -> Play {
         Part::Hardship => Play::Separate(hardship::play),
         Part::Operations => Play::Separate(operations::play),
         Part::Townhall => Play::Separate(townhall::play),
+        Part::Compose => Play::Separate(compose::play),
         Part::Legacy => Play::Separate(legacy::play),
         Part::Disaster => Play::Separate(disaster::play),
     }

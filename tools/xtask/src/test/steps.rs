@@ -85,6 +85,8 @@ pub const NIGHTLY: &[TestStep] = &[
     ("whole-console", || demo_part(Part::Console)),
     ("hardship", || demo_part(Part::Hardship)),
     ("legacy", || demo_part(Part::Legacy)),
+    ("compose", || demo_part(Part::Compose)),
+    ("compose-config", suites::compose_config),
     ("operations", || demo_part(Part::Operations)),
     ("disaster", || demo::disaster::check("sftp").map(|()| ONE_PASSED)),
     ("disaster-s3", || demo::disaster::check("s3").map(|()| ONE_PASSED)),

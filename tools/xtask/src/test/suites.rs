@@ -70,6 +70,12 @@ pub fn object_lock() -> Result<Counts> {
     run_counted(command.env("SCP_MINIO", openstack::install_minio()?))
 }
 
+pub fn compose_config() -> Result<Counts> {
+    let mut command =
+        cargo(&["test", "--locked", "--workspace", "--test", "packages", "compose::random_projects"]);
+    run_counted(command.env("SCP_DOCKER_COMPOSE", openstack::install_docker_compose()?))
+}
+
 pub fn doc_tests() -> Result<Counts> {
     run_counted(&mut cargo(&["test", "--quiet", "--locked", "--workspace", "--doc"]))
 }

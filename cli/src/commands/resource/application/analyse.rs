@@ -8,7 +8,7 @@ use std::{
 };
 
 use scp_package::{
-    BadLinks, ErrorKind, Prepared, Request,
+    BadLinks, ErrorKind, Prepared, Request, Settings,
     advisor::{self, Analysis, Dump, Member, Plan, Skipped, Survey},
     dump::{self, DumpError},
 };
@@ -22,7 +22,7 @@ use crate::{
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory, ZIP, tar, WAR or JAR, or a folder of such packages
+    /// A directory, ZIP, tar, WAR, JAR or Compose file, or a folder of such packages
     package: PathBuf,
     /// A dump of its database, plain or compressed
     dump: Option<PathBuf>,
@@ -35,6 +35,11 @@ pub struct Args {
     /// Whether the directory is a folder of packages, each with NAME.sql or NAME.sql.gz beside it [default: detected]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     folder: Option<bool>,
+    #[command(flatten)]
+    compose: super::compose::Options,
+    /// The value of a ((name)) in the manifest, or of a variable in a Compose file
+    #[arg(long, value_name = "NAME=VALUE", value_parser = crate::quantity::assignment)]
+    var: Vec<(String, String)>,
 }
 
 pub fn run(args: &Args, app: &App) -> Result<()> {
@@ -57,7 +62,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
         }
         None => {
             let member = Member { package: args.package.clone(), dump: args.dump.clone() };
-            let (prepared, analysis) = analyse(&member, app)?;
+            let (prepared, analysis) = analyse(args, &member, app)?;
             app.out.data(&analysis, Analysis::to_text)?;
             if let Some(directory) = &args.write {
                 write_plan(directory, &member, &prepared, &analysis, app)?;
@@ -82,7 +87,7 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
     for member in members.iter().filter(|member| Some(&member.package) != args.write.as_ref()) {
         let file = member.package.file_name().unwrap_or_default();
         app.out.detail(format!("Analysing {}.", member.package.display()));
-        match analyse(member, app) {
+        match analyse(args, member, app) {
             Ok((prepared, analysis)) => {
                 if let Some(directory) = &args.write {
                     write_plan(&directory.join(file), member, &prepared, &analysis, app)?;
@@ -109,10 +114,15 @@ fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
     Ok(Survey::new(applications, skipped))
 }
 
-fn analyse(member: &Member, app: &App) -> Result<(Prepared, Analysis)> {
-    let request =
-        Request { path: Some(member.package.clone()), bad_links: BadLinks::Omit, ..Request::default() };
-    let mut prepared = scp_package::prepare(&request)?;
+fn analyse(args: &Args, member: &Member, app: &App) -> Result<(Prepared, Analysis)> {
+    let request = Request {
+        path: Some(member.package.clone()),
+        bad_links: BadLinks::Omit,
+        vars: args.var.iter().cloned().collect(),
+        flags: Settings { compose: args.compose.stated(), ..Settings::default() },
+        ..Request::default()
+    };
+    let mut prepared = scp_package::prepare(&request)?.with_compose(None)?;
     prepared.default_name = prepared.default_name.take().or_else(|| member.latin_name());
     prepared.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     let dump = member.dump.as_deref().map(scan).transpose()?;

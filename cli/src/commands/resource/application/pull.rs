@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use scp_model::app::pull::{CA_VARIABLE, PASSWORD_VARIABLE, REFERENCE_FILE, USER_VARIABLE};
-use scp_package::Request;
+use scp_package::{Prepared, Request};
 use tempfile::TempDir;
 
 use crate::{
@@ -22,14 +22,17 @@ pub struct Options {
     /// An image that the city pulls, in place of a package
     #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = reference, conflicts_with_all = ["path", "manifest"])]
     image: Option<Reference>,
+    /// With a Compose file: the registry that gets the login, such as docker.io
+    #[arg(long, value_name = "HOST", requires = "registry_user", conflicts_with = "image")]
+    registry: Option<String>,
     /// The login at that registry, whose password is asked for; later pushes keep it
-    #[arg(long, value_name = "USER", requires = "image")]
+    #[arg(long, value_name = "USER")]
     registry_user: Option<String>,
     /// A file with that password (- for stdin)
     #[arg(long, value_name = "FILE", requires = "registry_user")]
     registry_password_file: Option<PathBuf>,
     /// The CA of the registry's certificate, in PEM; later pushes keep it
-    #[arg(long, value_name = "FILE", requires = "image")]
+    #[arg(long, value_name = "FILE")]
     registry_ca: Option<PathBuf>,
 }
 
@@ -62,9 +65,18 @@ fn reference(text: &str) -> std::result::Result<Reference, &'static str> {
 }
 
 impl Options {
+    /// Refuses a registry's options for a package that pulls nothing.
+    pub fn check(&self, prepared: &Prepared) -> Result<()> {
+        let has_options = self.registry_user.is_some() || self.registry_ca.is_some();
+        if has_options && self.image.is_none() && !prepared.is_composed() {
+            return Err(CliError::usage("there are options for a registry, but no image is pulled")
+                .remedy("add --image, or push a Compose file"));
+        }
+        Ok(())
+    }
+
     /// Gives the request its package and its variables. The package is in the returned directory.
     pub fn apply(&self, request: &mut Request, out: Out) -> Result<Option<TempDir>> {
-        let Some(image) = &self.image else { return Ok(None) };
         let env = &mut request.flags.env;
         if let Some(file) = &self.registry_ca {
             let pem = files::text(file, CA_BYTES_MAX)?;
@@ -78,13 +90,19 @@ impl Options {
             env.insert(CA_VARIABLE.into(), pem);
         }
         if let Some(user) = &self.registry_user {
+            let registry = self.image.as_ref().map(|it| &it.registry).or(self.registry.as_ref());
+            let registry = registry.ok_or_else(|| {
+                CliError::usage("the login has no registry")
+                    .remedy("add --image, or for a Compose file --registry HOST")
+            })?;
             let password = match &self.registry_password_file {
                 None => terminal::secret("Password of the registry", "--registry-password-file FILE"),
                 Some(file) => terminal::password("Password of the registry", Some(file), out),
             };
             env.insert(PASSWORD_VARIABLE.into(), password?);
-            env.insert(USER_VARIABLE.into(), format!("{user}@{}", image.registry));
+            env.insert(USER_VARIABLE.into(), format!("{user}@{registry}"));
         }
+        let Some(image) = &self.image else { return Ok(None) };
         let write = || {
             let dir = tempfile::tempdir()?;
             // Its name is the application's default.

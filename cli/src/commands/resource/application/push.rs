@@ -13,7 +13,7 @@ use scp_model::{
 };
 use scp_package::{
     Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
-    push::{Mode, Owner, Plan, RESETTABLE, check_runtime},
+    push::{Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
 };
 use scp_workflow::{
     dump::Dump,
@@ -22,7 +22,7 @@ use scp_workflow::{
 
 use super::{
     super::{database::dumps, find_if_any, staff::StaffOptions},
-    Application, pull, rollout,
+    Application, compose, pull, rollout,
     services::{self, BindOptions, DatabaseOptions},
 };
 use crate::{
@@ -39,10 +39,12 @@ const BAR_FROM_BYTES: u64 = 32 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory, ZIP, tar, WAR, JAR or OCI image archive [default: the working directory]
+    /// A directory, ZIP, tar, WAR, JAR, OCI image archive or Compose file [default: the working directory]
     path: Option<PathBuf>,
     #[command(flatten)]
     pull: pull::Options,
+    #[command(flatten)]
+    compose: compose::Options,
     /// Name of the application [default: from scp.toml, manifest.yml or the package's file name]
     #[arg(long)]
     name: Option<Name>,
@@ -68,7 +70,7 @@ pub struct Args {
     /// Number of instances, or a range to scale by load; a new application then keeps only its shared directories
     #[arg(long, short, value_name = "N|MIN-MAX", value_parser = instances)]
     instances: Option<Instances>,
-    /// Memory of each instance
+    /// Memory of each instance, or of each service that states no limit
     #[arg(long, short, value_name = "SIZE", value_parser = quantity::mib)]
     memory: Option<u64>,
     /// Processors of each instance [default: 1]
@@ -112,7 +114,7 @@ pub struct Args {
     /// A manifest.yml to use instead of the one in or beside the package
     #[arg(long, short = 'f', value_name = "FILE")]
     manifest: Option<PathBuf>,
-    /// The value of a ((name)) in the manifest
+    /// The value of a ((name)) in the manifest, or of a variable in a Compose file
     #[arg(long, value_name = "NAME=VALUE", value_parser = quantity::assignment)]
     var: Vec<(String, String)>,
     /// A YAML file with such values
@@ -170,6 +172,7 @@ impl Args {
             allow_private: (!self.allow_private.is_empty())
                 .then(|| self.allow_private.iter().filter(|path| !path.is_empty()).cloned().collect()),
             health: self.health_check.clone(),
+            compose: self.compose.stated(),
             routes: Some(self.route.clone()).filter(|all| !all.is_empty()),
             ..Settings::default()
         };
@@ -211,10 +214,17 @@ impl Args {
             let is_first = at == 0;
             let flags = if is_first { self.binding.clone() } else { BindOptions::default() };
             let (any_login, scheme) = (flags.any_login.or(it.any_login), flags.scheme.or(it.scheme));
-            let db_setting = if is_first { self.database.db_setting.clone() } else { Vec::new() };
-            let binding = BindOptions { db_name: flags.db_name, any_login, scheme };
+            let stated = self.database.db_setting.iter().filter(|_| is_first).cloned();
+            let db_setting = it.settings.into_iter().chain(stated).collect();
+            let binding = BindOptions { db_name: flags.db_name.or(it.schema), any_login, scheme };
             let options = DatabaseOptions { db_setting, ..self.database };
-            PushDatabase { dump: dump.take(), ..services::database(it.name, it.engine, binding, options) }
+            PushDatabase {
+                dump: dump.take(),
+                version: it.version,
+                locale: it.locale,
+                extension: it.extension,
+                ..services::database(it.name, it.engine, binding, options)
+            }
         });
         Ok(wanted.collect())
     }
@@ -235,6 +245,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         return Err(CliError::usage(format!("{name} is in another network, which cannot change"))
             .remedy("leave --network out, or push the package under another name"));
     }
+    let prepared = prepared.with_compose(before)?;
+    args.pull.check(&prepared)?;
     let mut plan = Plan::new(&prepared, before)?;
     let city = app.client().await?.app_settings().await;
     let selected = city.map_or(Ok(()), |city| plan.select_version(before, &city));
@@ -244,6 +256,9 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     owner.network = owner.network.or(args.network.clone());
     let databases = args.databases(&plan.settings, &owner, dump)?;
     owner.city = check_capacity(&owner, &databases, plan.demand(&name, before), app).await?;
+    if plan.is_composed() && before.is_none() && !owner.city.persistent {
+        return Err(CliError::failed(NEEDS_PERSISTENCE).remedy("see the servers: scpctl status"));
+    }
     let plan = settle_files(plan, &owner, before, app);
     let (shares, share_size_mib) = (plan.shares(&owner, before), plan.share_size_mib());
     let change = AppChange {
@@ -276,7 +291,9 @@ fn settle_files(plan: Plan, owner: &Owner<'_>, before: Option<&v1::App>, app: &A
             "warning: the city cannot run persistent applications until all of its servers are upgraded and one serves shares, \
              so {name} keeps only the files in directories such as uploads/. Later: scpctl app mode {name} persistent"
         ));
-        return plan.without_new_persistence();
+        let plan = plan.without_new_persistence();
+        plan.changes.iter().for_each(|line| app.out.talk(format!("warning: {line}")));
+        return plan;
     }
     app.out.talk(format!(
         "  persistent: it runs as one instance, and all that it writes is kept on the share {share}"

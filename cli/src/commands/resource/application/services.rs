@@ -48,6 +48,6 @@ pub fn database(
         memory_mib: options.db_memory,
         storage_mib: options.db_storage,
         settings: options.db_setting.into_iter().collect(),
-        dump: None,
+        ..PushDatabase::default()
     }
 }

@@ -12,7 +12,7 @@ use scp_model::{
 };
 use scp_package::{
     Instances, Settings, SharedDirectory,
-    push::{Owner, Plan, WantedDatabase},
+    push::{NEEDS_PERSISTENCE, Owner, Plan, WantedDatabase},
 };
 use scp_workflow::{
     Request,
@@ -104,6 +104,9 @@ async fn plan(
     plan.select_version(before, &view::app_settings(&call.state))
         .map_err(|it| Problem::new(Code::NotFound, it.what).remedy(it.remedy))?;
     let mut owner = Owner::new(name, existing.as_ref(), Some(project.to_string()), &plan.program);
+    if plan.is_composed() && before.is_none() && !capacity::has_persistence(&call.state) {
+        return Err(Problem::new(Code::NoRoom, NEEDS_PERSISTENCE).remedy("See the servers: scpctl status"));
+    }
     let is_allowed = body.persistent && capacity::has_persistence(&call.state);
     let plan = if is_allowed { plan } else { plan.without_new_persistence() };
     let wanted = owner.databases(plan.settings.databases.as_deref().unwrap_or_default());
@@ -113,10 +116,7 @@ async fn plan(
     }
     let file = body.packaged_dump.as_ref().map(|_| dump_id(call).to_string()).or_else(|| body.dump.clone());
     let mut dump = file.map(|file| Dump { file, ..Dump::default() });
-    let database = |WantedDatabase { name, engine, any_login, scheme, .. }| {
-        let engine = engine.map(|it| it.word().into());
-        PushDatabase { name, engine, any_login, scheme, dump: dump.take(), ..PushDatabase::default() }
-    };
+    let database = |it: WantedDatabase| PushDatabase { dump: dump.take(), ..PushDatabase::from(it) };
     let databases = wanted.into_iter().map(database).collect();
     if dump.is_some() {
         return Err(Problem::invalid_field("database", "is needed for a dump"));
@@ -201,6 +201,7 @@ fn flags(body: &v1::PackageDeploy) -> Result<(Name, Settings), Problem> {
         memory_mib: body.memory_mib,
         vcpus: body.vcpus,
         env: body.env.clone(),
+        compose: body.compose.clone().unwrap_or_default(),
         databases: database.map(|it| vec![it]),
         shared: body.shared.as_ref().map(shared),
         routes: Some(body.routes.clone()).filter(|all| !all.is_empty()),

@@ -51,7 +51,7 @@ pub(super) struct Staged {
     _room: OwnedSemaphorePermit,
 }
 
-/// Upload a ZIP, tar, WAR or JAR with its Content-Length, and get the advisor's findings and the detected settings. The city
+/// Upload a ZIP, tar, WAR, JAR or Compose file with its Content-Length, and get the advisor's findings and the detected settings. The city
 /// stores the archive for an hour, for its deployment through any node.
 #[utoipa::path(post, path = "/v1/packages", tag = "resources", params(v1::PackageStage),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
@@ -81,7 +81,8 @@ pub(crate) async fn stage_package(
     }
     let (shared, (_place, body)) = (&call.server.shared, receive(&call, request)?);
     let (file, _room) = shared.staging.receive(length, body).await?;
-    let flags = Box::new(Settings { name, ..Settings::default() });
+    let compose = v1::ComposeOptions { file: about.compose_file, ..Default::default() };
+    let flags = Box::new(Settings { name, compose, ..Settings::default() });
     let apps = call.state.apps().filter(|app| app.resource.project == Some(project));
     let apps = apps.filter_map(|app| shown_as::<App>(&call.state, app.resource)).map(|it| (it.name, it.spec));
     let job = Job::Analyse { file_name: file_name.clone(), flags, apps: apps.collect() };

@@ -1,0 +1,53 @@
+# For compose.txt. n2 is outside the city, and has the registry.
+. "$HERE/../../../tools/acceptance/src/demo/compose/registry.sh"
+
+start_desk_registry() {
+    local REGISTRY=10.77.0.12:5000
+    serve_registry >/dev/null 2>&1 &
+    echo $! >registry.pid
+    soon registry_answers && publish_image box:1 '{}'
+}
+
+# `setup` copies a page of `back` and a variable into the volume that `web` serves.
+desk_project() {
+    mkdir -p desk/pages && echo 'from the folder' >desk/pages/index.html && printf 'WORD=swordfish\r\n' >desk/.env
+    cat >desk/compose.yaml <<'YAML'
+x-box: &box
+  image: 10.77.0.12:5000/box:1
+  mem_limit: 64m
+  stop_grace_period: 1s
+  labels: [a=b]
+services:
+  back:
+    <<: *box
+    command: httpd -f -p 9000 -h /pages
+    volumes: [./pages:/pages:ro]
+    healthcheck: {test: 'wget -qO- http://127.0.0.1:9000/', interval: 1s}
+  setup:
+    <<: *box
+    command: sh -c 'wget -qO /data/index.html http://back:9000/ && echo $WORD >>/data/words && echo prepared'
+    volumes: [site:/data]
+    depends_on: {back: {condition: service_healthy}, db: {condition: service_healthy}}
+  web:
+    <<: *box
+    command: httpd -f -p 80 -h /data
+    ports: ['8080:80']
+    volumes: [site:/data]
+    depends_on: {setup: {condition: service_completed_successfully}}
+  db:
+    image: postgres:15
+    environment: {POSTGRES_DB: tickets}
+volumes:
+  site:
+YAML
+}
+
+desk_page() { page "$1" "https://desk.apps.internal/${2:-}"; }
+
+# deploy_desk: as the console does.
+deploy_desk() {
+    local curl=(curl -sS --fail-with-body --unix-socket /run/scp/scpd.sock) url=http://localhost/v1/packages
+    tar -czf desk.tgz desk &&
+        "${curl[@]}" -H 'Content-Type: application/octet-stream' --data-binary @desk.tgz "$url?file_name=desk.tgz" >staged.json &&
+        "${curl[@]}" --json '{"name": "desk"}' "$url/$(jq -r .id staged.json)/deploy"
+}

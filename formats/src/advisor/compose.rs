@@ -1,0 +1,44 @@
+//! The analysis of a Compose file: what a push would do with each of its keys.
+
+use std::collections::BTreeSet;
+
+use scp_model::app::Runtime;
+
+use super::{Analysis, DatabaseNeed, Findings, Input, Level, Observation, Severity, Subject, verdict};
+use crate::{Prepared, Settings, compose::Composition, push::Plan};
+
+pub(super) fn analyse(prepared: &Prepared, composition: &Composition, input: &Input<'_>) -> Analysis {
+    let (mut findings, mut sizes) = (Findings::default(), Settings::default());
+    findings.all.extend(composition.findings.iter().cloned());
+    // A refused file has a size too.
+    match Plan::composed(prepared, &Composition { findings: Vec::new(), ..composition.clone() }, None) {
+        Ok(plan) => {
+            (sizes.memory_mib, sizes.share_size_mib) = (Some(plan.memory_mib(None)), plan.share_size_mib())
+        }
+        Err(error) => {
+            findings.all.push(Observation {
+                severity: Severity::Blocker,
+                ..Observation::note(Subject::Settings, error.message)
+            });
+        }
+    }
+    let is_refused = findings.all.iter().any(|it| it.severity == Severity::Blocker);
+    let database = composition.databases.managed.iter().find_map(|it| {
+        let extensions = BTreeSet::from_iter(it.stock.extension.clone());
+        Some(DatabaseNeed { engine: it.engine, product: it.engine?.product(), extensions })
+    });
+    let reason = if is_refused {
+        "A push refuses this Compose file as it is."
+    } else {
+        "A push accepts this Compose file."
+    };
+    Analysis {
+        reasons: vec![reason.to_owned()],
+        effort: if is_refused { Level::Medium } else { Level::Low },
+        unknown: vec![
+            "Whether the images exist and work, and how much memory they need: none was pulled.".to_owned(),
+        ],
+        settings: Settings { name: Some(input.name.clone()), ..prepared.stated.clone() },
+        ..verdict::conclude(input, Some(Runtime::Oci.word().to_owned()), database, sizes, findings)
+    }
+}

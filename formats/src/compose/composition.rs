@@ -1,0 +1,208 @@
+//! Decides whether a package is run by its Compose file, and turns the project into what a push sends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+};
+
+use scp_client::v1::{self, AppService};
+use scp_model::{Name, app::Runtime};
+
+use super::{FILES, Project, database::Databases, mounts::PACKAGE, scalars::split_tag};
+use crate::{
+    Error, ErrorKind, Kind, Package, Prepared, Result, Settings, advisor::Observation,
+    config::FILE_BYTES_MAX, path, read,
+};
+
+/// Beside one of these, a Compose file probably serves the development of the source code.
+const SOURCE_MARKERS: [&str; 9] = [
+    "package.json",
+    "composer.json",
+    "requirements.txt",
+    "pyproject.toml",
+    "pom.xml",
+    "build.gradle",
+    "Gemfile",
+    "go.mod",
+    "Procfile",
+];
+/// The key under which the application records `--web`.
+const WEB_KEY: &str = "web";
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Composition {
+    pub services: BTreeMap<String, AppService>,
+    /// As `SERVICE/NAME`.
+    pub env: BTreeMap<String, String>,
+    pub databases: Databases,
+    /// Entries for the application's record of stated settings.
+    pub record: BTreeMap<String, String>,
+    pub findings: Vec<Observation>,
+}
+
+pub(crate) fn is_yaml(name: &str) -> bool {
+    matches!(path::extension(name).as_str(), "yaml" | "yml")
+}
+
+pub(crate) fn is_composed(program: &v1::AppProgram) -> bool {
+    program.runtime == Runtime::Oci.word() && !program.services.is_empty()
+}
+
+impl Prepared {
+    /// Reads the Compose file if the package is run by one, and then reduces the package to the mounted files. Call it
+    /// before planning or analysing, with the existing application.
+    pub fn with_compose(mut self, before: Option<&v1::App>) -> Result<Self> {
+        let is_present =
+            |name: &&str| self.package.kind() == Kind::Files && self.package.tree().file(name).is_some();
+        let file = self.stated.compose.file.as_deref().or_else(|| FILES.into_iter().find(is_present));
+        let has_options = self.stated.compose != v1::ComposeOptions::default();
+        match file.map(str::to_owned) {
+            Some(file)
+                if has_options
+                    || before.map_or_else(|| self.has_no_code(), |it| is_composed(&it.program)) =>
+            {
+                self.stated.compose.file = Some(file);
+                self.stated.compose.variables.append(&mut self.vars);
+                self.compose(before)?;
+            }
+            Some(file) if before.is_none() => self.warnings.push(format!(
+                "{file} is not used, because the package has code. To run its services, name that file"
+            )),
+            None if has_options => {
+                return Err(Error::settings(
+                    "there are options for a Compose file, but the package has no compose.yaml",
+                ));
+            }
+            Some(_) | None => {}
+        }
+        Ok(self)
+    }
+
+    pub fn is_composed(&self) -> bool {
+        self.composition.is_some()
+    }
+
+    fn has_no_code(&self) -> bool {
+        self.stated.runtime.is_none()
+            && self.stated.command.is_none()
+            && SOURCE_MARKERS.iter().all(|it| self.package.tree().file(it).is_none())
+            && self.detect(&Settings::default()).is_err_and(|it| it.kind == ErrorKind::Detection)
+    }
+
+    fn compose(&mut self, before: Option<&v1::App>) -> Result<()> {
+        let options = &self.stated.compose;
+        let name = self.stated.name.as_ref().or(self.default_name.as_ref()).map_or("app", Name::as_str);
+        let mut project = super::read(&|file| self.project_file(file), name, options)?;
+        let databases = project.replace_databases(options, before, &|path| self.has_files(path));
+        let web = options.web.as_ref().or_else(|| before.filter(|_| !options.reset)?.stated.get(WEB_KEY));
+        project.route(web.map(String::as_str), before);
+        let mut record = databases.record.clone();
+        record.extend(web.map(|web| (WEB_KEY.to_owned(), web.clone())));
+        if project.services.is_empty() {
+            let remedy = "List the application's containers under the key services, or add their --profile";
+            project.report.refuse(&project.place, "the file has no service to run", remedy);
+        }
+        let mounts = project.services.values().flat_map(|it| it.spec.mounts.values());
+        let mounted: BTreeSet<&str> =
+            mounts.filter(|it| it.kind == PACKAGE).map(|it| it.source.as_str()).collect();
+        let is_needed =
+            |name: &str| mounted.iter().any(|it| path::is_within(name, it) || path::is_within(it, name));
+        self.warnings.extend(self.package.select(self.folder.as_deref(), &is_needed)?);
+        self.local_files.iter().for_each(|file| self.package.omit_local(file));
+        project.check_mounted(&self.package);
+        self.sources.append(&mut project.sources);
+        self.composition = Some(Composition { databases, record, ..project.finish() });
+        Ok(())
+    }
+
+    /// Ignore files do not hide a local folder's configuration.
+    fn project_file(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let unreadable = |error: io::Error| Error::unreadable(Path::new(name), &error);
+        let file = match &self.folder {
+            None => self.package.tree().file(name).cloned(),
+            Some(folder) if !folder.join(name).is_file() => None,
+            Some(folder) => {
+                let real = folder.join(name).canonicalize().map_err(unreadable)?;
+                if !real.starts_with(folder) {
+                    return Err(Error::settings(format!(
+                        "{name:?} is a link that leaves its folder. Replace it with a copy"
+                    )));
+                }
+                Some(read::local_file(&real, &real.metadata().map_err(unreadable)?))
+            }
+        };
+        file.map(|it| it.content.head(FILE_BYTES_MAX + 1).map_err(unreadable)).transpose()
+    }
+
+    /// A database's directory is often unreadable for the user. Files such as `.gitkeep` do not count.
+    fn has_files(&self, directory: &str) -> bool {
+        let Some(folder) = &self.folder else {
+            let mut names = self.package.tree().files().map(|it| it.0);
+            return names.any(|it| path::is_within(it, directory) && !path::file_name(it).starts_with('.'));
+        };
+        match folder.join(directory).read_dir() {
+            Ok(entries) => entries.flatten().any(|it| !it.file_name().to_string_lossy().starts_with('.')),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+}
+
+impl Project {
+    fn check_mounted(&mut self, package: &Package) {
+        let tree = package.tree();
+        for service in self.services.values() {
+            for mount in service.spec.mounts.values().filter(|it| it.kind == PACKAGE && !it.source.is_empty())
+            {
+                let (place, source) = (&service.place, &mount.source);
+                let is_missing = !tree.entries.contains_key(source);
+                let missing =
+                    format!("./{source} is not among the pushed files, and starts as an empty folder");
+                if tree.resolve(source).as_ref() != Ok(source) {
+                    self.report.refuse(
+                        place,
+                        format!("./{source} leads through a symbolic link"),
+                        "Mount the link's target",
+                    );
+                } else if is_missing && (mount.read_only || !path::extension(source).is_empty()) {
+                    self.report.warn(
+                        place,
+                        missing,
+                        "If the vendor supplies it, put it beside the Compose file",
+                    );
+                } else if is_missing {
+                    self.report.note(place, missing);
+                }
+            }
+        }
+        for file in self.sources.iter().filter(|it| tree.file(it).is_some()) {
+            let message = format!("{file} is mounted, so it is stored in the package, which is not sealed");
+            self.report.warn(
+                &self.place,
+                message,
+                "If it has secrets and no service reads it, list it in .scpignore",
+            );
+        }
+    }
+
+    fn finish(mut self) -> Composition {
+        let mut all = Composition::default();
+        for (name, service) in self.services {
+            let mut spec = service.spec;
+            if let Some(image) = &mut spec.image {
+                // skopeo refuses a tag beside a digest.
+                if let Some((_, digest)) = image.split_once('@') {
+                    *image = format!("{}@{digest}", split_tag(image).0);
+                }
+                let route = spec.http_port.map(|port| format!(", and its port {port} gets the route"));
+                self.report.note(&service.place, format!("it runs {image}{}", route.unwrap_or_default()));
+            }
+            all.env.extend(service.env.into_iter().map(|(key, value)| (format!("{name}/{key}"), value)));
+            all.env.extend(spec.conceal_arguments(&name));
+            all.services.insert(name, spec);
+        }
+        all.findings = self.report.findings;
+        all.findings.sort_by_key(|it| (it.file.clone(), it.line));
+        all
+    }
+}

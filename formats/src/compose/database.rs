@@ -1,0 +1,332 @@
+//! Decides which services become managed databases.
+//!
+//! A change between container and managed database would leave the data behind. So the first decision is recorded as
+//! `database.SERVICE`, and binds all later pushes, also after the service was renamed or absent.
+
+use std::collections::BTreeMap;
+
+use scp_client::v1::{self, ComposeOptions};
+use scp_model::{
+    Name,
+    app::DATABASE_MEMORY_MIB,
+    database::{Engine, settings},
+    root::Software,
+};
+
+use super::{
+    Project, Service,
+    mounts::{PACKAGE, TMPFS},
+    scalars::split_tag,
+};
+use crate::{Database, path};
+
+/// Variables of the stock images, without their prefixes, that ask for nothing that a managed database lacks.
+const PLAIN_VARIABLES: &str = "DB DATABASE USER USER_FILE PASSWORD PASSWORD_FILE HOST HOST_AUTH_METHOD ROOT_PASSWORD \
+    ROOT_PASSWORD_FILE ROOT_HOST RANDOM_ROOT_PASSWORD ALLOW_EMPTY_PASSWORD ALLOW_EMPTY_ROOT_PASSWORD AUTO_UPGRADE \
+    DISABLE_UPGRADE_BACKUP INITDB_SKIP_TZINFO DATA";
+/// The same for arguments, in lower case and without their leading dashes.
+const PLAIN_ARGUMENTS: &str = "postgres mysqld mariadbd c character-set-server=utf8mb4 collation-server=utf8mb4-general-ci \
+    innodb-file-per-table=1 lower-case-table-names=0 binlog-format=row log-bin log-bin=binlog";
+const DATA_DIRECTORIES: [&str; 3] = ["/var/lib/postgresql", "/var/lib/mysql", "/run/secrets"];
+
+/// What a managed database needs in order to stand in for an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct StockDatabase {
+    pub schema: Option<String>,
+    pub version: Option<String>,
+    pub extension: Option<String>,
+    pub locale: Option<String>,
+    pub settings: Vec<(String, String)>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Databases {
+    pub managed: Vec<Database>,
+    pub hosts: Vec<String>,
+    pub record: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    Managed,
+    Container,
+}
+
+impl Form {
+    fn recorded(self, engine: Engine) -> String {
+        format!("{} {}", if self == Self::Managed { "managed" } else { "container" }, engine.word())
+    }
+
+    fn parse(recorded: &str) -> Option<(Self, Engine)> {
+        let (form, engine) = recorded.split_once(' ')?;
+        Some((if form == "managed" { Self::Managed } else { Self::Container }, Engine::from_word(engine)?))
+    }
+}
+
+impl Service {
+    fn image(&self) -> (&str, &str) {
+        split_tag(self.spec.image.as_deref().unwrap_or_default())
+    }
+
+    /// None also for a service that only uses the image's client, as a backup job does.
+    fn engine(&self) -> Option<Engine> {
+        let program = self.spec.entrypoint.iter().chain(&self.spec.command).flatten().next();
+        let is_server = program.is_none_or(|it| {
+            it.starts_with('-') || matches!(it.as_str(), "postgres" | "mysqld" | "mariadbd")
+        });
+        match path::file_name(self.image().0) {
+            "postgres" | "postgresql" | "postgis" | "pgvector" | "timescaledb" if is_server => {
+                Some(Engine::Postgres)
+            }
+            "mariadb" | "mysql" | "mysql-server" | "percona" if is_server => Some(Engine::Mysql),
+            _ => None,
+        }
+    }
+
+    fn variable(&self, names: &[&str]) -> Option<&String> {
+        names.iter().find_map(|name| self.env.get(*name).filter(|it| !it.is_empty()))
+    }
+
+    /// The database that the image creates, unless it is one of the engine's own.
+    fn schema(&self, engine: Engine) -> Option<&String> {
+        let names = match engine {
+            Engine::Postgres => ["POSTGRES_DB", "POSTGRES_USER"],
+            Engine::Mysql => ["MARIADB_DATABASE", "MYSQL_DATABASE"],
+        };
+        self.variable(&names)
+            .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::is_reserved(it))
+    }
+
+    /// The oldest managed version that can stand in for the image's. Software for PostgreSQL 11 reads catalogs that 12 dropped.
+    fn version(&self, engine: Engine) -> Option<&'static str> {
+        let numbers = |text: &str| text.split('.').map_while(|it| it.parse().ok()).collect::<Vec<u32>>();
+        let mut wanted = numbers(self.image().1.split('-').next()?);
+        let (length, oldest) = if engine == Engine::Postgres { (1, 12) } else { (2, 10) };
+        wanted.truncate(length);
+        wanted.first().filter(|major| **major >= oldest)?;
+        Software::Engine(engine).recipes().map(|it| it.version).find(|it| numbers(it) >= wanted)
+    }
+
+    /// The engine's settings for its arguments. None: an argument has no equivalent.
+    fn settings(&self, engine: Engine) -> Option<Vec<(String, String)>> {
+        let arguments = self.spec.command.iter().flatten().map(|it| it.trim_start_matches('-'));
+        let setting = |argument: &str| {
+            let (name, value) = argument.split_once('=')?;
+            let setting = settings::find(engine, name)
+                .or_else(|| settings::find(engine, &name.replace("transaction", "tx")))?;
+            Some((setting.name.to_owned(), setting.values.parse(value, DATABASE_MEMORY_MIB)?))
+        };
+        arguments
+            .filter(|it| !is_listed(PLAIN_ARGUMENTS, &it.to_lowercase().replace('_', "-")))
+            .map(setting)
+            .collect()
+    }
+
+    /// Whether another service mounts any of its volumes, or a folder that it writes.
+    fn shares_data(&self, other: &v1::AppService) -> bool {
+        let mut own = self.spec.mounts.values().filter(|it| !it.read_only && !it.source.is_empty());
+        own.any(|own| other.mounts.values().any(|it| it.kind == own.kind && it.source == own.source))
+    }
+}
+
+fn is_listed(list: &str, word: &str) -> bool {
+    list.split(' ').any(|it| it == word)
+}
+
+/// The database in a URL such as `postgres://user@HOST:5432/NAME?options`.
+fn database_in<'a>(url: &'a str, host: &str) -> Option<&'a str> {
+    let (authority, rest) = url.split_once("://")?.1.rsplit('@').next()?.split_once('/')?;
+    rest.split('?').next().filter(|it| !it.is_empty() && authority.split(':').next() == Some(host))
+}
+
+impl Project {
+    /// Removes the services that become managed databases. `has_files` reports whether a path of the folder has content.
+    pub(super) fn replace_databases(
+        &mut self,
+        options: &ComposeOptions,
+        before: Option<&v1::App>,
+        has_files: &dyn Fn(&str) -> bool,
+    ) -> Databases {
+        let mut all = Databases {
+            record: before.map(|it| it.stated.clone()).unwrap_or_default(),
+            ..Databases::default()
+        };
+        all.record.retain(|key, _| key.starts_with("database."));
+        for name in options.managed.iter().chain(&options.containers) {
+            if self.services.get(name).and_then(Service::engine).is_none() {
+                let message = format!("{name} is not a service that runs PostgreSQL, MariaDB or MySQL");
+                self.report.refuse(&self.place, message, "Correct --managed-db or --container-db");
+            }
+        }
+        let names: Vec<String> = self.services.keys().cloned().collect();
+        for name in &names {
+            let Some((form, engine)) = self.decide(name, options, before, has_files) else { continue };
+            all.record.insert(format!("database.{name}"), form.recorded(engine));
+            let service = &self.services[name];
+            if form == Form::Container {
+                continue;
+            }
+            if all.managed.iter().any(|it| it.engine == Some(engine)) {
+                let message = format!("an application has only one managed {}", engine.product());
+                self.report.refuse(&service.place, message, "Name the other service with --container-db");
+            }
+            all.managed.push(managed(service, engine, before));
+            all.hosts.extend(service.spec.aliases.iter().chain([name]).cloned());
+        }
+        self.services.retain(|name, _| !all.hosts.contains(name));
+        for service in self.services.values_mut() {
+            service.spec.depends_on.retain(|name, _| !all.hosts.contains(name));
+        }
+        all
+    }
+
+    /// Reports the decision. None: the service is no database.
+    fn decide(
+        &mut self,
+        name: &str,
+        options: &ComposeOptions,
+        before: Option<&v1::App>,
+        has_files: &dyn Fn(&str) -> bool,
+    ) -> Option<(Form, Engine)> {
+        let (service, earlier) = (&self.services[name], before.and_then(|it| self.earlier(name, it)));
+        let engine = service.engine().or(earlier.map(|it| it.1))?;
+        let lists = [(Form::Container, &options.containers), (Form::Managed, &options.managed)];
+        let stated = lists.iter().find(|list| list.1.iter().any(|it| it == name)).map(|list| list.0);
+        let obstacle = self.obstacle(name, engine, has_files);
+        let detected = if obstacle.is_some() { Form::Container } else { Form::Managed };
+        let form = earlier.map(|it| it.0).or(stated).unwrap_or(detected);
+        let (place, report) = (&service.place, &mut self.report);
+        if stated.is_some_and(|it| it != form)
+            || earlier.is_some_and(|it| it.0 == Form::Managed && it.1 != engine)
+        {
+            let remedy = "Push the file under another --name, and move the data with a dump";
+            report.refuse(place, "its data is in another kind of database, and would stay behind", remedy);
+        } else if form == Form::Managed {
+            let product = engine.product();
+            let message = format!(
+                "it is a managed {product} database with failover and PITR, and without a superuser. Its volumes, ports, \
+                 limits and health check are ignored"
+            );
+            report.note(place, message);
+            if let Some(obstacle) = obstacle {
+                report.warn(
+                    place,
+                    format!("it is a managed database although {obstacle}"),
+                    "Check that the application works",
+                );
+            }
+        } else {
+            let (why, remedy) = match (earlier, stated, obstacle) {
+                (None, None, Some(why)) => {
+                    (why, format!("For a managed database, add --managed-db {name} to the first push"))
+                }
+                (None, ..) => ("--container-db names it".to_owned(), String::new()),
+                (Some(_), ..) => ("its data is there".to_owned(), String::new()),
+            };
+            report.warn(
+                place,
+                format!("it stays a container, without PITR or a standby, because {why}"),
+                &remedy,
+            );
+        }
+        Some((form, engine))
+    }
+
+    /// Where earlier pushes have put a service's data.
+    fn earlier(&self, name: &str, before: &v1::App) -> Option<(Form, Engine)> {
+        if let Some(recorded) = before.stated.get(&format!("database.{name}")) {
+            return Form::parse(recorded);
+        }
+        let (service, program) = (&self.services[name], &before.program);
+        // Other clients of the API leave no record.
+        if program.database_hosts.iter().any(|it| it == name) {
+            let bound = || before.databases.iter().filter_map(|it| Engine::from_word(&it.engine));
+            let engine = bound().find(|it| Some(*it) == service.engine()).or_else(|| bound().next())?;
+            return Some((Form::Managed, engine));
+        }
+        let engine = service.engine()?;
+        if program
+            .services
+            .iter()
+            .any(|(other, it)| other == name || !self.services.contains_key(other) && service.shares_data(it))
+        {
+            return Some((Form::Container, engine));
+        }
+        // A database that the file no longer has was renamed, unless another service has succeeded it already.
+        let records = before
+            .stated
+            .iter()
+            .filter_map(|(key, it)| Some((key.strip_prefix("database.")?, Form::parse(it)?)));
+        let (present, gone): (Vec<_>, Vec<_>) = records.partition(|it| self.services.contains_key(it.0));
+        gone.into_iter().map(|it| it.1).find(|old| old.1 == engine && present.iter().all(|it| it.1 != *old))
+    }
+
+    /// Why a managed database might not do what the container does.
+    fn obstacle(&self, name: &str, engine: Engine, has_files: &dyn Fn(&str) -> bool) -> Option<String> {
+        let service = &self.services[name];
+        let ((repository, tag), schema) = (service.image(), service.schema(engine));
+        if !["/library/postgres", "/library/mariadb", "/postgis/postgis"]
+            .iter()
+            .any(|it| repository.ends_with(it))
+        {
+            return Some("its image is not the stock PostgreSQL, PostGIS or MariaDB".to_owned());
+        }
+        if service.version(engine).is_none() {
+            return Some(format!("no managed version matches the tag {tag:?}"));
+        }
+        for (variable, value) in &service.env {
+            let rest =
+                ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"].iter().find_map(|it| variable.strip_prefix(it));
+            let is_default = value.is_empty() || *value == engine.port().to_string();
+            if !is_default && (variable == "LANG" || rest.is_some_and(|it| !is_listed(PLAIN_VARIABLES, it))) {
+                return Some(format!("it sets {variable}"));
+            }
+        }
+        for (target, mount) in service.spec.mounts.iter().filter(|it| it.1.kind != TMPFS) {
+            if !DATA_DIRECTORIES.iter().any(|it| path::is_within(target, it)) {
+                return Some(format!("it mounts {target}"));
+            }
+            if mount.kind == PACKAGE && !target.starts_with("/run/") && has_files(&mount.source) {
+                return Some(format!("./{} has data already", mount.source));
+            }
+        }
+        let others = || self.services.iter().filter(|it| it.0 != name).map(|it| it.1);
+        let values = || others().flat_map(|it| it.env.values());
+        let hosts = || service.spec.aliases.iter().map(String::as_str).chain([name]);
+        let is_other = |url: &String| {
+            hosts().filter_map(|host| database_in(url, host)).any(|it| schema.is_none_or(|own| own != it))
+        };
+        let has_user = service
+            .variable(&["MARIADB_USER", "MYSQL_USER", "MARIADB_USER_FILE", "MYSQL_USER_FILE"])
+            .is_some();
+        let obstacles = [
+            (
+                service.spec.entrypoint.is_some() || service.settings(engine).is_none(),
+                "its command has options that a managed database lacks",
+            ),
+            (schema.is_none(), "it names no database of its own, so the application may create some"),
+            (
+                engine == Engine::Mysql && (!has_user || values().any(|it| it == "root")),
+                "the application logs in as root",
+            ),
+            (values().any(is_other), "another service uses a second database in it"),
+            (others().any(|it| service.shares_data(&it.spec)), "another service mounts its data"),
+            (others().any(|it| it.engine() == Some(engine)), "the file has several databases of this engine"),
+        ];
+        obstacles.iter().find(|it| it.0).map(|it| it.1.to_owned())
+    }
+}
+
+fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Database {
+    let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
+    let stock = StockDatabase {
+        // As in the image, a name counts only at the creation.
+        schema: service.schema(engine).filter(|_| !is_bound).cloned(),
+        version: service.version(engine).map(str::to_owned),
+        extension: service.image().0.ends_with("/postgis").then(|| "postgis".to_owned()),
+        // The image sorts by en_US.utf8.
+        locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
+        settings: service.settings(engine).unwrap_or_default(),
+    };
+    Database { engine: Some(engine), any_login: Some(true), stock, ..Database::default() }
+}

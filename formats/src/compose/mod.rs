@@ -1,0 +1,206 @@
+//! Reads Compose files as Docker Compose does.
+//!
+//! ```text
+//!   each file: YAML ─▶ variables ─▶ merged ─▶ profiles ─▶ Project ─▶ databases, route, mounted files ─▶ Composition
+//! ```
+//! Guarantees:
+//! - A key is removed from its mapping when it is obeyed. Every remaining key is reported as ignored, or refused.
+//! - Files come only from the project's folder, and variables only from those files and the options.
+//! - Aliases and variables expand to a bounded size.
+//! - No finding quotes a service's variables or arguments, which may be secrets.
+
+mod composition;
+mod database;
+mod keys;
+mod mounts;
+mod ports;
+mod report;
+mod scalars;
+mod service;
+mod variables;
+mod yaml;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_client::v1::{AppService, ComposeOptions};
+use scp_model::app::service::SERVICES_MAX;
+
+pub(crate) use self::composition::{Composition, is_composed, is_yaml};
+pub use self::{database::StockDatabase, ports::Port};
+use self::{
+    report::{Place, Report},
+    variables::Variables,
+    yaml::{Map, Node},
+};
+use crate::{Error, Result, advisor::Observation, config, path};
+
+/// In Docker Compose's order of preference.
+const FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+const OVERRIDES: [&str; 4] = [
+    "compose.override.yml",
+    "compose.override.yaml",
+    "docker-compose.override.yml",
+    "docker-compose.override.yaml",
+];
+/// The text of all files, each time that it is read, and all inserted values.
+const TEXT_BYTES_MAX: usize = 4 << 20;
+const OVERRIDES_MAX: usize = 16;
+
+/// Returns the file at a normalised path in the project's folder, if there is one.
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>>;
+
+/// The services of the active profiles.
+pub struct Project {
+    pub services: BTreeMap<String, Service>,
+    sources: Vec<String>,
+    place: Place,
+    report: Report,
+}
+
+#[derive(Default)]
+pub struct Service {
+    pub spec: AppService,
+    pub env: BTreeMap<String, String>,
+    pub ports: Vec<Port>,
+    place: Place,
+    /// Dependencies that may be absent.
+    optional: BTreeSet<String>,
+    /// Other services, each with an alias.
+    links: Vec<(String, String)>,
+}
+
+struct Reader<'a> {
+    read_file: ReadFile<'a>,
+    report: Report,
+    variables: Variables,
+    bytes_left: usize,
+    sources: Vec<String>,
+    volumes: BTreeSet<String>,
+    /// The stated names of networks, by their keys.
+    networks: BTreeMap<String, String>,
+    /// The files of secrets and configs, by `secrets/NAME` and `configs/NAME`.
+    files: BTreeMap<String, String>,
+}
+
+/// Fails if a file is missing or is not YAML. All other faults are [findings](Project::findings).
+pub fn read(read_file: ReadFile<'_>, name: &str, options: &ComposeOptions) -> Result<Project> {
+    let mut reader = Reader {
+        read_file,
+        report: Report::default(),
+        variables: Variables::new(),
+        bytes_left: TEXT_BYTES_MAX,
+        sources: Vec::new(),
+        volumes: BTreeSet::new(),
+        networks: BTreeMap::new(),
+        files: BTreeMap::new(),
+    };
+    let root = reader.load(name, options)?;
+    let place = root.place.clone();
+    let mut top = reader.report.map(Some(root));
+    reader.declarations(&mut top);
+    let mut services = BTreeMap::new();
+    for (name, place, keys) in reader.active(top.remove("services"), options) {
+        if services.len() == SERVICES_MAX {
+            reader.report.refuse(
+                &place,
+                format!("there are more than {SERVICES_MAX} services"),
+                "Split the file",
+            );
+            break;
+        }
+        let service = reader.service(&name, place, keys);
+        services.insert(name, service);
+    }
+    reader.report.remaining(top, keys::TOP);
+    service::connect(&mut services, &mut reader.report);
+    Ok(Project { services, sources: reader.sources, place, report: reader.report })
+}
+
+impl Project {
+    /// A blocker is a refusal.
+    pub fn findings(&self) -> &[Observation] {
+        &self.report.findings
+    }
+}
+
+impl Reader<'_> {
+    fn optional_file(&mut self, name: &str) -> Result<Option<String>> {
+        let name = path::normalise(name).map_err(|fault| Error::settings(format!("{name:?} {fault}")))?;
+        if self.bytes_left == 0 {
+            return Err(Error::settings("the files exceed 4 MiB together with their variables"));
+        }
+        let Some(bytes) = (self.read_file)(&name)? else { return Ok(None) };
+        self.bytes_left = self.bytes_left.saturating_sub(bytes.len());
+        let text = config::decode(&name, &bytes)?;
+        if !self.sources.contains(&name) {
+            self.sources.push(name);
+        }
+        Ok(Some(text))
+    }
+
+    fn file(&mut self, name: &str) -> Result<String> {
+        let missing = || Error::settings(format!("{name:?} is not a file in the Compose file's folder"));
+        self.optional_file(name)?.ok_or_else(missing)
+    }
+
+    /// All files, interpolated and merged.
+    fn load(&mut self, name: &str, options: &ComposeOptions) -> Result<Node> {
+        let main = options.file.as_deref().unwrap_or(FILES[0]);
+        if main.contains(['/', '\\']) || options.overrides.len() > OVERRIDES_MAX {
+            return Err(Error::settings(format!(
+                "the Compose file must be at the top of its package, with at most {OVERRIDES_MAX} override files"
+            )));
+        }
+        let mut root = yaml::parse(main, &self.file(main)?)?;
+        self.load_variables(options)?;
+        let name = root.text_of("name").filter(|it| !it.contains('$')).unwrap_or(name);
+        self.variables.entry("COMPOSE_PROJECT_NAME".into()).or_insert_with(|| name.to_owned());
+        // Files write ${PWD}/data for ./data.
+        self.variables.entry("PWD".into()).or_insert_with(|| ".".into());
+        let mut overrides = options.overrides.clone();
+        let listed = self.variables.get("COMPOSE_FILE").filter(|_| overrides.is_empty());
+        if listed.is_some_and(|it| it != main) {
+            let remedy = "Push the first of its files, and name the others with --compose-file";
+            self.report.refuse(&root.place, "the variable COMPOSE_FILE names other files", remedy);
+        }
+        let has_default = listed.is_none() && FILES.contains(&main);
+        for file in OVERRIDES {
+            if has_default && overrides.is_empty() && (self.read_file)(file)?.is_some() {
+                overrides.push(file.to_owned());
+            }
+        }
+        self.interpolate(&mut root);
+        root.expand_short_forms();
+        root.remove_resets();
+        for file in &overrides {
+            let mut upper = yaml::parse(file, &self.file(file)?)?;
+            self.interpolate(&mut upper);
+            upper.expand_short_forms();
+            root.merge(upper);
+            root.remove_resets();
+        }
+        Ok(root)
+    }
+
+    fn active(&mut self, services: Option<Node>, options: &ComposeOptions) -> Vec<(String, Place, Map)> {
+        let mut wanted: BTreeSet<&str> = options.profiles.iter().map(String::as_str).collect();
+        if let Some(listed) = self.variables.get("COMPOSE_PROFILES").filter(|_| wanted.is_empty()) {
+            wanted.extend(listed.split(',').map(str::trim));
+        }
+        let mut active = Vec::new();
+        for (name, node) in self.report.map(services) {
+            let place = node.place.clone();
+            let mut keys = self.report.map(Some(node));
+            let profiles = self.report.texts(keys.remove("profiles"));
+            if profiles.is_empty()
+                || wanted.contains("*")
+                || profiles.iter().any(|it| wanted.contains(it.as_str()))
+            {
+                active.push((name, place, keys));
+            } else {
+                self.report.note(&place, format!("this service starts only with --profile {}", profiles[0]));
+            }
+        }
+        active
+    }
+}

@@ -1,0 +1,210 @@
+//! Volumes, bind mounts, secrets and configs, with their declarations at the top of a file.
+
+use std::collections::BTreeMap;
+
+use scp_client::v1::AppServiceMount;
+
+use super::{Map, Node, Place, Reader, keys, report::items};
+use crate::path;
+
+pub(super) const VOLUME: &str = "volume";
+pub(super) const PACKAGE: &str = "package";
+pub(super) const TMPFS: &str = "tmpfs";
+const BIND: &str = "bind";
+/// The keys that mount single files, with their default directories.
+const FILE_KINDS: [(&str, &str); 2] = [("secrets", "/run/secrets"), ("configs", "")];
+
+/// The target, and the mount as the file states it.
+type Stated = (String, AppServiceMount);
+
+fn mount(kind: &str, source: &str) -> AppServiceMount {
+    AppServiceMount { kind: kind.into(), source: source.into(), ..AppServiceMount::default() }
+}
+
+impl Reader<'_> {
+    pub(super) fn declarations(&mut self, top: &mut Map) {
+        let report = &mut self.report;
+        let mut names = BTreeMap::new();
+        for (name, node) in report.map(top.remove("volumes")) {
+            if name.starts_with('.') || !name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            {
+                report.expected(&node.place, "a volume's name with letters, digits, - and _");
+            }
+            if let Some(other) = node.text_of("name").and_then(|it| names.insert(it.to_owned(), name.clone()))
+            {
+                report.refuse(
+                    &node.place,
+                    format!("it has the same name as {other}"),
+                    "Use only one of the two",
+                );
+            }
+            let mut keys = report.map(Some(node));
+            keys.retain(|key, it| key != "driver" || it.text() != Some("local"));
+            report.remaining(keys, keys::VOLUME);
+            self.volumes.insert(name);
+        }
+        if let Some(node) = top.get("networks") {
+            report.note(&node.place, format!("ignored except for aliases, because {}", keys::ONE_NETWORK));
+        }
+        for (key, node) in report.map(top.remove("networks")) {
+            let mut keys = report.map(Some(node));
+            self.networks.extend(report.text(keys.remove("name")).map(|name| (key, name)));
+            report.remaining(keys, keys::NETWORK);
+        }
+        if let Some(node) = top.get("secrets") {
+            let message = "their files are stored in the package, which is not sealed as variables are";
+            report.warn(&node.place, message, "Prefer variables if the images take them");
+        }
+        for (kind, _) in FILE_KINDS {
+            for (name, node) in report.map(top.remove(kind)) {
+                let mut keys = report.map(Some(node));
+                let file = report.text(keys.remove("file")).and_then(|it| path::normalise(&it).ok());
+                let file = file.filter(|it| matches!((self.read_file)(it), Ok(Some(_))));
+                self.files.extend(file.map(|file| (format!("{kind}/{name}"), file)));
+                report.remaining(keys, keys::FILE);
+            }
+        }
+    }
+
+    pub(super) fn mounts(&mut self, keys: &mut Map) -> BTreeMap<String, AppServiceMount> {
+        let mut stated: Vec<(Place, Option<Stated>)> = Vec::new();
+        for item in items(keys.remove("volumes")) {
+            let place = item.place.clone();
+            let read = match item.text() {
+                Some(text) => self.short_mount(text, &place),
+                None => Some(self.long_mount(item)),
+            };
+            stated.push((place, read));
+        }
+        for item in items(keys.remove(TMPFS)) {
+            let text = item.text().unwrap_or_default();
+            let (target, options) = text.split_once(':').unwrap_or((text, ""));
+            if !options.is_empty() {
+                self.report.note(&item.place, "its options are ignored");
+            }
+            stated.push((item.place.clone(), Some((target.to_owned(), mount(TMPFS, "")))));
+        }
+        for (kind, directory) in FILE_KINDS {
+            for item in items(keys.remove(kind)) {
+                stated.push((item.place.clone(), self.file_mount(item, kind, directory)));
+            }
+        }
+        // Only the last mount of a target is checked, so an override file can replace a refused one.
+        let mut last = BTreeMap::new();
+        for (place, read) in stated {
+            let Some((target, mount)) = read else { continue };
+            match path::normalise(target.trim_start_matches('/')) {
+                Ok(path) if target.starts_with('/') && !path.is_empty() => {
+                    last.insert(format!("/{path}"), (place, mount));
+                }
+                _ => {
+                    self.report.expected(&place, "an absolute path as the target, such as data:/var/lib/data")
+                }
+            }
+        }
+        let mut mounts = BTreeMap::new();
+        for (target, (place, mount)) in last {
+            mounts.extend(self.checked(&target, mount, &place).map(|mount| (target, mount)));
+        }
+        mounts
+    }
+
+    fn short_mount(&mut self, text: &str, place: &Place) -> Option<Stated> {
+        let parts: Vec<&str> = text.split(':').collect();
+        let (source, target, options) = match parts[..] {
+            [target] => ("", target, "rw"),
+            [source, target] if !source.is_empty() => (source, target, "rw"),
+            [source, target, options] if !source.is_empty() => (source, target, options),
+            _ => {
+                self.report.expected(place, "SOURCE:TARGET or SOURCE:TARGET:ro, and set the variables in it");
+                return None;
+            }
+        };
+        let mut mount = mount(if source.starts_with(['.', '/', '~']) { BIND } else { VOLUME }, source);
+        for option in options.split(',') {
+            match option {
+                "ro" | "rw" => mount.read_only = option == "ro",
+                "nocopy" => mount.no_copy = true,
+                _ => self.report.note(place, format!("the option {option} is ignored")),
+            }
+        }
+        Some((target.to_owned(), mount))
+    }
+
+    fn long_mount(&mut self, item: Node) -> Stated {
+        let report = &mut self.report;
+        let mut keys = report.map(Some(item));
+        let [kind, source, target] =
+            ["type", "source", "target"].map(|key| report.text(keys.remove(key)).unwrap_or_default());
+        let mut options = report.map(keys.remove(VOLUME));
+        let subpath = report
+            .parsed(options.remove("subpath"), "a path within the volume", |it| path::normalise(it).ok());
+        let mount = AppServiceMount {
+            kind,
+            source: path::join(&source, &subpath.unwrap_or_default()),
+            read_only: report.flag(keys.remove("read_only")).unwrap_or_default(),
+            no_copy: report.flag(options.remove("nocopy")).unwrap_or_default(),
+        };
+        report.remaining(keys, keys::MOUNT);
+        report.remaining(options, keys::MOUNT);
+        (target, mount)
+    }
+
+    fn file_mount(&mut self, item: Node, kind: &str, directory: &str) -> Option<Stated> {
+        let place = item.place.clone();
+        let mut keys = self.report.long_form(item, "source");
+        let name = self.report.text(keys.remove("source")).unwrap_or_default();
+        let target = self.report.text(keys.remove("target")).unwrap_or_else(|| name.clone());
+        self.report.remaining(keys, keys::MOUNT);
+        let Some(file) = self.files.get(&format!("{kind}/{name}")) else {
+            let remedy =
+                format!("Create the file, and declare it under the top-level key {kind} with `file: ./NAME`");
+            self.report.refuse(&place, format!("{name} has no file in the Compose file's folder"), &remedy);
+            return None;
+        };
+        let target = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
+        Some((target, AppServiceMount { read_only: true, ..mount(BIND, file) }))
+    }
+
+    fn checked(&mut self, target: &str, mount: AppServiceMount, place: &Place) -> Option<AppServiceMount> {
+        let (report, source) = (&mut self.report, mount.source.as_str());
+        let is_system = ["/proc", "/sys", "/dev"].iter().any(|it| path::is_within(target, it));
+        let is_run = matches!(target, "/run" | "/var/run");
+        let inside = path::normalise(source).ok().filter(|_| !source.is_empty() && !source.starts_with('~'));
+        let volume = source.split('/').next().unwrap_or_default();
+        match (mount.kind.as_str(), inside) {
+            (BIND, None) if matches!(target, "/etc/localtime" | "/etc/timezone") => {
+                report.warn(place, "the server's time zone is not mounted", "Set the variable TZ");
+            }
+            (TMPFS, _) if is_run || target == "/dev/shm" => {
+                report.note(place, format!("{target} is ignored, because it is temporary in every sandbox"));
+            }
+            _ if is_system || is_run => {
+                report.refuse(place, format!("nothing can be mounted at {target}"), keys::NEEDS_VM)
+            }
+            (TMPFS, _) => return Some(AppServiceMount { source: String::new(), ..mount }),
+            (VOLUME, Some(source)) if self.volumes.contains(volume) => {
+                return Some(AppServiceMount { source, ..mount });
+            }
+            (VOLUME, _) if source.is_empty() => return Some(mount),
+            (VOLUME, _) => report.refuse(
+                place,
+                format!("the volume {source} is not declared"),
+                "Add it to the top-level key volumes, or start a folder's path with ./",
+            ),
+            (BIND, Some(source)) => return Some(AppServiceMount { kind: PACKAGE.into(), source, ..mount }),
+            (BIND, None) if source.ends_with(".sock") => report.refuse(
+                place,
+                format!("{source} is a socket of the server"),
+                "Remove the mount or its service: the city routes requests and restarts services itself",
+            ),
+            (BIND, None) => report.refuse(
+                place,
+                format!("{source:?} is outside the Compose file's folder"),
+                "Use a named volume for data. Copy other files into the folder, and write ./NAME",
+            ),
+            _ => report.expected(place, "volume, bind or tmpfs as its type"),
+        }
+        None
+    }
+}

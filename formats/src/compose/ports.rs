@@ -1,0 +1,137 @@
+//! Published ports, and the choice of the one that gets the route.
+
+use std::collections::BTreeSet;
+
+use scp_client::v1;
+
+use super::{Node, Place, Project, Report, keys, report::items};
+
+/// The ports of TLS, mail, databases, queues and other protocols that the router does not speak to a service.
+const NOT_HTTP: [u16; 27] = [
+    21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1433, 1883, 2222, 3306,
+    4433, 5432, 5672, 6379, 8443, 11211, 27017,
+];
+/// Search engines and the consoles of mail catchers and queues often have no login, so only `--web` routes to them.
+const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];
+
+/// A range of a service's ports; usually of one.
+pub struct Port {
+    pub first: u16,
+    pub last: u16,
+    /// The port or range on Docker's host. It and the address may be empty.
+    pub published: String,
+    pub address: String,
+    pub protocol: String,
+    place: Place,
+}
+
+pub(super) fn read(node: Option<Node>, report: &mut Report) -> Vec<Port> {
+    let mut ports = Vec::new();
+    for item in items(node) {
+        let place = item.place.clone();
+        let [target, published, address, protocol] = if let Some(text) = item.text() {
+            let (rest, protocol) = text.split_once('/').unwrap_or((text, ""));
+            let mut parts = rest.rsplitn(3, ':');
+            [parts.next(), parts.next(), parts.next(), Some(protocol)]
+                .map(|it| it.unwrap_or_default().to_owned())
+        } else {
+            let mut keys = report.map(Some(item));
+            let parts = ["target", "published", "host_ip", "protocol"]
+                .map(|key| report.text(keys.remove(key)).unwrap_or_default());
+            report.remaining(keys, keys::PORT);
+            parts
+        };
+        let protocol = if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_lowercase() };
+        let is_valid = matches!(protocol.as_str(), "tcp" | "udp" | "sctp")
+            && (published.is_empty() || range(&published).is_some());
+        match range(&target).filter(|it| is_valid && it.0 > 0) {
+            Some((first, last)) => {
+                let address = address.trim_matches(['[', ']']).to_owned();
+                ports.push(Port { first, last, published, address, protocol, place });
+            }
+            None => report.expected(&place, "PORT or PUBLISHED:PORT, such as 8080:80"),
+        }
+    }
+    ports
+}
+
+fn range(text: &str) -> Option<(u16, u16)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some((first.parse::<u16>().ok()?, last.parse::<u16>().ok()?)).filter(|it| it.0 <= it.1)
+}
+
+impl Project {
+    /// Gives at most one service its `http_port`, and reports the other ports.
+    pub(super) fn route(&mut self, stated: Option<&str>, before: Option<&v1::App>) {
+        let chosen = match stated {
+            Some(stated) => self.stated_port(stated),
+            None => self.detected_port(before),
+        };
+        for (name, service) in &mut self.services {
+            service.spec.http_port = chosen.as_ref().filter(|it| it.0 == *name).map(|it| it.1);
+            for Port { first, last, address, protocol, place, .. } in &service.ports {
+                if service.spec.http_port != Some(*first) || protocol != "tcp" || first != last {
+                    let end = if first == last { String::new() } else { format!("-{last}") };
+                    let message = format!(
+                        "{first}{end}/{protocol} of {name} is not published; the other services reach it"
+                    );
+                    self.report.note(place, message);
+                } else if !matches!(address.as_str(), "" | "0.0.0.0" | "::") {
+                    let message = format!("the address {address} is ignored, and the route serves this port");
+                    self.report.warn(place, message, "To restrict it, add --staff-network CIDR");
+                }
+            }
+        }
+    }
+
+    fn stated_port(&mut self, stated: &str) -> Option<(String, u16)> {
+        let port = stated.split_once(':').and_then(|it| Some((it.0.to_owned(), it.1.parse::<u16>().ok()?)));
+        let port = port.filter(|it| it.1 > 0 && self.services.contains_key(&it.0));
+        if port.is_none() && stated != "none" {
+            let remedy = "Write SERVICE:PORT with the port inside the container, or none";
+            self.report.refuse(&self.place, format!("--web {stated} names no port of a service"), remedy);
+        }
+        port
+    }
+
+    fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
+        let mut candidates: Vec<(&String, &Port)> = Vec::new();
+        for (name, service) in &self.services {
+            let is_http = |it: &&Port| {
+                it.protocol == "tcp" && !NOT_HTTP.contains(&it.first) && !INTERNAL.contains(&it.first)
+            };
+            candidates.extend(service.ports.iter().filter(is_http).map(|it| (name, it)));
+        }
+        // An update must not publish another service, such as a database's console that the file has gained.
+        let earlier = before.and_then(|it| it.program.services.iter().find(|it| it.1.http_port.is_some()));
+        if let Some((name, _)) = earlier.filter(|it| self.services.contains_key(it.0)) {
+            candidates.retain(|it| it.0 == name);
+        }
+        if candidates.iter().any(|it| it.1.published == "80") {
+            candidates.retain(|it| it.1.published == "80");
+        }
+        let mut distinct: BTreeSet<(String, u16)> =
+            candidates.iter().map(|it| (it.0.clone(), it.1.first)).collect();
+        const REMEDY: &str = "Name the service and its HTTP port with --web SERVICE:PORT";
+        match distinct.len() {
+            1 => return distinct.pop_first(),
+            0 if earlier.is_some() => {
+                self.report.refuse(&self.place, "the route's port is no longer published", REMEDY)
+            }
+            0 => self.report.warn(
+                &self.place,
+                "no HTTP port is published, so the application gets no requests",
+                REMEDY,
+            ),
+            _ => {
+                let all: Vec<String> = distinct.iter().map(|it| format!("{}:{}", it.0, it.1)).collect();
+                self.report.refuse(
+                    &candidates[0].1.place,
+                    format!("only one of {} can get the route", all.join(", ")),
+                    REMEDY,
+                );
+            }
+        }
+        None
+    }
+}

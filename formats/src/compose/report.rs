@@ -1,0 +1,109 @@
+//! Collects findings, and takes values of an expected shape. A fault does not end the reading, so that one run shows all.
+
+use std::sync::Arc;
+
+use super::yaml::{Map, Node, Value};
+use crate::advisor::{MigrationPath, Observation, Severity, Subject};
+
+/// Of each severity.
+const FINDINGS_MAX: usize = 200;
+
+#[derive(Clone, Default)]
+pub(super) struct Place {
+    pub file: Arc<str>,
+    pub line: usize,
+    /// The nearest key, with which a finding starts.
+    pub key: Arc<str>,
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    pub findings: Vec<Observation>,
+}
+
+impl Report {
+    pub fn refuse(&mut self, place: &Place, message: impl AsRef<str>, remedy: &str) {
+        self.add(Severity::Blocker, place, message.as_ref(), remedy);
+    }
+
+    pub fn warn(&mut self, place: &Place, message: impl AsRef<str>, remedy: &str) {
+        self.add(Severity::Warning, place, message.as_ref(), remedy);
+    }
+
+    pub fn note(&mut self, place: &Place, message: impl AsRef<str>) {
+        self.add(Severity::Note, place, message.as_ref(), "");
+    }
+
+    /// Equal findings are counted, but a refusal is listed for each line.
+    fn add(&mut self, severity: Severity, place: &Place, message: &str, remedy: &str) {
+        let separator = if place.key.is_empty() { "" } else { ": " };
+        let message = format!("{}{separator}{message:.600}", place.key);
+        let line = Some(place.line);
+        let is_same =
+            |it: &Observation| it.message == message && (severity != Severity::Blocker || it.line == line);
+        if let Some(at) = self.findings.iter().position(is_same) {
+            let old = &mut self.findings[at];
+            old.count += usize::from(old.line != line);
+        } else if self.findings.iter().filter(|it| it.severity == severity).count() < FINDINGS_MAX {
+            self.findings.push(Observation {
+                subject: Subject::Settings,
+                severity,
+                is_suspected: false,
+                message,
+                advice: remedy.to_owned(),
+                file: Some(place.file.to_string()),
+                line,
+                count: 1,
+                requires: MigrationPath::Paas,
+            });
+        }
+    }
+
+    pub fn expected(&mut self, place: &Place, form: &str) {
+        self.refuse(place, "the value is not valid", &format!("Write {form}"));
+    }
+
+    pub fn map(&mut self, node: Option<Node>) -> Map {
+        match node {
+            Some(Node { value: Value::Map(map), .. }) => return map,
+            None | Some(Node { value: Value::Null, .. }) => {}
+            Some(node) => self.expected(&node.place, "lines of `key: value`, indented and without dashes"),
+        }
+        Map::new()
+    }
+
+    /// The keys of an item whose short form is the value of `key`.
+    pub fn long_form(&mut self, item: Node, key: &str) -> Map {
+        if item.text().is_some() { Map::from([(key.to_owned(), item)]) } else { self.map(Some(item)) }
+    }
+
+    /// None for an absent, empty or refused value. `form` describes what `parse` accepts.
+    pub fn parsed<T>(&mut self, node: Option<Node>, form: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+        let node = node.filter(|it| !matches!(it.value, Value::Null) && it.text() != Some(""))?;
+        let value = node.text().and_then(parse);
+        if value.is_none() {
+            self.expected(&node.place, form);
+        }
+        value
+    }
+
+    pub fn text(&mut self, node: Option<Node>) -> Option<String> {
+        self.parsed(node, "a single value, in quotation marks if it has a colon", |it| Some(it.to_owned()))
+    }
+
+    pub fn texts(&mut self, node: Option<Node>) -> Vec<String> {
+        items(node).into_iter().map(|it| self.text(Some(it)).unwrap_or_default()).collect()
+    }
+
+    pub fn flag(&mut self, node: Option<Node>) -> Option<bool> {
+        self.parsed(node, "true or false", |text| match text.to_lowercase().as_str() {
+            "true" | "yes" | "y" | "on" => Some(true),
+            "false" | "no" | "n" | "off" => Some(false),
+            _ => None,
+        })
+    }
+}
+
+pub(super) fn items(node: Option<Node>) -> Vec<Node> {
+    node.map(Node::into_items).unwrap_or_default()
+}

@@ -1,0 +1,272 @@
+//! The keys of one service, and the references between services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use scp_client::v1::{AppService, AppServiceCheck};
+use scp_model::{Name, app::service::STOP_GRACE_S_MAX};
+
+use super::{
+    Map, Node, Place, Reader, Report, Service, Variables, keys, report::items, scalars,
+    variables::is_variable, yaml::Value,
+};
+
+const CONDITIONS: [&str; 3] = ["service_started", "service_healthy", "service_completed_successfully"];
+/// The root of every sandbox has these.
+const CAPABILITIES: [&str; 9] =
+    ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP", "NET_BIND_SERVICE"];
+const DURATION: &str = "a duration such as 1m30s";
+const BUILD_ELSEWHERE: &str = "On another computer run `docker build -t REGISTRY/NAME:TAG FOLDER` and \
+    `docker push REGISTRY/NAME:TAG`, and give the service `image: REGISTRY/NAME:TAG`";
+
+impl Reader<'_> {
+    pub(super) fn service(&mut self, name: &str, place: Place, mut keys: Map) -> Service {
+        if let Err(error) = Name::new(name) {
+            self.report.refuse(&place, error.to_string(), "Rename the service");
+        }
+        let env = self.environment(&mut keys);
+        let mounts = self.mounts(&mut keys);
+        let aliases = self.aliases(name, &mut keys);
+        let report = &mut self.report;
+        let spec = AppService {
+            image: image(&place, &mut keys, report),
+            entrypoint: command(keys.remove("entrypoint"), report),
+            command: command(keys.remove("command"), report),
+            user: report.text(keys.remove("user")),
+            working_dir: report.text(keys.remove("working_dir")),
+            aliases,
+            healthcheck: healthcheck(keys.remove("healthcheck"), report),
+            restart: restart(keys.remove("restart"), report),
+            mounts,
+            read_only: report.flag(keys.remove("read_only")).unwrap_or_default(),
+            init: report.flag(keys.remove("init")).unwrap_or_default(),
+            stop_signal: report.text(keys.remove("stop_signal")),
+            stop_grace_s: stop_grace_s(keys.remove("stop_grace_period"), report),
+            memory_mib: resources(&mut keys, report),
+            ..AppService::default()
+        };
+        let ports = super::ports::read(keys.remove("ports"), report);
+        let mut service = Service { spec, env, ports, place, ..Service::default() };
+        dependencies(&mut keys, &mut service, report);
+        for item in items(keys.remove("cap_add")) {
+            let name = item.text().unwrap_or_default().to_uppercase();
+            if !CAPABILITIES.contains(&name.trim_start_matches("CAP_")) {
+                report.refuse(&item.place, format!("no sandbox has the capability {name}"), keys::NEEDS_VM);
+            }
+        }
+        report.remaining(keys, keys::SERVICE);
+        service
+    }
+
+    fn environment(&mut self, keys: &mut Map) -> Variables {
+        let (mut stated, mut unset, mut all) = (Variables::new(), BTreeSet::new(), Variables::new());
+        for (name, node) in self.report.map(keys.remove("environment")) {
+            if !is_variable(&name) {
+                self.report.expected(&node.place, "a variable's name with letters, digits and underscores");
+            }
+            let value = match node.value {
+                Value::Null => self.inherited(&name, &node.place),
+                _ => Some(self.report.text(Some(node)).unwrap_or_default()),
+            };
+            match value {
+                Some(value) => _ = stated.insert(name, value),
+                None => _ = unset.insert(name),
+            }
+        }
+        for item in items(keys.remove("env_file")) {
+            let place = item.place.clone();
+            let mut keys = self.report.long_form(item, "path");
+            let file = self.report.text(keys.remove("path")).unwrap_or_default();
+            let text = match self.report.flag(keys.remove("required")) {
+                Some(false) => self.optional_file(&file).map(Option::unwrap_or_default),
+                Some(true) | None => self.file(&file),
+            };
+            match text {
+                Ok(text) => self.dotenv(&file, &text, &stated, &mut all),
+                Err(error) => {
+                    self.report.refuse(&place, error.message, "Put the file beside the Compose file")
+                }
+            }
+            self.report.remaining(keys, keys::ENV_FILE);
+        }
+        all.retain(|name, _| !unset.contains(name));
+        all.extend(stated);
+        all
+    }
+
+    fn aliases(&mut self, name: &str, keys: &mut Map) -> Vec<String> {
+        let mut aliases = Vec::new();
+        for key in ["container_name", "hostname"] {
+            aliases.extend(self.report.text(keys.remove(key)));
+        }
+        let networks = self.report.map(keys.remove("networks"));
+        let joined = networks.keys().map(String::as_str).chain(networks.is_empty().then_some("default"));
+        aliases
+            .extend(joined.filter_map(|it| self.networks.get(it)).map(|network| format!("{name}.{network}")));
+        for node in networks.into_values() {
+            let mut keys = self.report.map(Some(node));
+            aliases.extend(self.report.texts(keys.remove("aliases")));
+            self.report.remaining(keys, keys::NETWORK);
+        }
+        aliases
+    }
+}
+
+fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
+    let image = keys.remove("image").filter(|it| !it.is_off());
+    match (keys.remove("build"), &image) {
+        (Some(build), None) => report.refuse(&build.place, "the city builds no Dockerfile", BUILD_ELSEWHERE),
+        (Some(build), Some(_)) => report.warn(
+            &build.place,
+            "ignored, and the service's image is pulled",
+            "If the vendor does not publish that image, build it elsewhere and name your own registry",
+        ),
+        (None, None) if !keys.contains_key("extends") => {
+            report.refuse(place, "the service has no image", "Add `image: REGISTRY/NAME:TAG`");
+        }
+        (None, _) => {}
+    }
+    report.parsed(image, "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it", scalars::image)
+}
+
+fn command(node: Option<Node>, report: &mut Report) -> Option<Vec<String>> {
+    let node = node.filter(|it| !matches!(it.value, Value::Null))?;
+    let Some(text) = node.text() else { return Some(report.texts(Some(node))) };
+    let Some((arguments, operator)) = scalars::arguments(text) else {
+        report.expected(&node.place, "a closing quotation mark");
+        return None;
+    };
+    if let Some(operator) = operator {
+        let message = format!("no shell runs it, so it ends before the {operator}, as in Docker");
+        report.warn(&node.place, message, "To run all of it, write `sh -c '…'`");
+    }
+    Some(arguments)
+}
+
+fn healthcheck(node: Option<Node>, report: &mut Report) -> AppServiceCheck {
+    let mut keys = report.map(node);
+    let mut test = Vec::new();
+    if let Some(node) = keys.remove("test") {
+        let place = node.place.clone();
+        test.extend(node.text().map(|_| "CMD-SHELL".to_owned()));
+        test.extend(report.texts(Some(node)));
+        match (test.first().map(String::as_str), test.len()) {
+            (None, _) | (Some("NONE"), 1) | (Some("CMD"), 2..) | (Some("CMD-SHELL"), 2) => {}
+            // Docker passes the further items to the shell as its parameters.
+            (Some("CMD-SHELL"), 3..) => drop(test.splice(..1, ["CMD", "/bin/sh", "-c"].map(String::from))),
+            _ => report.expected(&place, "a command, or a list that starts with CMD or CMD-SHELL"),
+        }
+    }
+    if report.flag(keys.remove("disable")) == Some(true) {
+        test = vec!["NONE".to_owned()];
+    }
+    let [interval_ms, timeout_ms, start_period_ms] = ["interval", "timeout", "start_period"]
+        .map(|key| report.parsed(keys.remove(key), DURATION, scalars::duration_ms).unwrap_or_default());
+    let retries =
+        report.parsed(keys.remove("retries"), "a number", |it| it.parse::<u32>().ok()).unwrap_or_default();
+    report.remaining(keys, keys::HEALTHCHECK);
+    AppServiceCheck { test, interval_ms, timeout_ms, start_period_ms, retries }
+}
+
+fn restart(node: Option<Node>, report: &mut Report) -> Option<String> {
+    let node = node?;
+    if node.text().is_some_and(|it| it.starts_with("on-failure:")) {
+        report.note(&node.place, "the number of attempts is ignored");
+        return Some("on-failure".to_owned());
+    }
+    report.parsed(Some(node), "always, unless-stopped, on-failure or no", |text| match text {
+        "unless-stopped" => Some("always".to_owned()),
+        "always" | "on-failure" | "no" => Some(text.to_owned()),
+        _ => None,
+    })
+}
+
+fn stop_grace_s(node: Option<Node>, report: &mut Report) -> Option<u32> {
+    let place = node.as_ref()?.place.clone();
+    let seconds = report.parsed(node, DURATION, scalars::duration_ms)?.div_ceil(1000);
+    if seconds > STOP_GRACE_S_MAX {
+        report.warn(&place, format!("it is shortened to the limit of {STOP_GRACE_S_MAX} seconds"), "");
+    }
+    Some(seconds.min(STOP_GRACE_S_MAX))
+}
+
+/// Reads `deploy` and its older equivalents. Returns the memory limit in MiB.
+fn resources(keys: &mut Map, report: &mut Report) -> Option<u64> {
+    let mut deploy = report.map(keys.remove("deploy"));
+    for count in [keys.remove("scale"), deploy.remove("replicas")].into_iter().flatten() {
+        if count.text() != Some("1") {
+            let remedy = "Remove this key. To turn the service off, give it a profile";
+            report.refuse(&count.place, "each service runs exactly once", remedy);
+        }
+    }
+    let mut resources = report.map(deploy.remove("resources"));
+    let mut limits = report.map(resources.remove("limits"));
+    let reservations = report.map(resources.remove("reservations"));
+    let memory = limits.remove("memory").or(keys.remove("mem_limit"));
+    report.remaining(deploy, keys::DEPLOY);
+    for rest in [resources, limits, reservations] {
+        report.remaining(rest, keys::RESOURCES);
+    }
+    let parse = |text: &str| scalars::size_mib(text).filter(|mib| matches!(mib, 0 | 32..=65_536));
+    report.parsed(memory, "a size from 32m to 64g", parse).filter(|mib| *mib > 0)
+}
+
+fn dependencies(keys: &mut Map, service: &mut Service, report: &mut Report) {
+    for link in report.texts(keys.remove("links")) {
+        let (other, alias) = link.split_once(':').unwrap_or((&link, &link));
+        service.spec.depends_on.insert(other.to_owned(), CONDITIONS[0].to_owned());
+        service.links.push((other.to_owned(), alias.to_owned()));
+    }
+    for (other, node) in report.map(keys.remove("depends_on")) {
+        let mut keys = report.map(Some(node));
+        let parse = |text: &str| CONDITIONS.iter().position(|it| *it == text);
+        let condition = report.parsed(keys.remove("condition"), &CONDITIONS.join(" or "), parse);
+        if report.flag(keys.remove("required")) == Some(false) {
+            service.optional.insert(other.clone());
+        }
+        service.spec.depends_on.insert(other, CONDITIONS[condition.unwrap_or(0)].to_owned());
+        report.remaining(keys, keys::DEPENDENCY);
+    }
+}
+
+/// Turns links into aliases, and checks the aliases and the dependencies.
+pub(super) fn connect(services: &mut BTreeMap<String, Service>, report: &mut Report) {
+    let links: Vec<_> = services.values_mut().flat_map(|it| std::mem::take(&mut it.links)).collect();
+    let names: BTreeSet<String> = services.keys().cloned().collect();
+    let mut hosts: BTreeMap<String, String> = names.iter().map(|it| (it.clone(), it.clone())).collect();
+    for (name, Service { spec, place, optional, .. }) in services.iter_mut() {
+        let linked = links.iter().filter(|it| it.0 == *name).map(|it| it.1.clone());
+        for alias in std::mem::take(&mut spec.aliases).into_iter().chain(linked) {
+            match hosts.get(&alias) {
+                Some(owner) if owner == name => {}
+                Some(owner) => report.warn(place, format!("its host name {alias} leads only to {owner}"), ""),
+                None if alias == "localhost" || Name::new(alias.as_str()).is_err() => {
+                    report.note(place, format!("its host name {alias:?} is ignored"));
+                }
+                None => {
+                    hosts.insert(alias.clone(), name.clone());
+                    spec.aliases.push(alias);
+                }
+            }
+        }
+        for other in spec.depends_on.keys().filter(|it| !names.contains(*it) && !optional.contains(*it)) {
+            let message = format!("it depends on {other}, which is not an active service");
+            report.refuse(place, message, "Correct the name, or add that service's --profile");
+        }
+        spec.depends_on.retain(|other, _| names.contains(other));
+    }
+    let mut waiting = names;
+    for _ in 0..services.len() {
+        for (name, service) in services.iter() {
+            if !service.spec.depends_on.keys().any(|it| waiting.contains(it)) {
+                waiting.remove(name);
+            }
+        }
+    }
+    for name in &waiting {
+        report.refuse(
+            &services[name].place,
+            "its dependencies form a cycle",
+            "Remove one from depends_on or links",
+        );
+    }
+}

@@ -1,0 +1,213 @@
+//! Interpolation, and Compose's dialect of `.env`. Unlike [`crate::parse_dotenv`], it expands `$NAME` and unset variables.
+
+use std::collections::BTreeMap;
+
+use scp_client::v1::ComposeOptions;
+
+use super::{
+    Place, Reader,
+    yaml::{Node, Value},
+};
+use crate::{Result, config::line_at};
+
+pub(super) type Variables = BTreeMap<String, String>;
+
+/// Of defaults within defaults.
+const DEPTH_MAX: usize = 16;
+const SET_IT: &str = "Set it in .env, or with --var NAME=VALUE";
+
+/// The variables that rank below the project's.
+struct Scope<'a> {
+    place: &'a Place,
+    lower: &'a [&'a Variables],
+}
+
+impl Reader<'_> {
+    pub(super) fn load_variables(&mut self, options: &ComposeOptions) -> Result<()> {
+        self.variables.clone_from(&options.variables);
+        let (mut all, none) = (Variables::new(), Variables::new());
+        if options.env_files.is_empty()
+            && let Some(text) = self.optional_file(".env")?
+        {
+            self.dotenv(".env", &text, &none, &mut all);
+        }
+        for file in &options.env_files {
+            let text = self.file(file)?;
+            self.dotenv(file, &text, &none, &mut all);
+        }
+        all.append(&mut self.variables);
+        self.variables = all;
+        Ok(())
+    }
+
+    /// Keys are not interpolated.
+    pub(super) fn interpolate(&mut self, node: &mut Node) {
+        match &mut node.value {
+            Value::Null => {}
+            Value::Text(text) => *text = self.substitute(text, &Scope { place: &node.place, lower: &[] }, 0),
+            Value::List(items) => items.iter_mut().for_each(|it| self.interpolate(it)),
+            Value::Map(map) => map.values_mut().for_each(|it| self.interpolate(it)),
+        }
+    }
+
+    fn substitute(&mut self, mut rest: &str, scope: &Scope<'_>, depth: usize) -> String {
+        let mut result = String::new();
+        while let Some((before, after)) = rest.split_once('$') {
+            result += before;
+            let length = name_length(after);
+            if let Some(inside) = after.strip_prefix('{') {
+                let end = closing_brace(inside).filter(|_| depth < DEPTH_MAX);
+                let Some((end, value)) =
+                    end.and_then(|end| Some((end, self.braced(&inside[..end], scope, depth)?)))
+                else {
+                    self.report.expected(scope.place, "${NAME} or ${NAME:-default}, or $$ for a dollar sign");
+                    return result;
+                };
+                result += &value;
+                rest = &inside[end + 1..];
+            } else if length > 0 {
+                match self.lookup(&after[..length], scope) {
+                    Some(value) => result += &value,
+                    // The name may be the end of a password.
+                    None => self.report.warn(
+                        scope.place,
+                        "the $NAME in this value is not set, and is left out",
+                        "Set it in .env, or write $$ for a dollar sign",
+                    ),
+                }
+                rest = &after[length..];
+            } else {
+                result.push('$');
+                rest = after.strip_prefix('$').unwrap_or(after);
+            }
+        }
+        result + rest
+    }
+
+    /// The value of `${inside}`. None: it is malformed.
+    fn braced(&mut self, inside: &str, scope: &Scope<'_>, depth: usize) -> Option<String> {
+        let (name, rest) = Some(inside.split_at(name_length(inside))).filter(|it| !it.0.is_empty())?;
+        let value = self.lookup(name, scope).filter(|it| !(it.is_empty() && rest.starts_with(':')));
+        let place = Place { key: "".into(), ..scope.place.clone() };
+        if rest.is_empty() {
+            if value.is_none() {
+                self.report.warn(
+                    &place,
+                    format!("the variable {name} is not set, and counts as empty"),
+                    SET_IT,
+                );
+            }
+            return Some(value.unwrap_or_default());
+        }
+        let (operator, argument) = rest.strip_prefix(':').unwrap_or(rest).split_at_checked(1)?;
+        match (operator, value) {
+            ("-" | "?", Some(value)) => Some(value),
+            ("-", None) | ("+", Some(_)) => Some(self.substitute(argument, scope, depth + 1)),
+            ("+", None) => Some(String::new()),
+            ("?", None) => {
+                let message = format!("the variable {name} is required: {argument}");
+                self.report.refuse(&place, message.trim_end_matches([':', ' ']), SET_IT);
+                Some(String::new())
+            }
+            _ => None,
+        }
+    }
+
+    fn lookup(&mut self, name: &str, scope: &Scope<'_>) -> Option<String> {
+        let value = self.variables.get(name).or_else(|| scope.lower.iter().find_map(|it| it.get(name)))?;
+        self.bytes_left = self.bytes_left.saturating_sub(value.len());
+        if self.bytes_left == 0 {
+            self.report.refuse(
+                scope.place,
+                "the variables expand to more than 4 MiB",
+                "Mount large values as files",
+            );
+            return Some(String::new());
+        }
+        Some(value.clone())
+    }
+
+    /// The value of a variable that is listed without one.
+    pub(super) fn inherited(&mut self, name: &str, place: &Place) -> Option<String> {
+        self.lookup(name, &Scope { place, lower: &[] })
+    }
+
+    /// Adds a file's variables to `all`. Its references see the project's variables, then `stated`, then `all`.
+    pub(super) fn dotenv(&mut self, file: &str, text: &str, stated: &Variables, all: &mut Variables) {
+        let (mut rest, mut place) = (text, Place { file: file.into(), line: 1, key: "".into() });
+        while !rest.is_empty() {
+            let (line, mut next) = rest.split_once('\n').unwrap_or((rest, ""));
+            if !line.trim().is_empty() && !line.trim_start().starts_with('#') {
+                let end = line.find(['=', ':']);
+                let name = line[..end.unwrap_or(line.len())].trim();
+                let name = name.strip_prefix("export ").unwrap_or(name).trim();
+                if !is_variable(name) {
+                    self.report.expected(&place, "NAME=VALUE");
+                    return;
+                }
+                let scope = Scope { place: &place, lower: &[stated, &*all] };
+                let value = match end.map(|end| template(&rest[end + 1..])) {
+                    None => self.lookup(name, &scope),
+                    Some(Some((template, after))) => {
+                        next = after;
+                        Some(self.substitute(&template, &scope, 0))
+                    }
+                    Some(None) => {
+                        self.report.expected(&place, "a closing quotation mark");
+                        return;
+                    }
+                };
+                all.extend(value.map(|value| (name.to_owned(), value)));
+            }
+            place.line += line_at(rest, rest.len() - next.len()) - 1;
+            rest = next;
+        }
+    }
+}
+
+pub(super) fn is_variable(name: &str) -> bool {
+    name_length(name) > 0 && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+}
+
+fn name_length(text: &str) -> usize {
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return 0;
+    }
+    text.bytes().take_while(|it| it.is_ascii_alphanumeric() || *it == b'_').count()
+}
+
+/// The brace that matches one before the text, or else the last one.
+fn closing_brace(text: &str) -> Option<usize> {
+    let mut open = 1;
+    let matching = text.bytes().position(|byte| {
+        open += i32::from(byte == b'{') - i32::from(byte == b'}');
+        open == 0
+    });
+    matching.or_else(|| text.rfind('}'))
+}
+
+/// The value at the start of a text, with each literal `$` doubled, and the text after it. None: its quotation does not end.
+fn template(text: &str) -> Option<(String, &str)> {
+    let text = text.trim_start_matches([' ', '\t']);
+    let mut characters = text.chars();
+    let Some(quote) = characters.next().filter(|it| ['"', '\''].contains(it)) else {
+        let (line, rest) = text.split_once('\n').unwrap_or((text, ""));
+        return Some((line.split_once(" #").map_or(line, |it| it.0).trim_end().to_owned(), rest));
+    };
+    let mut value = String::new();
+    loop {
+        match characters.next()? {
+            c if c == quote => break,
+            '\\' => match characters.next()? {
+                c if c == quote => value.push(c),
+                '$' if quote == '"' => value += "$$",
+                c => match "abfnrtv\\".find(c).filter(|_| quote == '"') {
+                    Some(at) => value.push(char::from(b"\x07\x08\x0c\n\r\t\x0b\\"[at])),
+                    None => value.extend(['\\', c]),
+                },
+            },
+            c => value.push(c),
+        }
+    }
+    Some((if quote == '"' { value } else { value.replace('$', "$$") }, characters.as_str()))
+}

@@ -1,0 +1,262 @@
+//! YAML as a tree with line numbers, and Compose's rules for merging such trees.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::de::{
+    self, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor,
+};
+
+use super::Place;
+use crate::{Error, Result, config};
+
+pub(super) type Map = BTreeMap<String, Node>;
+
+/// A mapping's value has the place of its key.
+pub(super) struct Node {
+    pub place: Place,
+    pub value: Value,
+    tag: Option<Tag>,
+}
+
+pub(super) enum Value {
+    Null,
+    Text(String),
+    List(Vec<Node>),
+    Map(Map),
+}
+
+#[derive(PartialEq)]
+enum Tag {
+    Reset,
+    Override,
+}
+
+pub(super) fn parse(file: &str, text: &str) -> Result<Node> {
+    config::yaml_limits::check(text).map_err(|why| Error::settings(format!("{file} {why}")))?;
+    check_anchors(file, text)?;
+    let breaks: Vec<usize> = text.match_indices('\n').map(|it| it.0).collect();
+    let seed = Seed { text, breaks: &breaks, place: Place { file: file.into(), line: 1, key: "".into() } };
+    seed.deserialize(serde_yaml_ng::Deserializer::from_str(text)).map_err(|error| {
+        let cause = error.to_string().replace(char::is_control, "?");
+        Error::settings(format!("{file} is not valid YAML: {cause}{}", config::paste_hint(text)))
+    })
+}
+
+/// After a redefined anchor, the parser can resolve an alias to an unrelated node.
+fn check_anchors(file: &str, text: &str) -> Result<()> {
+    let (mut defined, mut redefined) = (BTreeSet::new(), BTreeMap::new());
+    for (number, line) in (1..).zip(text.lines()) {
+        for word in line.split([' ', '\t', ',', '[', ']', '{', '}']).take_while(|it| !it.starts_with('#')) {
+            if let Some(name) = word.strip_prefix('&').filter(|it| !it.is_empty() && !defined.insert(*it)) {
+                redefined.insert(name, number);
+            } else if let Some(number) = word.strip_prefix('*').and_then(|it| redefined.get(it)) {
+                return Err(config::at_line(file, *number, "this anchor is defined twice. Rename it"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The parser reports no positions, but lends keys and simple scalars from the text. Their addresses give their lines.
+#[derive(Clone)]
+struct Seed<'a> {
+    text: &'a str,
+    breaks: &'a [usize],
+    place: Place,
+}
+
+impl<'de> DeserializeSeed<'de> for Seed<'_> {
+    type Value = Node;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> std::result::Result<Node, D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+macro_rules! as_text {
+    ($($visit:ident($kind:ty))*) => {$(
+        fn $visit<E: de::Error>(self, value: $kind) -> std::result::Result<Node, E> {
+            Ok(Node::new(self.place, Value::Text(value.to_string())))
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for Seed<'_> {
+    type Value = Node;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    as_text! {
+        visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_i128(i128) visit_u128(u128) visit_f64(f64) visit_str(&str)
+    }
+
+    fn visit_borrowed_str<E: de::Error>(mut self, value: &'de str) -> std::result::Result<Node, E> {
+        let offset = value.as_ptr().addr().wrapping_sub(self.text.as_ptr().addr());
+        if offset < self.text.len() {
+            self.place.line = 1 + self.breaks.partition_point(|at| *at < offset);
+        }
+        self.visit_str(value)
+    }
+
+    fn visit_unit<E: de::Error>(self) -> std::result::Result<Node, E> {
+        Ok(Node::new(self.place, Value::Null))
+    }
+
+    fn visit_none<E: de::Error>(self) -> std::result::Result<Node, E> {
+        self.visit_unit()
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> std::result::Result<Node, A::Error> {
+        let mut list = Vec::new();
+        while let Some(mut item) = items.next_element_seed(self.clone())? {
+            if let Value::Map(map) = &item.value {
+                item.place.line = map.values().map(|it| it.place.line).min().unwrap_or(self.place.line);
+            }
+            list.push(item);
+        }
+        Ok(Node::new(self.place, Value::List(list)))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> std::result::Result<Node, A::Error> {
+        let mut map = Map::new();
+        while let Some(Node { mut place, value, .. }) = entries.next_key_seed(self.clone())? {
+            let Value::Text(key) = value else { return Err(de::Error::custom("a key must be a text")) };
+            if map.contains_key(&key) {
+                return Err(de::Error::custom(format!("line {} repeats a key of the mapping", place.line)));
+            }
+            place.key = format!("{key:.80}").into();
+            let node = entries.next_value_seed(Seed { place: place.clone(), ..self.clone() })?;
+            map.insert(key, Node { place, ..node });
+        }
+        for base in map.remove("<<").map(Node::into_items).unwrap_or_default() {
+            let Value::Map(base) = base.value else { return Err(de::Error::custom("<< takes mappings")) };
+            for (key, node) in base {
+                map.entry(key).or_insert(node);
+            }
+        }
+        Ok(Node::new(self.place, Value::Map(map)))
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> std::result::Result<Node, A::Error> {
+        let (name, content) = tagged.variant::<String>()?;
+        let tag = match name.as_str() {
+            "reset" => Tag::Reset,
+            "override" => Tag::Override,
+            _ => return Err(de::Error::custom("a value that starts with ! needs quotation marks")),
+        };
+        Ok(Node { tag: Some(tag), ..content.newtype_variant_seed(self)? })
+    }
+}
+
+impl Node {
+    fn new(place: Place, value: Value) -> Self {
+        Self { place, value, tag: None }
+    }
+
+    pub fn text(&self) -> Option<&str> {
+        if let Value::Text(text) = &self.value { Some(text) } else { None }
+    }
+
+    pub fn text_of(&self, key: &str) -> Option<&str> {
+        if let Value::Map(map) = &self.value { map.get(key)?.text() } else { None }
+    }
+
+    /// A single value counts as a list of one.
+    pub fn into_items(self) -> Vec<Self> {
+        match self.value {
+            Value::Null => Vec::new(),
+            Value::List(items) => items,
+            Value::Text(_) | Value::Map(_) => vec![self],
+        }
+    }
+
+    /// Whether it asks for nothing, as `privileged: false` and `devices: []` do.
+    pub fn is_off(&self) -> bool {
+        match &self.value {
+            Value::Null => true,
+            Value::Text(text) => text.is_empty() || text == "false",
+            Value::List(items) => items.is_empty(),
+            Value::Map(map) => map.is_empty(),
+        }
+    }
+
+    /// Gives one form to those keys of a file's services that have two, so that files can be merged.
+    pub fn expand_short_forms(&mut self) {
+        let Value::Map(top) = &mut self.value else { return };
+        let Some(Value::Map(services)) = top.get_mut("services").map(|it| &mut it.value) else { return };
+        for service in services.values_mut() {
+            let Value::Map(keys) = &mut service.value else { continue };
+            for (key, node) in keys {
+                node.value = match (key.as_str(), std::mem::replace(&mut node.value, Value::Null)) {
+                    ("env_file" | "tmpfs", text @ Value::Text(_)) => {
+                        Value::List(vec![Self::new(node.place.clone(), text)])
+                    }
+                    ("environment" | "depends_on" | "networks", Value::List(items))
+                        if items.iter().all(|it| it.text().is_some()) =>
+                    {
+                        Value::Map(items.iter().map(Self::entry).collect())
+                    }
+                    (_, value) => value,
+                };
+            }
+        }
+    }
+
+    /// The entry of a mapping that an item of a list stands for.
+    fn entry(&self) -> (String, Self) {
+        let text = self.text().unwrap_or_default();
+        let node = |value| Self::new(self.place.clone(), value);
+        if &*self.place.key == "depends_on" {
+            return (text.to_owned(), Self { tag: Some(Tag::Override), ..node(Value::Null) });
+        }
+        match text.split_once('=') {
+            Some((name, value)) => (name.to_owned(), node(Value::Text(value.to_owned()))),
+            None => (text.to_owned(), node(Value::Null)),
+        }
+    }
+
+    /// Mappings are merged, lists appended, and commands and scalars replaced.
+    pub fn merge(&mut self, upper: Self) {
+        self.merge_at(0, upper);
+    }
+
+    fn merge_at(&mut self, depth: usize, upper: Self) {
+        // A service's keys are at depth 3. A service may itself be called `test`.
+        let is_command = depth >= 3 && matches!(&*upper.place.key, "command" | "entrypoint" | "test");
+        let is_environment = depth == 3 && &*upper.place.key == "environment";
+        if upper.tag.is_some() || is_command {
+            *self = upper;
+            return;
+        }
+        match (&mut self.value, upper.value) {
+            (_, Value::Null) => {}
+            (Value::List(lower), Value::List(items)) => lower.extend(items),
+            (Value::Map(lower), Value::Map(entries)) => {
+                for (key, node) in entries {
+                    match lower.get_mut(&key) {
+                        Some(old) if !is_environment => old.merge_at(depth + 1, node),
+                        _ => _ = lower.insert(key, node),
+                    }
+                }
+            }
+            (_, value) => *self = Self::new(upper.place, value),
+        }
+    }
+
+    pub fn remove_resets(&mut self) {
+        let stays = |node: &mut Self| {
+            node.remove_resets();
+            node.tag != Some(Tag::Reset)
+        };
+        match &mut self.value {
+            Value::Map(map) => map.retain(|_, node| stays(node)),
+            Value::List(items) => items.retain_mut(stays),
+            Value::Null | Value::Text(_) => {}
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! The plan for an application with several services: a Compose file's containers, or a Procfile's workers.
+//!
+//! The application's record of stated settings has `variables.SERVICE` with the names that the file has set, and each
+//! option that a later push must repeat.
+
+use std::collections::BTreeMap;
+
+use scp_client::v1;
+use scp_model::{
+    app::{HealthKind, MEMORY_MIB, Program, Runtime},
+    root::Software,
+};
+
+use super::{Mode, Plan, mode::composed_share_mib};
+use crate::{
+    Error, Finding, Prepared, Result, Settings, Topic,
+    advisor::{Observation, Severity},
+    compose::{Composition, is_composed},
+};
+
+/// Vendors' images migrate their databases at the first start.
+const HEALTH_TIMEOUT_S: u32 = 300;
+
+impl Plan {
+    pub(crate) fn composed(prepared: &Prepared, all: &Composition, before: Option<&v1::App>) -> Result<Self> {
+        let refusals = all.findings.iter().filter(|it| it.severity == Severity::Blocker);
+        let refusals: Vec<String> = refusals.map(|it| finding(it).to_string()).collect();
+        if !refusals.is_empty() {
+            return Err(Error::settings(format!(
+                "the Compose file cannot run as it is:\n  {}",
+                refusals.join("\n  ")
+            )));
+        }
+        check_settings(&prepared.stated)?;
+        let mut recorded = repeated_options(&prepared.stated.compose, before)?;
+        recorded.extend(all.record.clone());
+        for (service, name) in all.env.keys().filter_map(|it| it.split_once('/')) {
+            recorded.entry(format!("variables.{service}")).or_default().extend([name, " "]);
+        }
+        let earlier = before.and_then(|it| Program::try_from(&it.program).ok()).map(|it| it.health);
+        let is_kept = |key: &str| !prepared.reset.iter().any(|it| it == key);
+        let timeout_s = earlier.as_ref().map(|it| it.timeout_s).filter(|_| is_kept("health_timeout"));
+        let mut settings = prepared.stated.clone().over(Settings {
+            runtime: Some(Runtime::Oci.into()),
+            env: all.env.clone(),
+            databases: Some(all.databases.managed.clone()),
+            health: earlier.map(|it| it.kind).filter(|it| *it != HealthKind::Process && is_kept("health")),
+            health_timeout_s: timeout_s.or(Some(HEALTH_TIMEOUT_S)),
+            ..Settings::default()
+        });
+        if all.services.values().all(|it| it.http_port.is_none()) {
+            settings.health = Some(HealthKind::Process);
+        }
+        let mut program = Program { needs_build: true, ..Program::default() };
+        settings.apply(&mut program);
+        let (services, database_hosts) = (all.services.clone(), all.databases.hosts.clone());
+        let program = v1::AppProgram { services, database_hosts, ..v1::AppProgram::from(&program) };
+        let new = Mode::NewPersistent { share_mib: composed_share_mib(&prepared.package) };
+        Ok(Self {
+            settings,
+            changes: before.map(|it| changes(&it.program, &program)).unwrap_or_default(),
+            program,
+            serving: v1::AppServing::default(),
+            recorded,
+            findings: all.findings.iter().map(finding).collect(),
+            mode: if before.is_some() { Mode::Persistent } else { new },
+            requirement: None,
+            is_version_stated: false,
+        })
+    }
+
+    pub fn is_composed(&self) -> bool {
+        is_composed(&self.program)
+    }
+
+    /// Gives the program its Procfile's workers, or warns that it cannot have them.
+    pub(super) fn with_workers(mut self, before: Option<&v1::App>) -> Self {
+        let instances =
+            self.settings.instances.map(|it| it.max).or(before.map(|it| u32::from(it.max_instances)));
+        let is_possible = self.mode != Mode::Disposable
+            && instances.is_none_or(|it| it == 1)
+            && self.program.runtime != Runtime::Oci.word()
+            && self.settings.health != Some(HealthKind::Process);
+        for (name, line) in &self.settings.workers {
+            if is_possible {
+                let command = Some(vec!["/bin/sh".to_owned(), "-c".to_owned(), line.clone()]);
+                let worker = v1::AppService { command, restart: Some("always".into()), ..Default::default() };
+                self.program.services.insert(name.clone(), worker);
+                self.findings.push(Finding::new(
+                    Topic::Command,
+                    "Procfile",
+                    format!("{name} runs beside the web process"),
+                ));
+            } else {
+                let reason = format!(
+                    "the process type {name} is not started, because workers need a persistent web application with one \
+                     instance. Push it as an application of its own, with its command and the health check \"process\""
+                );
+                self.findings.push(Finding::new(Topic::Warning, "Procfile", reason));
+            }
+        }
+        self.changes.extend(before.into_iter().flat_map(|it| changes(&it.program, &self.program)));
+        self
+    }
+
+    /// The memory of an instance with all of its services.
+    pub(crate) fn memory_mib(&self, before: Option<&v1::App>) -> u64 {
+        let default = self.settings.memory_mib.or(before.map(|it| it.memory_mib)).unwrap_or(MEMORY_MIB);
+        total_memory_mib(&self.program, default, before)
+    }
+
+    /// A new database takes the city's default version if that is new enough, since the servers have it already.
+    pub(super) fn select_database_versions(&mut self, city: &v1::AppSettings) {
+        for database in self.settings.databases.iter_mut().flatten() {
+            let (Some(engine), Some(oldest)) = (database.engine, database.stock.version.clone()) else {
+                continue;
+            };
+            let mut suitable = Software::Engine(engine).recipes().skip_while(|it| it.version != oldest);
+            if suitable
+                .any(|recipe| city.runtimes.iter().any(|it| it.default && it.name == recipe.name().as_str()))
+            {
+                database.stock.version = None;
+            }
+        }
+    }
+}
+
+pub(super) fn total_memory_mib(program: &v1::AppProgram, default: u64, before: Option<&v1::App>) -> u64 {
+    let earlier = |name: &str| before?.program.services.get(name)?.memory_mib;
+    let limits =
+        program.services.iter().map(|(name, it)| it.memory_mib.or_else(|| earlier(name)).unwrap_or(default));
+    limits.fold(if is_composed(program) { 0 } else { default }, u64::saturating_add)
+}
+
+/// The variables that the last push took from a Compose file. Those that users have added are not among them.
+pub(super) fn variables_of_file(before: &v1::App) -> Vec<String> {
+    let is_recorded = |variable: &&String| {
+        let (service, name) = variable.split_once('/').unwrap_or_default();
+        before
+            .stated
+            .get(&format!("variables.{service}"))
+            .is_some_and(|all| all.split(' ').any(|it| it == name))
+    };
+    before.env.iter().filter(is_recorded).cloned().collect()
+}
+
+fn finding(it: &Observation) -> Finding {
+    Finding {
+        topic: if it.severity == Severity::Note { Topic::Runtime } else { Topic::Warning },
+        file: it.file.clone().unwrap_or_default(),
+        line: it.line,
+        reason: if it.advice.is_empty() {
+            it.message.clone()
+        } else {
+            format!("{}. {}", it.message, it.advice)
+        },
+    }
+}
+
+fn check_settings(stated: &Settings) -> Result<()> {
+    let others = [
+        ("instances", stated.instances.is_some_and(|it| it.max > 1)),
+        ("databases", stated.databases.is_some()),
+        ("overlay", !stated.overlays.is_empty()),
+    ];
+    let mut keys: Vec<String> = others.iter().filter(|it| it.1).map(|it| it.0.to_owned()).collect();
+    let mut rest = stated.clone();
+    rest.runtime.take_if(|it| it.runtime == Runtime::Oci);
+    rest.shared.take_if(|it| it.is_empty());
+    rest.retain_recorded(|key| {
+        keys.extend((!key.starts_with("health")).then(|| key.to_owned()));
+        true
+    });
+    if keys.is_empty() {
+        return Ok(());
+    }
+    Err(Error::settings(format!(
+        "these settings do not apply to a Compose file: {}. Remove them from the options, scp.toml or manifest.yml",
+        keys.join(", ")
+    )))
+}
+
+/// The record of the options that decide what the file means. A forgotten one would remove a service or empty a password.
+fn repeated_options(
+    options: &v1::ComposeOptions,
+    before: Option<&v1::App>,
+) -> Result<BTreeMap<String, String>> {
+    let variables: Vec<String> = options.variables.keys().map(|name| format!("{name}=…")).collect();
+    let lists = [
+        ("compose-file", &options.overrides),
+        ("env-file", &options.env_files),
+        ("profile", &options.profiles),
+        ("var", &variables),
+    ];
+    let mut record = BTreeMap::new();
+    for (flag, values) in lists {
+        record.extend(values.iter().map(|value| (format!("--{flag} {value}"), String::new())));
+    }
+    let earlier = before.into_iter().flat_map(|it| it.stated.keys()).map(String::as_str);
+    let missing: Vec<&str> = earlier.filter(|it| it.starts_with("--") && !record.contains_key(*it)).collect();
+    if missing.is_empty() || options.reset {
+        return Ok(record);
+    }
+    Err(Error::settings(format!(
+        "the last push had {}. Repeat that, or add --reset compose",
+        missing.join(" ")
+    )))
+}
+
+fn changes(before: &v1::AppProgram, now: &v1::AppProgram) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, old) in &before.services {
+        let Some(new) = now.services.get(name) else {
+            lines.push(format!("the service {name} is removed"));
+            continue;
+        };
+        if let Some((from, to)) = old.image.as_ref().zip(new.image.as_ref()).filter(|it| it.0 != it.1) {
+            lines.push(format!("the image of {name} changes from {from} to {to}"));
+        }
+        for (target, mount) in old.mounts.iter().filter(|it| !it.1.read_only && it.1.kind != "tmpfs") {
+            if new.mounts.get(target).is_none_or(|it| it.kind != mount.kind || it.source != mount.source) {
+                lines.push(format!("{name} no longer has its present files at {target}"));
+            }
+        }
+    }
+    lines
+}

@@ -1,0 +1,209 @@
+//! Compose files: their keys, their databases over several pushes, and the comparison with Docker Compose.
+
+use std::{collections::BTreeSet, fs, sync::Arc};
+
+use scp_client::v1;
+use scp_package::{
+    Request, Settings, Upload, Workspace,
+    advisor::Severity,
+    compose, prepare, prepare_upload,
+    push::{Owner, Plan},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    later::pushed,
+    support::{Scratch, check, listing, written},
+};
+
+/// `web KEYS` writes a file whose keys start at line 5. `db NAME IMAGE KEYS` adds a database. `mv p/compose.yaml
+/// p/compose.yml` makes the push name the folder.
+const FUNCTIONS: &str = r#"
+web() { put p/compose.yaml "services:\n web:\n  image: w\n  ports: [80]\n  $1\n"; }
+db() { echo " $1: {image: '$2', environment: [POSTGRES_DB=desk, MYSQL_DATABASE=desk, MYSQL_USER=u], $3}" >>p/compose.yaml; }
+rm -f options
+"#;
+
+/// Scripts between ` => `, each followed by a push. The file `options` has that push's options, as JSON.
+fn last_push(scripts: &str) -> String {
+    let (scratch, mut app, mut shown) = (Scratch::new(""), None::<v1::App>, String::new());
+    for script in scripts.split(" => ") {
+        scratch.run(&format!("{FUNCTIONS}{script}"));
+        let options = fs::read_to_string(scratch.path("options")).unwrap_or_else(|_| "{}".into());
+        let flags =
+            Settings { compose: serde_json::from_str(&options).expect("it is JSON"), ..Settings::default() };
+        let path = ["p/compose.yaml", "p"].map(|it| scratch.path(it)).into_iter().find(|it| it.exists());
+        let prepared = prepare(&Request { path, flags, ..Request::default() })
+            .and_then(|it| it.with_compose(app.as_ref()));
+        let (plan, prepared) = match prepared.and_then(|it| Ok((Plan::new(&it, app.as_ref())?, it))) {
+            Ok(both) => both,
+            Err(error) => return format!("error: {error}"),
+        };
+        let findings: Vec<String> = plan.findings.iter().map(ToString::to_string).collect();
+        let change = plan.clone().into_change(&Owner::new("p", None, None, &plan.program), app.as_ref());
+        let all = json!([plan.program, change.env, plan.settings.databases, findings, prepared.warnings]);
+        shown = format!("{all} files: {};", listing(&written(&prepared.package))).replace('"', "");
+        let env = change.env.into_keys().chain(["web/OWN".to_owned()]).collect();
+        app = Some(v1::App { env, ..pushed(plan, app.as_ref()) });
+    }
+    shown
+}
+
+#[test]
+fn every_key_is_obeyed_or_reported_with_its_line() {
+    let rows = [
+        ("web", "docker.io/library/w:latest & http_port:80 & files: ;"),
+        ("web 'labels: [a]'", "compose.yaml:5: labels: ignored"),
+        (
+            r"web '# é\n  privileged: true\n  imgae: x'",
+            "error & :6: privileged & :7: imgae: this key is not known",
+        ),
+        ("web 'healthcheck: {tset: x}'", "error & tset"),
+        ("put p/compose.yaml 'services: {a: {build: .}}'", "error & docker build"),
+        ("web 'image: x'", "error & line 5 repeats"),
+        ("web 'depends_on: [web]'", "error & cycle"),
+        ("web 'environment:\n   A: ${B:?}'", "error & :6: the variable B is required"),
+        ("web 'environment: [A=pa$secret, PATH]'", "web/A:pa} & !secret & !web/PATH"),
+        ("web 'command: run \"a b\"'", "command:[SCP_ARGUMENT_0,SCP_ARGUMENT_1] & web/SCP_ARGUMENT_1:a b"),
+        (
+            r"web 'user: $U'; put p/.env '\0357\0273\0277U=ana\r\n'; sed 's/$/\r/' p/compose.yaml | iconv -t UTF-16 >c; mv c p/compose.yaml",
+            "user:ana & files: ;",
+        ),
+        ("web; db b x 'ports: [81]'", "error & b:81, web:80 & --web"),
+        ("web => db b x 'ports: [\"80:81\"]'", "http_port:80 & !http_port:81"),
+        ("web 'environment: [A=1]' => web", "web/A:null & !web/OWN"),
+        (r#"web; db b x 'profiles: [x]'; put options '{"profiles": ["x"]}' => :"#, "error & --profile x"),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn only_mounted_files_of_the_folder_are_read_and_expansion_is_bounded() {
+    let rows = [
+        ("web 'volumes: [./a/b:/b]'; put p/a/b 1; put p/a/c 2; mkfifo p/pipe", "files: a/ a/b=1;"),
+        (
+            "web 'volumes:\n  - ../a:/a\n  - /srv/a:/b\n  - ~/a:/c'",
+            "error & :6: volumes & :7: volumes & :8: volumes",
+        ),
+        (
+            "web 'volumes: [/srv/a:/a]'; put p/compose.override.yml 'services: {web: {volumes: [./a:/a]}}'",
+            "kind:package",
+        ),
+        ("web 'env_file: ../e'; put e A=1", "error & leaves the package"),
+        ("web; put e A=1; ln -s ../e p/.env", "error & leaves its folder"),
+        ("web 'volumes: [./l:/l]'; put e 1; ln -s ../e p/l", "error & leaves the package"),
+        ("web; { echo A=a; yes 'A=$A$A' | head -60; } >p/.env", "error & 4 MiB"),
+        (
+            "web \"x-a: &a $(seq -s_ 9000)\n  x-b: [$(yes '*a,' | head -999 | tr -d '\n')]\"",
+            "error & aliases",
+        ),
+        ("web 'x-a: [&a 1, &a 2, &b 3, *a]'", "error & line 5 & defined twice"),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn a_database_is_managed_where_that_is_safe_and_never_changes_its_form() {
+    const MANAGED: &str = "database_hosts:[db] & any_login:true";
+    const CONTAINER: &str = "stays a container & !database_hosts & !error";
+    let rows = [
+        ("web 'depends_on: [db]'; db db postgres:16.2-alpine", "version:17 & schema:desk & depends_on:{}"),
+        ("web; db db postgis/postgis:15-3.4", "version:15 & extension:postgis"),
+        (
+            "web; db db mariadb:10 'command: --transaction-isolation=READ-COMMITTED'",
+            "version:10.11 & tx_isolation",
+        ),
+        ("web; db db postgres", CONTAINER),
+        ("web; db db mysql:8", CONTAINER),
+        ("web; db db postgres:15 'command: -c wal_level=logical'", CONTAINER),
+        ("web; db db postgres:15 'volumes: [./i:/docker-entrypoint-initdb.d]'", CONTAINER),
+        (
+            "web; db db postgres:15 'volumes: [./d:/var/lib/postgresql/data]'; put p/d/PG_VERSION 15",
+            CONTAINER,
+        ),
+        ("web 'environment: [U=postgres://a:b@db/other]'; db db postgres:15", CONTAINER),
+        (r#"web; db db postgres; put options '{"managed": ["db"]}' => :"#, MANAGED),
+        ("web; db db postgres:15 => web => db db own/image", MANAGED),
+        ("web; db old postgres:15 => web; db db postgres:99", MANAGED),
+        ("web; db old postgres => web => db db postgres:15", CONTAINER),
+        (r#"web; db db postgres:15 => put options '{"containers": ["db"]}'"#, "error & stay behind"),
+        ("web; db db postgres:15 => web; db db mariadb:10", "error & stay behind"),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn a_folder_with_code_keeps_its_meaning_and_may_have_workers() {
+    let rows = [
+        ("web; mv p/compose.yaml p/compose.yml; site p", "runtime:php & compose.yml is not used"),
+        ("web; mv p/compose.yaml p/compose.yml => site p", "runtime:oci & files: ;"),
+        ("site p => web", "error & another --name"),
+        ("site p; put p/Procfile 'worker: php w\nseed: php s'", "[/bin/sh,-c,php w] & seed is not started"),
+        (
+            "site p; put p/Procfile 'worker: w'; put p/scp.toml 'instances = 2'",
+            "worker is not started & !services",
+        ),
+    ];
+    check(&rows, last_push);
+}
+
+#[test]
+fn an_upload_is_a_compose_file_or_an_archive_with_one() {
+    let scratch = Scratch::new(&format!(
+        "{FUNCTIONS}web 'volumes: [./a:/a]'; put p/a 1; put p/.env A=1; zip -qr p.zip p; cp p/compose.yaml ."
+    ));
+    check(
+        &[("p.zip", "A push accepts & files: a=1;"), ("compose.yaml", "A push accepts & files: ;")],
+        |name| {
+            let upload =
+                Upload { file: Arc::new(fs::File::open(scratch.path(name)).unwrap()), name: name.into() };
+            let prepared = prepare_upload(&upload, Settings::default(), Workspace::default())
+                .unwrap()
+                .with_compose(None)
+                .unwrap();
+            format!(
+                "{} files: {};",
+                prepared.analyse(None).unwrap().to_text(),
+                listing(&written(&prepared.package))
+            )
+        },
+    );
+}
+
+/// In the form that `compose_cases.py` gives to Docker Compose's output.
+fn summary(service: &compose::Service) -> Value {
+    let mut ports = BTreeSet::new();
+    for port in &service.ports {
+        let start = port.published.split('-').next().and_then(|it| it.parse::<u16>().ok());
+        for target in port.first..=port.last {
+            let published = start.map(|it| (it + target - port.first).to_string()).unwrap_or_default();
+            ports.insert(format!("{} {published} {target} {}", port.address, port.protocol));
+        }
+    }
+    let it = &service.spec;
+    json!({
+        "environment": service.env, "command": it.command, "entrypoint": it.entrypoint, "user": it.user, "ports": ports,
+        "mounts": it.mounts, "depends_on": it.depends_on, "test": it.healthcheck.test, "memory_mib": it.memory_mib,
+    })
+}
+
+/// `cargo xtask test compose-config` sets `SCP_DOCKER_COMPOSE`. Without it, the recorded results of the first seeds are used.
+#[test]
+fn random_projects_are_read_as_docker_compose_reads_them() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/packages/compose_cases.py");
+    let cases = match std::env::var_os("SCP_DOCKER_COMPOSE") {
+        Some(_) => Scratch::new("").run(&format!("python3 '{script}' \"$SCP_DOCKER_COMPOSE\" 1000")),
+        None => include_str!("compose_cases.jsonl").to_owned(),
+    };
+    assert!(!cases.is_empty());
+    for (seed, line) in cases.lines().enumerate() {
+        let case: Value = serde_json::from_str(line).unwrap();
+        let file = |name: &str| Ok(case["files"][name].as_str().map(|it| it.as_bytes().to_vec()));
+        let project = compose::read(&file, "p", &v1::ComposeOptions::default()).unwrap();
+        let actual: Value = match project.findings().iter().any(|it| it.severity == Severity::Blocker) {
+            true => Value::Null,
+            false => project.services.iter().map(|(name, it)| (name.clone(), summary(it))).collect(),
+        };
+        assert_eq!(actual, case["services"], "seed {seed}: {:#}\n{:?}", case["files"], project.findings());
+    }
+}

@@ -14,6 +14,7 @@
 pub mod extensions;
 pub mod fetched;
 pub mod locale;
+pub mod names;
 pub mod settings;
 pub mod upgrade;
 
@@ -38,27 +39,6 @@ pub const MEMBERS_MAX: u8 = 3;
 pub const NAMES_MAX: usize = 100;
 /// What a member takes at least: less does not start.
 pub const RESOURCES_MIN: Resources = Resources { vcpus: 1, memory_mib: 256, disk_mib: 512 };
-
-/// What the engines and the platform call their own users and databases.
-const RESERVED: [&str; 12] = [
-    "scp",
-    "postgres",
-    "public",
-    "none",
-    "template0",
-    "template1",
-    "mysql",
-    "mariadb.sys",
-    "root",
-    "sys",
-    "information_schema",
-    "performance_schema",
-];
-
-/// Whether no tenant's user or inner database can have this name.
-pub fn is_reserved(name: &str) -> bool {
-    ["scp_", "pg_"].iter().any(|it| name.starts_with(it)) || RESERVED.contains(&name)
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Engine {

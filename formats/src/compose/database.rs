@@ -94,7 +94,7 @@ impl Service {
             Engine::Mysql => ["MARIADB_DATABASE", "MYSQL_DATABASE"],
         };
         self.variable(&names)
-            .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::is_reserved(it))
+            .filter(|it| Name::new(it.as_str()).is_ok() && !scp_model::database::names::is_reserved(it))
     }
 
     /// The oldest managed version that can stand in for the image's. Software for PostgreSQL 11 reads catalogs that 12 dropped.

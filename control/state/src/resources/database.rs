@@ -166,7 +166,7 @@ fn names_fit(asked: &Database) -> Result<(), Rejection> {
         }
     }
     let mut names = asked.users.keys().chain(&asked.schemas);
-    if let Some(name) = names.find(|name| scp_model::database::is_reserved(name.as_str())) {
+    if let Some(name) = names.find(|name| scp_model::database::names::is_reserved(name.as_str())) {
         return Err(invalid(
             "name",
             format!("{name} is for the platform or the engine; choose another name"),

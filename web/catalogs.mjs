@@ -24,6 +24,8 @@ export async function catalogOf(language) {
 export const catalogs = {
   name: "catalogs",
   setup(build) {
+    // The JSON loader would also export each code by name.
+    build.onLoad({ filter: /\/i18n\/coded\// }, ({ path }) => ({ contents: `export default ${readFileSync(path)}` }));
     for (const language of LANGUAGES) {
       build.onLoad({ filter: new RegExp(`/i18n/${language}\\.ts$`) }, async () => ({
         contents: `export const catalog = ${JSON.stringify(await catalogOf(language))};`,

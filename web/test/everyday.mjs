@@ -71,8 +71,8 @@ export async function repeatAfterLostAnswer(admin) {
 /** The browser's server, which has no VM. */
 export async function drain(admin) {
   await openObject(admin, "servers", "n1");
-  await admin.submit("Drain");
-  await admin.main.getByText("The drain has ended.").waitFor();
+  await admin.submit("Start maintenance");
+  await admin.main.getByText("All workloads have moved.").waitFor();
   await admin.inspect("servers-drained");
   await admin.submit("Return to service");
 }

@@ -42,8 +42,8 @@ export async function createDatabase(admin) {
 export async function createVm(admin) {
   await admin.go("#/servers");
   await admin.main.getByRole("link", { name: "n1" }).click();
-  await admin.submit("Cordon");
-  await admin.badge("Cordoned");
+  await admin.submit("Take no new workloads");
+  await admin.badge("No new workloads");
   await admin.go("#/vms");
   await admin.submit("Create a VM", {
     Name: "counter",
@@ -209,7 +209,7 @@ export async function watchServerDie(admin) {
   await servers.filter(named).filter(vm).waitFor();
   await power(lost, "off");
   await servers.filter(named).locator(".badge", { hasText: "Down" }).waitFor();
-  await admin.main.locator(".hero", { hasText: `${lost} is down` }).waitFor();
+  await admin.main.locator(".incident h2", { hasText: `Server ${lost} does not answer` }).waitFor();
   await servers.filter({ hasNot: named.has }).filter(vm).waitFor();
   await admin.inspect("overview-server-down");
   return lost;

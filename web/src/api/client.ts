@@ -1,6 +1,8 @@
 // Requests to the public API of the node that served the page, with the session's cookie.
+
 import { t } from "../i18n";
 import { store } from "../store";
+import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
 export const session = store<Api["Session"] | undefined>(undefined);
@@ -29,7 +31,7 @@ export function url(path: string, query: Query): string {
 
 function failure(status: number, body: string): ApiError {
   try {
-    const error = new ApiError(JSON.parse(body));
+    const error = new ApiError(parse(body));
     // A wrong password or code is a 401 too, and does not end the session.
     if (status === 401 && !/^(login|totp)_/.test(error.problem.code)) session.set(undefined);
     return error;
@@ -51,9 +53,9 @@ export async function request(path: string, init: RequestInit): Promise<Response
  * has answered, and every event that it has sent; the status says how old it is.
  */
 export const read = (path: string, init: RequestInit = {}) =>
-  request(path, { ...init, headers: { "X-Scp-Consistency": "stale" } });
+  request(path, { ...init, headers: { ...init.headers, "X-Scp-Consistency": "stale" } });
 
-export const get = async <T>(path: string): Promise<T> => (await read(path)).json();
+export const get = async <T>(path: string): Promise<T> => parse(await (await read(path, { headers: CODED })).text());
 
 /** For evidence and for other cities: an answer that a quorum has confirmed. */
 export const getConfirmed = async <T>(path: string, headers?: HeadersInit): Promise<T> =>
@@ -107,7 +109,7 @@ export async function send<T = unknown>(
   const change = JSON.stringify([method, path, body]);
   const key = unanswered.get(change) ?? orderedUuid();
   unanswered.delete(change);
-  const headers = new Headers({ "X-CSRF-Token": session.get()?.csrf_token ?? "", "Idempotency-Key": key });
+  const headers = new Headers({ ...CODED, "X-CSRF-Token": session.get()?.csrf_token ?? "", "Idempotency-Key": key });
   if (body !== undefined) headers.set("Content-Type", "application/json");
   if (onOperation) headers.set("Prefer", "respond-async");
   const keepKey = (error: unknown): never => {
@@ -123,7 +125,7 @@ export async function send<T = unknown>(
     response = await submit();
   }
   const text = await response.text();
-  return text ? JSON.parse(text) : (undefined as T);
+  return text ? parse(text) : (undefined as T);
 }
 
 /** Only XMLHttpRequest reports the progress of an upload in all browsers. */
@@ -133,12 +135,13 @@ function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onS
     call.open(method, path);
     call.setRequestHeader("X-CSRF-Token", session.get()?.csrf_token ?? "");
     if (method === "PATCH") call.setRequestHeader("X-Scp-Consistency", "stale");
+    call.setRequestHeader("X-Scp-Messages", "coded");
     call.setRequestHeader("X-Scp-Upload", id);
     call.setRequestHeader("Content-Type", "application/octet-stream");
     call.upload.onprogress = (event) => onSent(event.loaded);
     call.onerror = () => reject(unreachable());
     call.onload = () =>
-      call.status < 300 ? resolve(JSON.parse(call.responseText)) : reject(failure(call.status, call.responseText));
+      call.status < 300 ? resolve(parse(call.responseText)) : reject(failure(call.status, call.responseText));
     call.send(bytes);
   });
 }

@@ -1,6 +1,8 @@
 // Keeps the page current: every event of the city, and a timer, make the visible data load again.
+
 import { store } from "../store";
 import { asApiError, read } from "./client";
+import { CODED, parse } from "./coded";
 import type { Api } from "./types";
 
 /** A burst of events causes one reload. */
@@ -32,8 +34,8 @@ export const city = store<CityState | undefined>(undefined);
 
 export async function loadStatus(): Promise<void> {
   try {
-    const response = await read("/v1/status", { signal: AbortSignal.timeout(SILENCE_MS) });
-    const status: Api["Status"] = await response.json();
+    const response = await read("/v1/status", { headers: CODED, signal: AbortSignal.timeout(SILENCE_MS) });
+    const status: Api["Status"] = parse(await response.text());
     city.set({ status, currentAt: Date.now() - Number(response.headers.get("X-Scp-Age-Ms")), answers: true });
   } catch (error) {
     const known = city.get();

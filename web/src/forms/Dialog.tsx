@@ -7,7 +7,7 @@ import { t } from "../i18n";
 import { go, route } from "../route";
 import { helpFor } from "../shell/help";
 import { useStore } from "../store";
-import { announce, Command, Problem } from "../ui/notices";
+import { announce, Command, FieldFault, Problem } from "../ui/notices";
 import { ManualLink } from "../ui/parts";
 import { commandLine } from "./command";
 import { Input } from "./Input";
@@ -229,7 +229,7 @@ function Editor({ form, onDone, onCancel }: { form: Form; onDone(outcome: Outcom
   const { typed, values, set, submit, busy, progress, status, error } = useSubmission(form, onDone);
   const input = ([name, field]: [string, Field]) => {
     const invalid = invalidIn(error, [name, field]);
-    const why = invalid && [invalid.why, invalid.remedy].filter(Boolean).join(". ");
+    const why = invalid && <FieldFault {...invalid} />;
     return <Input key={name} name={name} field={field} values={typed} error={why} onValue={set(name)} />;
   };
   const fields = visibleFields(form.fields ?? {}, typed);

@@ -1,5 +1,5 @@
 // One field of a form, with its label, hint and error.
-import type { JSX } from "preact";
+import type { ComponentChildren, JSX } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useItems } from "../api/hooks";
 import { t } from "../i18n";
@@ -9,7 +9,7 @@ interface Props {
   name: string;
   field: Field;
   values: Values;
-  error?: string;
+  error?: ComponentChildren;
   onValue(value: string, file?: File): void;
 }
 
@@ -34,11 +34,7 @@ export function Input(props: Props) {
       {field.type === "lines" && field.accept && <LoadText {...props} />}
       <div id={`${id}-notes`} class="notes">
         {field.hint && <p class="hint">{field.hint}</p>}
-        {error && (
-          <p class="field-error" lang="en">
-            {error}
-          </p>
-        )}
+        {error && <p class="field-error">{error}</p>}
       </div>
     </div>
   );

@@ -19,11 +19,23 @@ export const LANGUAGES = {
   es: { name: "Español", locale: "es-ES", load: () => import("./es") },
   el: { name: "Ελληνικά", locale: "el-GR", load: () => import("./el") },
 };
+/** The servers' sentences, by code. */
+const CODED = {
+  en: () => import("./coded/en.json"),
+  pt: () => import("./coded/pt.json"),
+  es: () => import("./coded/es.json"),
+  el: () => import("./coded/el.json"),
+};
 type Language = keyof typeof LANGUAGES;
 
 /** Empty: the browser's language. */
 export const chosenLanguage = preference("language");
-export const language = store<{ code: Language; locale: string; catalog?: Record<string, string> }>({
+export const language = store<{
+  code: Language;
+  locale: string;
+  catalog?: Record<string, string>;
+  coded?: Record<string, string>;
+}>({
   code: "en",
   locale: "en-GB",
 });
@@ -33,9 +45,9 @@ export async function loadLanguage(): Promise<void> {
   const isKnown = (code: string): code is Language => Object.hasOwn(LANGUAGES, code);
   const code = [chosenLanguage.get(), ...navigator.languages].map(base).find(isKnown) ?? "en";
   const locale = navigator.languages.find((tag) => base(tag) === code && isLocale(tag)) ?? LANGUAGES[code].locale;
-  const { catalog } = await LANGUAGES[code].load();
+  const [{ catalog }, coded] = await Promise.all([LANGUAGES[code].load(), CODED[code]()]);
   document.documentElement.lang = code === "pt" ? "pt-PT" : code;
-  language.set({ code, locale, catalog });
+  language.set({ code, locale, catalog, coded: coded.default });
 }
 
 /** Browsers can report tags that Intl refuses, such as `en-US@posix`. */

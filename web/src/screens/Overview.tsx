@@ -1,11 +1,15 @@
-// The first page: health, warnings, the servers, capacity and events.
+// The first page: the services, incidents, the checklist, the servers, capacity and events.
+
 import { may, projectName, projects, scope } from "../api/access";
 import { useItems } from "../api/hooks";
 import { city } from "../api/live";
 import type { Api } from "../api/types";
-import { isEnglish, t } from "../i18n";
+import { Checklist } from "../health/Checklist";
+import { IncidentList, Problems, useIncidents } from "../health/IncidentList";
+import { type Incident, LOST } from "../health/incidents";
+import { t } from "../i18n";
 import { country, mib } from "../i18n/format";
-import { HEALTH, healthSentence, survival, translatedNotes, warningTitle } from "../i18n/health";
+import { SERVICE_KINDS, serverSentence, verdict } from "../i18n/health";
 import { href } from "../route";
 import { useStore } from "../store";
 import { ActionButton, type Offered } from "../ui/Actions";
@@ -13,7 +17,7 @@ import { Events } from "../ui/Events";
 import { History } from "../ui/History";
 import type { Screen } from "../ui/kind";
 import { Said } from "../ui/notices";
-import { Ago, Meter, PageHeader, Phase, Section } from "../ui/parts";
+import { Meter, PageHeader, Section } from "../ui/parts";
 import { createDatabase } from "./database-forms";
 import { uploadImage } from "./images";
 import { addServer } from "./server-forms";
@@ -21,64 +25,58 @@ import { createUser } from "./users";
 import { createVm } from "./vm-forms";
 import { ServerMap, useWorkloads } from "./workloads";
 
-const ROUTES = { application: "apps", database: "databases", share: "shares", vm: "vms" };
-/** The warnings name further services. */
-const PROBLEMS_SHOWN = 5;
-
-/** A caller who may not open a service gets its id in place of its name. */
-const Problem = ({ problem: { kind, id, name, state } }: { problem: Api["ServiceProblem"] }) => (
-  <p class="row">
-    {name === id ? id : <a href={href(ROUTES[kind], id)}>{name}</a>}
-    <Phase of={state} />
-  </p>
-);
-
-function Health({ status }: { status: Api["Status"] }) {
-  const saysSurvival = isEnglish() && status.health === "not_highly_available";
+function ServiceCounts({ services }: { services: Api["Services"] }) {
+  const kinds = SERVICE_KINDS.map(([key, label]) => ({ label, ...services[key] })).filter((it) => it.total > 0);
+  if (kinds.length === 0) return null;
   return (
-    <div class={`hero card ${HEALTH[status.health].tone}`}>
-      <p class="sentence">{healthSentence(status)}</p>
-      {saysSurvival && <p class="muted">{survival(status)}</p>}
-      {status.services?.problems
-        .filter((it) => it.state !== "starting")
-        .slice(0, PROBLEMS_SHOWN)
-        .map((it) => (
-          <Problem key={it.id} problem={it} />
-        ))}
-      {translatedNotes(status).map((note) => (
-        <p key={note}>{note}</p>
+    <ul class="service-counts">
+      {kinds.map(({ label, working, down, total }) => (
+        <li key={label}>
+          <span class={`dot ${down > 0 ? "bad" : working < total ? "warn" : "good"}`} />
+          {t(label)} <strong>{`${working} / ${total}`}</strong>
+        </li>
       ))}
-      {status.notes?.map((note) => (
-        <p key={note} class="muted">
-          <Said text={note} />
-        </p>
-      ))}
-    </div>
+    </ul>
   );
 }
 
-const Warning = ({ warning }: { warning: Api["Warning"] }) => (
-  <li class={`notice ${warning.severity === "critical" ? "bad" : "warn"}`}>
-    <p class="row">
-      <strong>{warningTitle(warning.code)}</strong>
-      {warning.since && <Ago time={warning.since} />}
-    </p>
-    <p>
-      <Said text={warning.message} />
-    </p>
-    {warning.remedy && (
-      <p>
-        <Said text={warning.remedy} />
+function Health({ status, incidents }: { status: Api["Status"]; incidents: Incident[] }) {
+  const { services, notes = [], without_outside_backup: count } = status;
+  const { text, tone } = city.get()?.answers
+    ? verdict(status)
+    : { text: t("The present state of the services is unknown."), tone: "warn" };
+  const unexplained = services?.problems.filter((it) => !incidents.some(({ problems }) => problems.includes(it)));
+  return (
+    <div class={`hero card stack ${tone}`}>
+      <p class="sentence">{text}</p>
+      {services && <ServiceCounts services={services} />}
+      {!!unexplained?.length && <Problems of={unexplained} />}
+      <p class="muted">
+        {serverSentence(status)}{" "}
+        {!!count && t("Volumes and databases without a backup outside the servers: {count}.", { count })}
       </p>
-    )}
-  </li>
-);
+      {notes.length > 0 && (
+        <details>
+          <summary>{t("Notes: {count}", { count: notes.length })}</summary>
+          {notes.map((note) => (
+            <p key={note} class="finding">
+              <Said text={note} />
+            </p>
+          ))}
+        </details>
+      )}
+    </div>
+  );
+}
 
 function NextSteps({ status, isEmpty }: { status: Api["Status"]; isEmpty: boolean }) {
   const canStart = isEmpty && may.write();
   const images = useItems(canStart && "/v1/images").data;
   const steps: [Offered, string][] = [
-    [status.nodes_total < 3 && addServer(), t("A city needs three servers to survive the loss of one.")],
+    [
+      status.nodes_total < 3 && !may.administer() && addServer(),
+      t("A city needs three servers to survive the loss of one."),
+    ],
     [
       canStart && { label: t("Deploy an application"), href: href("apps", "deploy") },
       t("Drop a ZIP with PHP, Python, Node or Java code, and get an HTTPS address."),
@@ -145,7 +143,13 @@ function Capacity({ status }: { status: Api["Status"] }) {
 function Overview() {
   const status = useStore(city)?.status;
   const workloads = useWorkloads();
+  const incidents = useIncidents(status, workloads.data ?? []);
   if (!status) return null;
+  // During a failure the picture of the servers comes first.
+  const isFailing = status.warnings.some((it) => LOST.test(it.code));
+  const checklist = may.administer() && status.health !== "unavailable" && (
+    <Checklist key="checklist" status={status} />
+  );
   const server = status.nodes.find(({ id }) => id === status.answered_by)?.name;
   const about = [
     `${status.city}, ${country(status.country)}`,
@@ -157,20 +161,16 @@ function Overview() {
   return (
     <>
       <PageHeader title={t("Overview")} about={about} />
-      <Health status={status} />
-      {status.warnings.length > 0 && (
-        <ul class="stack" aria-label={t("Warnings")}>
-          {status.warnings.map((it) => (
-            <Warning key={it.id + it.message} warning={it} />
-          ))}
-        </ul>
-      )}
+      <Health status={status} incidents={incidents} />
+      <IncidentList incidents={incidents} workloads={workloads.data ?? []} />
+      {!isFailing && checklist}
       <NextSteps status={status} isEmpty={workloads.data?.length === 0} />
       <ServerMap status={status} workloads={workloads} />
+      {isFailing && checklist}
       <Capacity status={status} />
       {may.seeRecords() && (
         <Section title={t("Recent events")} aside={<a href={href("events")}>{t("All events")}</a>}>
-          <Events limit={8} project={scope.get()} />
+          <Events limit={50} highlights={8} project={scope.get()} />
         </Section>
       )}
       {may.seeServers() && <History kind="city" />}

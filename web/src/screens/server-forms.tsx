@@ -1,4 +1,5 @@
 // What can be done with a server.
+
 import { may } from "../api/access";
 import { send, url } from "../api/client";
 import { useGet } from "../api/hooks";
@@ -8,6 +9,7 @@ import { commandLine, gibToMib, on, option, size } from "../forms/command";
 import { action, advanced, checkboxField, destructive, sizeField, thenOpen, thenShow } from "../forms/model";
 import { t } from "../i18n";
 import { dateTime } from "../i18n/format";
+import { say } from "../i18n/said";
 import { useStore } from "../store";
 import { Command, Loaded, Said } from "../ui/notices";
 
@@ -46,13 +48,13 @@ export const approve = (applicant: Api["JoinApplicant"]) =>
     run: () => send("POST", "/v1/join-approval/approve", { node: applicant.id } satisfies Api["JoinApprove"]),
   }));
 
-const names = (list: string[]) => ({ names: list.join(", ") });
+const names = (list: string[]) => ({ names: list.map(say).join(", ") });
 
 function Obstacles({ preview }: { preview: Api["DrainPreview"] }) {
   const staying = [
-    ...preview.staying.map(({ vm, why }) => `${vm.name}: ${why}`),
-    ...(preview.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${why}`),
-    ...(preview.staying_apps ?? []),
+    ...preview.staying.map(({ vm, why }) => `${vm.name}: ${say(why)}`),
+    ...(preview.staying_databases ?? []).map(({ database, why }) => `${database.name}: ${say(why)}`),
+    ...(preview.staying_apps ?? []).map(say),
   ];
   return (
     <>
@@ -61,7 +63,7 @@ function Obstacles({ preview }: { preview: Api["DrainPreview"] }) {
       )}
       {staying.map((text) => (
         <p key={text}>
-          {t("Cannot move")}: <Said text={text} />
+          {t("Cannot move")}: {text}
         </p>
       ))}
     </>
@@ -80,7 +82,7 @@ function DrainPreview({ node }: { node: Node }) {
           </p>
           {it.restarted?.map(({ vm, why }) => (
             <p key={vm.id}>
-              {t("Cannot move live")}: <Said text={`${vm.name}: ${why}`} />
+              {t("Cannot move live")}: {vm.name}: <Said text={why} />
             </p>
           ))}
           {!!it.disks_lost?.length && (
@@ -96,24 +98,54 @@ function DrainPreview({ node }: { node: Node }) {
 }
 
 function RemovalPreview({ node }: { node: Node }) {
-  const lost = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once").data?.only_copies;
+  const preview = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`, "once");
   return (
     <>
-      <p>{t("The server leaves the city for good. Data that only this server has is lost.")}</p>
-      {!!lost?.length && (
-        <p>
-          <strong>{t("Only this server has: {names}.", names(lost))}</strong>
-        </p>
+      <p>
+        {node.phase === "down"
+          ? t("The server leaves the city for good. Data that only this server has is lost.")
+          : t("The server leaves the city for good. Start its maintenance first.")}
+      </p>
+      <Loaded from={preview}>
+        {({ only_copies = [], disks_lost = [] }) => (
+          <>
+            <p>
+              {only_copies.length > 0 ? (
+                <strong>{t("Only this server has: {names}.", names(only_copies))}</strong>
+              ) : (
+                t("Other servers have the data of all its volumes, databases and images.")
+              )}
+            </p>
+            {disks_lost.length > 0 && (
+              <p>
+                <strong>{t("These VMs lose their disks: {names}.", names(disks_lost.map((vm) => vm.name)))}</strong>
+              </p>
+            )}
+          </>
+        )}
+      </Loaded>
+      {(city.get()?.status.nodes_total ?? 0) <= 3 && (
+        <p>{t("A city needs three servers to survive the loss of one.")}</p>
       )}
     </>
   );
 }
 
+const workloadsOn = (node: Node) =>
+  node.vms + (node.database_primaries ?? 0) + (node.app_instances ?? 0) + (node.shares_served ?? 0);
+
+export const revokeJoinToken = ({ id }: Api["JoinToken"]) =>
+  action(t("Revoke"), () => ({
+    title: `${t("Revoke")}: ${t("Unused join token")}`,
+    command: () => ["token", "delete", id],
+    run: () => send("DELETE", `/v1/join-tokens/${id}`),
+  }));
+
 /** What a drain still waits for, or that it has ended. */
 export function DrainProgress({ node }: { node: Node }) {
   const preview = useGet<Api["DrainPreview"]>(`/v1/nodes/${node.id}/drain`).data;
   const status = useStore(city)?.status;
-  const count = node.vms + (node.database_primaries ?? 0) + (node.app_instances ?? 0) + (node.shares_served ?? 0);
+  const count = workloadsOn(node);
   if (!preview) return null;
   const isDone = count === 0;
   const isNeeded = !status?.survives;
@@ -122,9 +154,9 @@ export function DrainProgress({ node }: { node: Node }) {
       {count > 0 && <p>{t("Workloads that have yet to move: {count}.", { count })}</p>}
       {isDone && (
         <p>
-          <strong>{t("The drain has ended.")}</strong>{" "}
+          <strong>{t("All workloads have moved.")}</strong>{" "}
           {isNeeded
-            ? t("Losing one more server would lose the quorum.")
+            ? t("If one more server fails, changes and failovers stop.")
             : t("You can switch the server off. Databases and volumes run without its replicas meanwhile.")}
         </p>
       )}
@@ -146,19 +178,28 @@ export function serverActions(node: Node) {
   const isDown = node.phase === "down";
   return [
     node.schedulable && !node.draining
-      ? simple(t("Cordon"), "cordon", t("The server gets no new workloads. Those that it has keep running."))
+      ? simple(
+          t("Take no new workloads"),
+          "cordon",
+          t("The server gets no new workloads. Those that it has keep running."),
+        )
       : simple(t("Return to service"), "uncordon", t("The server gets new workloads again.")),
+    node.draining &&
+      !isDown &&
+      workloadsOn(node) === 0 &&
+      !!city.get()?.status.survives &&
+      simple(t("Restart the server"), "restart", t("The server stays in maintenance until you return it to service.")),
     !node.draining &&
-      destructive(t("Drain"), () => ({
-        title: `${t("Drain")}: ${node.name}`,
+      destructive(t("Start maintenance"), () => ({
+        title: `${t("Start maintenance")}: ${node.name}`,
         loses: () => <DrainPreview node={node} />,
         command: () => on("node drain", node),
         run: () => send("POST", `${path}/drain`),
       })),
     destructive(t("Remove"), () => ({
       title: `${t("Remove")}: ${node.name}`,
-      loses: () =>
-        isDown ? <RemovalPreview node={node} /> : t("The server leaves the city for good. Drain it first."),
+      loses: () => <RemovalPreview node={node} />,
+      manual: "operating/node-lost/replacing-a-failed-server",
       confirm: () => node.name,
       command: () => on("node remove", node, isDown && "--force"),
       run: () => send("DELETE", url(path, { force: isDown || undefined })).then(() => thenOpen("servers")),

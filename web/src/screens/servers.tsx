@@ -4,7 +4,7 @@ import { useAll, useItems } from "../api/hooks";
 import { city } from "../api/live";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
-import { country, duration, mib } from "../i18n/format";
+import { country, dateTime, duration, mib } from "../i18n/format";
 import { word } from "../i18n/words";
 import { ActionButton } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
@@ -22,6 +22,7 @@ import {
   approve,
   DrainProgress,
   removeDisk,
+  revokeJoinToken,
   serverActions,
 } from "./server-forms";
 import { NetworkDriver, TunnelEncryption } from "./tunnels";
@@ -83,7 +84,12 @@ function Disks({ item }: { item: Node }) {
                   t("Status"),
                   (it) => (
                     <>
-                      <Phase of={it.phase} /> <Said text={it.fault ?? it.waits_for?.join("; ")} />
+                      <Phase of={it.phase} />{" "}
+                      {(it.fault ? [it.fault] : it.waits_for)?.map((text) => (
+                        <p key={text}>
+                          <Said text={text} />
+                        </p>
+                      ))}
                     </>
                   ),
                 ],
@@ -126,6 +132,15 @@ function Applicants() {
   const waiting = tokens.flatMap((it) => (it.applicant && !it.applicant.approved && !it.used_by ? [it.applicant] : []));
   return (
     <>
+      {tokens
+        .filter((it) => !it.used_by && Date.parse(it.expires_at) > Date.now())
+        .map((it) => (
+          <div key={it.id} class="notice idle row">
+            {t("Unused join token")}.{" "}
+            {t("The token admits one server, until {time}.", { time: dateTime(it.expires_at) })}
+            <ActionButton action={revokeJoinToken(it)} look="small" />
+          </div>
+        ))}
       {waiting.map((it) => (
         <div key={it.id} class="notice warn row">
           {t("{name} waits for an administrator's approval.", { name: `${it.name} (${it.address})` })}

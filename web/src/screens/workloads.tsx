@@ -72,7 +72,11 @@ export function WorkloadList({ workloads, limit = SHOWN_MAX }: { workloads: Work
 
 /** Without a quorum nobody can declare a server down, and only its silence shows. */
 export const nodePhase = (node: Pick<Api["NodeBrief"], "phase" | "answers">) =>
-  node.phase !== "down" && node.answers === false ? "unreachable" : node.phase;
+  node.phase !== "down" && node.answers === false
+    ? "unreachable"
+    : node.phase === "draining"
+      ? "maintenance"
+      : node.phase;
 
 function Server({ node, brief, workloads }: { node: Reference; brief?: Api["NodeBrief"]; workloads?: Workload[] }) {
   const isLost = brief !== undefined && ["down", "unreachable"].includes(nodePhase(brief));
@@ -85,11 +89,7 @@ function Server({ node, brief, workloads }: { node: Reference; brief?: Api["Node
         <h3>
           <Link to="servers" item={node} />
         </h3>
-        {brief && (
-          <span class="muted">
-            {brief.zone} · {word(brief.role)}
-          </span>
-        )}
+        {brief && <span class="muted">{brief.zone}</span>}
         {brief && <Phase of={nodePhase(brief)} />}
       </div>
       {brief && (

@@ -3,14 +3,29 @@ import { url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, Named } from "../api/types";
 import { t } from "../i18n";
-import { eventSentence, eventTone, namesIn } from "../i18n/events";
+import { eventSentence, eventTone, isRoutine, namesIn } from "../i18n/events";
 import type { Tab } from "./kind";
 import { Loaded } from "./notices";
 import { Ago } from "./parts";
 
-export function Events({ limit, subject, project }: { limit: number; subject?: string; project?: string }) {
+/** With `highlights`, it shows at most that many, and no routine events. */
+export function Events({
+  limit,
+  highlights,
+  subject,
+  project,
+}: {
+  limit: number;
+  highlights?: number;
+  subject?: string;
+  project?: string;
+}) {
   const events = useGet<Api["EventList"]>(url("/v1/events", { newest: true, limit, subject_id: subject, project }));
   const names = namesIn(events.data?.items ?? []);
+  const shown = (all: Api["Event"][]) => {
+    const notable = all.filter((it) => !highlights || !isRoutine(it));
+    return (notable.length > 0 ? notable : all).slice(-(highlights ?? limit));
+  };
   return (
     <Loaded from={events}>
       {({ items }) =>
@@ -18,13 +33,15 @@ export function Events({ limit, subject, project }: { limit: number; subject?: s
           <p class="card muted">{t("No events yet.")}</p>
         ) : (
           <ol class="events card">
-            {[...items].reverse().map((event) => (
-              <li key={event.sequence}>
-                <span class={`dot ${eventTone(event)}`} />
-                <span title={event.message}>{eventSentence(event, names)}</span>
-                <Ago time={event.time} />
-              </li>
-            ))}
+            {shown(items)
+              .reverse()
+              .map((event) => (
+                <li key={event.sequence}>
+                  <span class={`dot ${eventTone(event)}`} />
+                  <span>{eventSentence(event, names)}</span>
+                  <Ago time={event.time} />
+                </li>
+              ))}
           </ol>
         )
       }

@@ -1,8 +1,11 @@
 // Errors, loading, empty states, commands to copy, and short confirmations.
+
 import type { ComponentChildren } from "preact";
 import type { ApiError } from "../api/client";
 import type { Loading } from "../api/hooks";
-import { t } from "../i18n";
+import type { Api } from "../api/types";
+import { isEnglish, t } from "../i18n";
+import { isTranslated, partsOf } from "../i18n/said";
 import { store, useStore } from "../store";
 
 const TOAST_MS = 5000;
@@ -24,17 +27,48 @@ export function Toast() {
   );
 }
 
-/** A sentence of the API, which is English in every language. Commands in backticks, or at its end, are set as code. */
+/** A sentence of the API in the user's language, with its commands set as code. */
 export function Said({ text }: { text: string | null | undefined }) {
   if (!text) return null;
-  const parts = text.split(text.includes("`") ? /`([^`]+)`/ : /(?<=^|: )(scpctl .*)$/);
-  return <span lang="en">{parts.map((part, at) => (at % 2 === 1 ? <code key={at}>{part}</code> : part))}</span>;
+  return (
+    <span>
+      {partsOf(text).map((it, at) =>
+        it.kind === "code" ? (
+          <code key={at}>{it.text}</code>
+        ) : it.kind ? (
+          <span key={at} lang="en">
+            {it.text}
+          </span>
+        ) : (
+          it.text
+        ),
+      )}
+    </span>
+  );
 }
 
+const needsSummary = (text: string) => !isEnglish() && !isTranslated(text);
+
+export const FieldFault = ({ why, remedy }: Api["InvalidField"]) => (
+  <>
+    {needsSummary(why) && `${t("This value is not accepted.")} `}
+    <Said text={why} />
+    {remedy && ". "}
+    <Said text={remedy} />
+  </>
+);
+
 export function Problem({ error }: { error: ApiError }) {
-  const { detail, reason, remedy, invalid, status } = error.problem;
+  const { title, detail, reason, remedy, invalid, status } = error.problem;
   return (
     <div class="notice bad" role="alert">
+      {title && needsSummary(detail) && (
+        <p>
+          <strong>
+            <Said text={title} />
+          </strong>
+        </p>
+      )}
       {!invalid?.length && (
         <p>
           <strong>{status === 0 ? detail : <Said text={detail} />}</strong>
@@ -42,7 +76,7 @@ export function Problem({ error }: { error: ApiError }) {
       )}
       {invalid?.map((it) => (
         <p key={it.field}>
-          <Said text={`${it.field}: ${it.why}`} /> <Said text={it.remedy} />
+          <code>{it.field}</code>: <FieldFault {...it} />
         </p>
       ))}
       {reason && (

@@ -1,0 +1,112 @@
+// What a city needs before it is safe. Each step is read from the city, so it returns when its safeguard is lost.
+import { viewer } from "../api/access";
+import { get } from "../api/client";
+import { scan, useLoad } from "../api/hooks";
+import type { Api, Page } from "../api/types";
+import { t } from "../i18n";
+import { href } from "../route";
+import { addServer } from "../screens/server-forms";
+import { useStore } from "../store";
+import { Actions, type Offered } from "../ui/Actions";
+import { Loaded } from "../ui/notices";
+import { Section } from "../ui/parts";
+import { CONFIRMED, confirmCode, createCode } from "./recovery-forms";
+
+const DEFAULT_DOMAIN = "apps.internal";
+
+type Step = [isDone: boolean, title: string, why: string, ...actions: Offered[]];
+
+/** A confirmation lasts, so the users are searched only until it is found. */
+let confirmedKey: string | undefined;
+
+async function loadFacts() {
+  const [encryption, targets, settings] = await Promise.all([
+    get<Api["Encryption"]>("/v1/encryption"),
+    get<Page<{ name: string; paused?: boolean }>>("/v1/backup-targets"),
+    get<Api["AppSettings"]>("/v1/app-settings"),
+  ]);
+  const key = encryption.recovery_key;
+  const hasTyped = (user: Api["User"]) => user.annotations?.metadata?.[CONFIRMED] === key;
+  if (key && key !== confirmedKey && (await scan("/v1/users", 0, hasTyped)).length > 0) confirmedKey = key;
+  const isConfirmed = !!key && key === confirmedKey && !encryption.pending_recovery_key;
+  return { encryption, isConfirmed, targets: targets.items, domain: settings.domain };
+}
+
+function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFacts>>): Step[] {
+  const link = (label: string, ...route: string[]) => ({ label, href: href(...route) });
+  const isOnOwnDisk = (name: string) =>
+    status.warnings.some((it) => it.code === "backup_target_own_disk" && it.messages?.[0]?.parameters.target === name);
+  const me = viewer.get()?.me;
+  return [
+    [
+      status.nodes_total >= 3,
+      t("Three servers"),
+      t("A city needs three servers to survive the loss of one."),
+      addServer(),
+    ],
+    [
+      facts.isConfirmed,
+      t("Recovery code confirmed"),
+      t("If the servers are lost, only this code opens the backups."),
+      !!facts.encryption.recovery_key && confirmCode(),
+      createCode(facts.encryption),
+    ],
+    [
+      facts.targets.some((it) => !it.paused && !isOnOwnDisk(it.name)),
+      t("Backup target"),
+      t("Replicas do not survive a fire or an attack. Store backups outside the servers."),
+      link(t("Set up backups"), "backups"),
+    ],
+    [
+      !!status.has_alert_address,
+      t("Alert address"),
+      t("No alert address is set, so nobody is notified of a failure."),
+      link(t("Set up alerts"), "settings", "alerts"),
+    ],
+    [
+      facts.domain !== DEFAULT_DOMAIN,
+      t("Domain"),
+      t("Applications need a domain of yours, so that people can reach them."),
+      link(t("Set the domain"), "settings", "domain"),
+    ],
+    [
+      !!me?.has_totp,
+      t("Two-factor login"),
+      t("Without it, your password alone opens the whole city."),
+      link(t("Protect your login"), "account"),
+    ],
+  ];
+}
+
+function Steps({ steps }: { steps: Step[] }) {
+  const count = steps.filter(([isDone]) => isDone).length;
+  if (count === steps.length) return null;
+  return (
+    <Section
+      title={t("Make the city safe")}
+      aside={<span class="muted">{t("{count} of {total} done", { count, total: steps.length })}</span>}
+    >
+      <ol class="checklist card">
+        {steps.map(([isDone, title, why, ...actions]) => (
+          <li key={title} class={isDone ? "good" : "idle"}>
+            <span class="tick" role="img" aria-label={isDone ? t("Done") : t("To do")}>
+              {isDone && "✓"}
+            </span>
+            <div class="row">
+              <div>
+                <strong>{title}</strong>
+                {!isDone && <p class="muted">{why}</p>}
+              </div>
+              {!isDone && <Actions of={actions} look="small" />}
+            </div>
+          </li>
+        ))}
+      </ol>
+    </Section>
+  );
+}
+
+export function Checklist({ status }: { status: Api["Status"] }) {
+  useStore(viewer);
+  return <Loaded from={useLoad("checklist", loadFacts)}>{(facts) => <Steps steps={stepsOf(status, facts)} />}</Loaded>;
+}

@@ -1,0 +1,102 @@
+// The checklist, and a server's failure in Portuguese.
+import assert from "node:assert/strict";
+import { power, scpctl, shell, until } from "../city.mjs";
+import { untranslated } from "../untranslated.mjs";
+import { findings, PHONE, Visitor } from "../visitor.mjs";
+
+const OTHER_CODE = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
+const FIELD = "The city's recovery code";
+const step = (admin, title, name) =>
+  admin.main.locator(".checklist li", { hasText: title }).getByRole("img", { name }).waitFor();
+
+async function confirmRecoveryCode(admin) {
+  const { recovery_code } = await scpctl("encryption replace-code --yes");
+  await step(admin, "Three servers", "Done");
+  await step(admin, "Recovery code", "To do");
+  await assert.rejects(admin.submit("Confirm the code", { [FIELD]: OTHER_CODE }), /different recovery code/);
+  await admin.dialog.getByRole("button", { name: "Cancel" }).click();
+  await admin.submit("Confirm the code", { [FIELD]: recovery_code.toLowerCase() });
+  await step(admin, "Recovery code", "Done");
+  const { metadata } = (await scpctl("user show demo")).annotations;
+  assert.equal(metadata["confirmed-recovery-key"], (await scpctl("encryption show")).recovery_key);
+}
+
+async function replaceRecoveryCode(admin) {
+  await scpctl("encryption replace-code --yes");
+  await admin.page.reload();
+  await admin.press("Create a new code");
+  const code = await admin.dialog.locator(".intro code").textContent();
+  await admin.dialog.getByLabel(FIELD).fill(code);
+  await admin.dialog.locator("[type=submit]").click();
+  await admin.dialog.getByText("The new code applies").waitFor();
+  await admin.dialog.getByRole("button", { name: "Close" }).click();
+  await step(admin, "Recovery code", "Done");
+  await shell(`echo ${code} | scpctl encryption check-code --recovery-code-file -`);
+}
+
+/** Collects the names of the objects in the responses that a page gets. */
+function namesSeenBy(page) {
+  const names = new Set();
+  page.on("response", async (response) => {
+    if (response.headers()["content-type"] !== "application/json") return;
+    const body = await response.text().catch(() => "");
+    for (const [, name] of body.matchAll(/"(?:name|city|zone)":"([\w.-]+)"/g)) names.add(name);
+  });
+  return names;
+}
+
+async function followFailure(_, browser) {
+  const vm = () => scpctl("vm show counter");
+  await until("three servers are up", async () => (await scpctl("node list")).every((it) => it.phase !== "down"));
+  // The browser uses n1.
+  if ((await vm()).node.name === "n1") await shell("scpctl vm migrate counter --wait");
+  const lost = (await vm()).node.name;
+  const visitor = await Visitor.open(browser, "portuguese", { locale: "pt-PT" });
+  const names = namesSeenBy(visitor.page);
+  await visitor.logIn();
+  await until(
+    "all data has its replicas",
+    async () => !/_under_replicated/.test(await shell("scpctl --output json status || true")),
+  );
+  const found = new Set();
+  const sample = async (screen) => {
+    if (screen) await visitor.inspect(screen);
+    for (const text of await untranslated(visitor.page, [...names])) found.add(text);
+  };
+  const incident = visitor.main.locator(".incident", { hasText: `O servidor ${lost} não responde` });
+  const moved = incident.locator(".moved li", {
+    has: visitor.page.getByRole("link", { name: "counter", exact: true }),
+  });
+  try {
+    await power(lost, "off");
+    await until("the incident shows the moved VM", () => sample().then(() => moved.count()));
+    assert.match(await moved.innerText(), new RegExp(`agora em ${(await vm()).node.name}`));
+    assert.doesNotMatch(await incident.innerText(), /scpctl/);
+    assert.equal(await visitor.main.locator(".incident", { hasText: /em menos servidores|O servidor n/ }).count(), 1);
+    await sample("incident");
+    await visitor.page.setViewportSize(PHONE);
+    await incident.locator("summary").click();
+    await sample("incident-details");
+    await incident.getByRole("link", { name: `Abrir ${lost}` }).click();
+    await visitor.press("Remover");
+    await visitor.dialog.getByText(/Outros servidores têm|Só este servidor/).waitFor();
+    await sample("removal");
+    await visitor.page.keyboard.press("Escape");
+    for (const page of ["servers", "vms", "databases", "apps", "volumes", "events"]) {
+      await visitor.go(`#/${page}`);
+      await sample(`failure-${page}`);
+    }
+  } finally {
+    await power(lost, "on");
+  }
+  await visitor.go("#/");
+  await until("the incident ends", () => sample().then(async () => (await incident.count()) === 0));
+  findings.figures.console_untranslated = found.size;
+  assert.deepEqual([...found], []);
+}
+
+export const tasks = [
+  { name: "confirm-recovery-code", stage: "empty", run: confirmRecoveryCode },
+  { name: "replace-recovery-code", stage: "empty", run: replaceRecoveryCode },
+  { name: "follow-failure-in-portuguese", stage: "failures", needs: ["create-vm", "deploy-zip"], run: followFailure },
+];

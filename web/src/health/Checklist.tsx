@@ -6,7 +6,6 @@ import type { Api, Page } from "../api/types";
 import { t } from "../i18n";
 import { href } from "../route";
 import { addServer } from "../screens/server-forms";
-import { useStore } from "../store";
 import { Actions, type Offered } from "../ui/Actions";
 import { Loaded } from "../ui/notices";
 import { Section } from "../ui/parts";
@@ -19,24 +18,32 @@ type Step = [isDone: boolean, title: string, why: string, ...actions: Offered[]]
 /** A confirmation lasts, so the users are searched only until it is found. */
 let confirmedKey: string | undefined;
 
+/** An OpenID provider can enforce it in the city's place. */
+async function hasSecondFactor(): Promise<boolean> {
+  const me = viewer.get()?.me;
+  if (me?.has_totp) return true;
+  const { directory } = await get<{ directory?: string }>(`/v1/users/${me?.user}`);
+  return !!directory && (await get<{ has_second_factor: boolean }>(`/v1/directories/${directory}`)).has_second_factor;
+}
+
 async function loadFacts() {
-  const [encryption, targets, settings] = await Promise.all([
+  const [encryption, targets, settings, isProtected] = await Promise.all([
     get<Api["Encryption"]>("/v1/encryption"),
     get<Page<{ name: string; paused?: boolean }>>("/v1/backup-targets"),
     get<Api["AppSettings"]>("/v1/app-settings"),
+    hasSecondFactor(),
   ]);
   const key = encryption.recovery_key;
   const hasTyped = (user: Api["User"]) => user.annotations?.metadata?.[CONFIRMED] === key;
   if (key && key !== confirmedKey && (await scan("/v1/users", 0, hasTyped)).length > 0) confirmedKey = key;
   const isConfirmed = !!key && key === confirmedKey && !encryption.pending_recovery_key;
-  return { encryption, isConfirmed, targets: targets.items, domain: settings.domain };
+  return { encryption, isConfirmed, isProtected, targets: targets.items, domain: settings.domain };
 }
 
 function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFacts>>): Step[] {
   const link = (label: string, ...route: string[]) => ({ label, href: href(...route) });
   const isOnOwnDisk = (name: string) =>
     status.warnings.some((it) => it.code === "backup_target_own_disk" && it.messages?.[0]?.parameters.target === name);
-  const me = viewer.get()?.me;
   return [
     [
       status.nodes_total >= 3,
@@ -70,7 +77,7 @@ function stepsOf(status: Api["Status"], facts: Awaited<ReturnType<typeof loadFac
       link(t("Set the domain"), "settings", "domain"),
     ],
     [
-      !!me?.has_totp,
+      facts.isProtected,
       t("Two-factor login"),
       t("Without it, your password alone opens the whole city."),
       link(t("Protect your login"), "account"),
@@ -107,6 +114,5 @@ function Steps({ steps }: { steps: Step[] }) {
 }
 
 export function Checklist({ status }: { status: Api["Status"] }) {
-  useStore(viewer);
   return <Loaded from={useLoad("checklist", loadFacts)}>{(facts) => <Steps steps={stepsOf(status, facts)} />}</Loaded>;
 }

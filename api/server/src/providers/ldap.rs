@@ -174,7 +174,7 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn is_password_of(mut self, entry: &Entry, password: &str) -> Result<bool, String> {
+    pub(crate) async fn accepts_password(mut self, entry: &Entry, password: &str) -> Result<bool, String> {
         self.bind(entry.dn(), password).await
     }
 

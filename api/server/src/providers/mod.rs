@@ -203,7 +203,7 @@ async fn bind(
     // The directory counts failures for each account, under any of its names and from any address.
     let (binds, anywhere) = (&server.shared.providers.binds, IpAddr::from(Ipv4Addr::UNSPECIFIED));
     binds.attempt(&account.subject, anywhere).map_err(|wait| too_many("failed logins as this user", wait))?;
-    if !connection.is_password_of(entry, password).await.map_err(|it| provider.unavailable(&it))? {
+    if !connection.accepts_password(entry, password).await.map_err(|it| provider.unavailable(&it))? {
         return Err(login_failed());
     }
     binds.succeeded(&account.subject, anywhere);

@@ -182,7 +182,7 @@ impl Replica {
     async fn retain_locked(&self, is_wanted: &dyn Fn(SnapshotSpec) -> bool) -> io::Result<()> {
         let listing = self.durable.listing.lock().await;
         let Some(file) = self.usable_file().await? else { return Ok(()) };
-        let (kept, removed): (Vec<(usize, Point)>, Vec<(usize, Point)>) =
+        let (kept, removed): (Vec<_>, Vec<_>) =
             file.table.borrow().points.values().copied().partition(|(_, point)| {
                 is_wanted(point.spec)
                     && self.find_snapshot(point.spec.id).is_some_and(|it| it.serial == point.serial)

@@ -49,7 +49,7 @@ export async function createVm(admin) {
     Name: "counter",
     Image: "guest",
     Size: "tiny",
-    "Allowed incoming traffic": "tcp:22, icmp",
+    "Allowed incoming traffic": [{ Ports: "22" }, { Protocol: "icmp" }],
   });
   await admin.badge("Running");
   await admin.go("#/servers");

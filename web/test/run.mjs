@@ -29,7 +29,15 @@ async function work(admin) {
 
 /** A real shell splits each command, and scpctl parses all that comes before --help. */
 async function checkCommands() {
-  const examples = { RANGE: "192.0.2.0/24", ALLOW: "tcp:22", ROUTE: "www.example.org", LIMIT: "5" };
+  const examples = {
+    RANGE: "192.0.2.0/24",
+    ALLOW: "192.0.2.7/32",
+    PORTS: "22",
+    PORT: "22",
+    TO: "22",
+    ROUTE: "www.example.org",
+    LIMIT: "5",
+  };
   const filled = (command) => command.replace(/\b[A-Z]+\b/g, (word) => examples[word] ?? word);
   await shell([...findings.commands].map((command) => `${filled(command)} --help >/dev/null`).join("\n"));
   log(`scpctl accepts the ${findings.commands.size} commands that forms showed`);

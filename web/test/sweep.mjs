@@ -22,7 +22,7 @@ export async function furnish(admin) {
     [
       "security-groups",
       "Create a security group",
-      { Name: "office", "Allowed incoming traffic": "tcp:443", From: "192.0.2.0/24" },
+      { Name: "office", "Allowed incoming traffic": [{ Ports: "443", From: "192.0.2.0/24" }] },
     ],
     ["floating-ips", "Create a floating IP", { Name: "front", "Attach to a VM": "counter" }],
     [

@@ -140,8 +140,6 @@ export const catalog: Catalog = {
   "Stop encrypting": "Διακοπή κρυπτογράφησης",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Σταματήστε το VM για να αλλάξετε υλικολογισμικό, Secure Boot, TPM ή δίαυλο δίσκων. Τα υπόλοιπα αλλάζουν στην επόμενη εκκίνηση.",
-  "The screen cannot be opened. Check the overview for failures, then reconnect. Only a VM that was started before release 0.3 needs a stop and a start.":
-    "Η οθόνη δεν μπορεί να ανοίξει. Ελέγξτε την επισκόπηση για βλάβες και επανασυνδεθείτε. Μόνο μια VM που ξεκίνησε πριν από την έκδοση 0.3 χρειάζεται διακοπή και εκκίνηση.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "Η κίνηση των VM μεταξύ διακομιστών κρυπτογραφείται με WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "Η κίνηση των VM μεταξύ διακομιστών δεν κρυπτογραφείται.",

@@ -112,7 +112,6 @@ export const messages = [
   "Some servers have not confirmed the encryption of their traffic yet.",
   "Stop encrypting",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.",
-  "The screen cannot be opened. Check the overview for failures, then reconnect. Only a VM that was started before release 0.3 needs a stop and a start.",
   "The traffic of VMs between servers is encrypted with WireGuard.",
   "The traffic of VMs between servers is not encrypted.",
   "The VM gets a CD drive at its next start.",

@@ -138,8 +138,6 @@ export const catalog: Catalog = {
   "Stop encrypting": "Dejar de cifrar",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Detenga la VM para cambiar el firmware, Secure Boot, el TPM o el bus de los discos. El resto cambia en el próximo arranque.",
-  "The screen cannot be opened. Check the overview for failures, then reconnect. Only a VM that was started before release 0.3 needs a stop and a start.":
-    "No se puede abrir la pantalla. Compruebe si hay fallos en el resumen y vuelva a conectar. Solo hay que detener e iniciar una VM iniciada antes de la versión 0.3.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "El tráfico de las VM entre servidores se cifra con WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "El tráfico de las VM entre servidores no se cifra.",

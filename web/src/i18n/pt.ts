@@ -138,8 +138,6 @@ export const catalog: Catalog = {
   "Stop encrypting": "Deixar de cifrar",
   "Stop the VM to change its firmware, Secure Boot, TPM or disk bus. The rest changes at its next start.":
     "Pare a VM para alterar o firmware, o Secure Boot, o TPM ou o barramento dos discos. O resto muda no próximo arranque.",
-  "The screen cannot be opened. Check the overview for failures, then reconnect. Only a VM that was started before release 0.3 needs a stop and a start.":
-    "Não é possível abrir o ecrã. Veja se há falhas na visão geral e volte a ligar. Só uma VM iniciada antes da versão 0.3 precisa de ser parada e iniciada.",
   "The traffic of VMs between servers is encrypted with WireGuard.":
     "O tráfego das VMs entre servidores é cifrado com WireGuard.",
   "The traffic of VMs between servers is not encrypted.": "O tráfego das VMs entre servidores não é cifrado.",

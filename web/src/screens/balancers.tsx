@@ -118,7 +118,13 @@ function Members({ item }: { item: Balancer }) {
 }
 
 const address = (it: Balancer) =>
-  it.url ? <WebLink url={it.url} /> : <Codes of={it.router_addresses.map((host) => `${host}:${it.port}`)} />;
+  it.url ? (
+    <WebLink url={it.url} />
+  ) : (
+    <Codes
+      of={(it.address ? [it.floating_ip, it.address] : it.router_addresses).map((host) => host && `${host}:${it.port}`)}
+    />
+  );
 const RequestLog = ({ item }: { item: Balancer }) => <Log path={`${pathOf(BALANCERS, item)}/log`} format="lines" />;
 
 export const balancers = screenOf<Balancer>({

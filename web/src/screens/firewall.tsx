@@ -4,21 +4,24 @@ import { send } from "../api/client";
 import type { Api } from "../api/types";
 import { inProject, on, option, splitList } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
-import {
-  action,
-  destructive,
-  type Field,
-  nameField,
-  objectField,
-  orNone,
-  projectField,
-  thenOpen,
-} from "../forms/model";
+import { action, nameField, objectField, orNone, projectField, thenOpen } from "../forms/model";
+import { textField } from "../forms/settings";
 import { t } from "../i18n";
-import { ActionButton } from "../ui/Actions";
 import { screenOf } from "../ui/kind";
-import { Codes, Link, Section } from "../ui/parts";
-import { Table } from "../ui/Table";
+import { ListPanel } from "../ui/Panel";
+import { Codes, Link } from "../ui/parts";
+import {
+  allowOption,
+  changeGroup,
+  readRules,
+  removeRule,
+  ruleColumns,
+  ruleFields,
+  rulesField,
+  rulesOf,
+  trafficOf,
+} from "./firewall-rules";
+import { Forwards } from "./forwards";
 
 type Group = Api["SecurityGroupResource"];
 type FloatingIp = Api["FloatingIpResource"];
@@ -26,32 +29,22 @@ const GROUPS: Place = { path: "security-groups", noun: "security-group" };
 const FLOATING: Place = { path: "floating-ips", noun: "floating-ip" };
 const EXTERNAL: Place = { path: "external-networks", noun: "external-network" };
 
-const ruleFields = (): Record<"allow" | "from", Field> => ({
-  allow: {
-    label: t("Allowed incoming traffic"),
-    hint: t("For example: {example}", { example: "tcp:22, tcp:443, icmp" }),
-  },
-  from: { label: t("From"), optional: true, hint: t("An address range or a security group. Empty: from anywhere.") },
-});
-const rules = (it: { allow: string; from: string }) =>
-  splitList(it.allow).map((allow) => ({ allow, from: it.from || undefined }));
-const changeGroup = (group: Group, body: Api["SecurityGroupChange"]) => send("PATCH", pathOf(GROUPS, group), body);
-
 const createGroup = () =>
   may.write() &&
   action(t("Create a security group"), () => ({
     title: t("Create a security group"),
-    fields: { name: nameField(), project: projectField(), ...ruleFields() },
-    command: (it) => [
-      "security-group",
-      "create",
-      it.name,
-      option("--allow", splitList(it.allow).join(",")),
-      option("--from", it.from),
-      inProject(it.project),
-    ],
+    fields: { name: nameField(), project: projectField(), rules: rulesField() },
+    command: (it) =>
+      new Set(readRules(it.rules).map((rule) => rule.from)).size < 2 && [
+        "security-group",
+        "create",
+        it.name,
+        allowOption(it.rules),
+        option("--from", readRules(it.rules)[0]?.from),
+        inProject(it.project),
+      ],
     async run(it) {
-      const body: Api["SecurityGroupCreate"] = { name: it.name, project: it.project, rules: rules(it) };
+      const body: Api["SecurityGroupCreate"] = { name: it.name, project: it.project, rules: readRules(it.rules) };
       return thenOpen("security-groups", (await send<Group>("POST", "/v1/security-groups", body)).id);
     },
   }));
@@ -60,28 +53,17 @@ function Rules({ item }: { item: Group }) {
   const add = action(t("Add a rule"), () => ({
     title: `${t("Add a rule")}: ${item.name}`,
     fields: ruleFields(),
-    command: (it) => on("security-group allow", item, splitList(it.allow), option("--from", it.from)),
-    run: (it) => changeGroup(item, { add: rules(it) }),
+    command: (it) => on("security-group allow", item, trafficOf(it), option("--from", it.from)),
+    run: (it) => changeGroup(item, { add: rulesOf(it) }),
   }));
-  const remove = (rule: Api["SecurityRule"]) =>
-    destructive(t("Remove"), () => ({
-      title: `${t("Remove")}: ${rule.allow}`,
-      loses: () => t("New connections that only this rule allows are refused."),
-      command: () => on("security-group revoke", item, rule.allow, option("--from", rule.from)),
-      run: () => changeGroup(item, { remove: [rule] }),
-    }));
   return (
-    <Section title={t("Rules")} aside={<ActionButton action={may.change(item) && add} />}>
-      <Table
-        label={t("Rules")}
-        rows={item.rules}
-        columns={[
-          [t("Allowed incoming traffic"), (it) => <code>{it.allow}</code>],
-          [t("From"), (it) => it.from ?? t("Anywhere")],
-          may.change(item) && ["", (it) => <ActionButton action={remove(it)} look="small" />],
-        ]}
-      />
-    </Section>
+    <ListPanel<Api["SecurityRule"]>
+      title={t("Rules")}
+      actions={[may.change(item) && add]}
+      from={{ data: item.rules }}
+      columns={ruleColumns()}
+      rowActions={may.change(item) && ((it) => [removeRule(item, it)])}
+    />
   );
 }
 
@@ -158,6 +140,7 @@ export const floatingIps = screenOf<FloatingIp>({
   owner: "project",
   create: createFloatingIp,
   actions: floatingIpActions,
+  Summary: Forwards,
   columns: () => [
     [t("Address"), (it) => <code>{it.address}</code>],
     [t("VM"), (it) => <Link to="vms" item={it.vm} />],
@@ -165,7 +148,6 @@ export const floatingIps = screenOf<FloatingIp>({
   facts: (it) => [
     [t("Address"), <code>{it.address}</code>],
     [t("VM"), <Link to="vms" item={it.vm} />],
-    [t("Forwarded ports"), <Codes of={it.forwards?.map(({ port, vm, to }) => `${port} → ${vm?.name ?? "–"}:${to}`)} />],
     [t("External network"), <Link to="external-networks" item={it.external_network} />],
   ],
 });
@@ -194,13 +176,32 @@ const createExternalNetwork = () =>
       } satisfies Api["ExternalNetworkCreate"]),
   }));
 
+const exclude = (network: Api["ExternalNetworkResource"]) =>
+  action(t("Exclude addresses"), () => ({
+    title: `${t("Exclude addresses")}: ${network.name}`,
+    fields: {
+      excluded: textField(t("Addresses"), network.excluded.join(", "), t("They are never used as floating IPs.")),
+    },
+    command: (it) =>
+      !!it.excluded &&
+      on(
+        "external-network change",
+        network,
+        splitList(it.excluded).map((one) => option("--exclude", one)),
+      ),
+    run: (it) => send("PATCH", pathOf(EXTERNAL, network), { excluded: splitList(it.excluded) }),
+  }));
+
 export const externalNetworks = screenOf<Api["ExternalNetworkResource"]>({
   ...EXTERNAL,
   title: "External networks",
   about: "Free addresses of the servers' network, from which floating IPs are taken.",
   owner: "city",
   create: createExternalNetwork,
-  actions: (it) => [may.operate() && deletion(EXTERNAL, it, t("No floating IP can be taken from it any more."))],
+  actions: (it) => [
+    may.operate() && exclude(it),
+    may.operate() && deletion(EXTERNAL, it, t("No floating IP can be taken from it any more.")),
+  ],
   columns: () => [
     [t("Address range"), (it) => <code>{it.range}</code>],
     [t("Floating IPs"), (it) => it.given],

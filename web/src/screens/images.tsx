@@ -2,7 +2,7 @@
 import { may, projectName, projects } from "../api/access";
 import { get, send, upload, url } from "../api/client";
 import type { Api } from "../api/types";
-import { gibToMib, inProject, option, size } from "../forms/command";
+import { gibToMib, inProject, on, option, size } from "../forms/command";
 import { deletion, type Place } from "../forms/common";
 import {
   action,
@@ -14,6 +14,7 @@ import {
   sizeField,
   thenOpen,
 } from "../forms/model";
+import { editing, setting, switchField } from "../forms/settings";
 import { t } from "../i18n";
 import { bytes, mib } from "../i18n/format";
 import { word } from "../i18n/words";
@@ -85,6 +86,34 @@ export const uploadImage = () =>
     },
   }));
 
+const edit = (image: Api["Image"]) =>
+  action(t("Edit"), () => ({
+    title: `${t("Edit")}: ${image.name}`,
+    ...editing<{ protected?: boolean; shared?: boolean }>(
+      on("image set", image),
+      {
+        protected: setting("--protected=%", switchField(t("Protect from deletion"), image.protected)),
+        shared:
+          may.operate() &&
+          setting(
+            "--public=%",
+            switchField(
+              t("Offer it to all projects"),
+              image.visibility === "public",
+              t("All projects can then read its data."),
+            ),
+          ),
+      },
+      ({ shared, ...body }) =>
+        send("PATCH", `/v1/images/${image.id}/settings`, {
+          ...body,
+          visibility: shared === undefined ? undefined : shared ? "public" : "private",
+        } satisfies Api["ImageChange"]),
+    ),
+  }));
+
+const storedSize = (it: Api["Image"]) => (it.in_replicas ? (it.snapshot_mib ?? 0) * 2 ** 20 : it.size_bytes);
+
 export const images = screenOf<Api["Image"]>({
   ...IMAGES,
   title: "Images",
@@ -93,12 +122,12 @@ export const images = screenOf<Api["Image"]>({
   owner: "city",
   phase: (it) => it.phase,
   create: uploadImage,
-  actions: (it) => [
-    (it.visibility === "public" ? may.operate() : may.change(it)) &&
-      deletion(IMAGES, it, t("No VM or volume can start from it any more.")),
-  ],
+  actions: (it) =>
+    (it.visibility === "public" ? may.operate() : may.change(it))
+      ? [edit(it), !it.protected && deletion(IMAGES, it, t("No VM or volume can start from it any more."))]
+      : [],
   columns: () => [
-    [t("Size"), (it) => bytes(it.size_bytes), (it) => it.size_bytes],
+    [t("Size"), (it) => bytes(storedSize(it)), storedSize],
     [t("Visibility"), (it) => word(it.visibility)],
     [t("Project"), (it) => it.project.name],
   ],
@@ -109,7 +138,7 @@ export const images = screenOf<Api["Image"]>({
       </p>
     ) : null,
   facts: (it) => [
-    [t("Size"), `${bytes(it.size_bytes)} (${it.is_iso ? "iso" : it.format})`],
+    [t("Size"), `${bytes(storedSize(it))} (${it.is_iso ? "iso" : it.format})`],
     [t("Disk"), bytes(it.virtual_size_bytes)],
     [t("Visibility"), word(it.visibility)],
     [t("Firmware"), it.firmware?.toUpperCase()],

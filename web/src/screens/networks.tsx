@@ -11,6 +11,7 @@ import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { eventsTab } from "../ui/Events";
 import { screenOf } from "../ui/kind";
+import { lazy } from "../ui/lazy";
 import { Command, Loaded, Problem, Said } from "../ui/notices";
 import { Codes, Labelled, Link, Phase, Section } from "../ui/parts";
 
@@ -308,6 +309,8 @@ function Trace({ item }: { item: Network }) {
   );
 }
 
+const RoutingTab = lazy(async () => (await import("./network-parts")).Routing);
+
 export const networks = screenOf<Network>({
   ...NETWORKS,
   title: "Networks",
@@ -331,5 +334,9 @@ export const networks = screenOf<Network>({
     [t("Ports"), it.ports],
   ],
   Summary: Diagram,
-  tabs: () => [{ route: "trace", title: t("Trace"), View: Trace }, eventsTab()],
+  tabs: () => [
+    { route: "routing", title: t("Routing"), View: RoutingTab },
+    { route: "trace", title: t("Trace"), View: Trace },
+    eventsTab(),
+  ],
 });

@@ -1,10 +1,10 @@
 // Projects, with their quotas and their people.
 import { may, projectName } from "../api/access";
 import { send } from "../api/client";
-import { useGet, useItems } from "../api/hooks";
+import { useItems } from "../api/hooks";
 import type { Api } from "../api/types";
 import { gibToMib, option, size } from "../forms/command";
-import { deletion, type Place, pathOf } from "../forms/common";
+import { deletion, type Place } from "../forms/common";
 import {
   action,
   destructive,
@@ -20,8 +20,9 @@ import { mib } from "../i18n/format";
 import { plural, word } from "../i18n/words";
 import { ActionButton } from "../ui/Actions";
 import { screenOf } from "../ui/kind";
-import { Loaded, Said } from "../ui/notices";
-import { Facts, Link, Meter, Section } from "../ui/parts";
+import { lazy } from "../ui/lazy";
+import { Loaded } from "../ui/notices";
+import { Link, Meter, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { ResourceMeters } from "./Overview";
 import { grantPath, revokeGrant, roleField } from "./users";
@@ -131,7 +132,10 @@ function People({ project }: { project: Project }) {
             columns={[
               [t("User"), (it) => <Link to="users" item={it} />],
               [t("Role"), (it) => word(roleOf(it) ?? "")],
-              may.administer() && ["", (it) => <ActionButton action={revokeGrant(it.name, project.id)} look="small" />],
+              may.administer() && [
+                "",
+                (it) => <ActionButton action={!it.directory && revokeGrant(it.name, project.id)} look="small" />,
+              ],
             ]}
           />
         )}
@@ -142,7 +146,6 @@ function People({ project }: { project: Project }) {
 
 function Summary({ item }: { item: Project }) {
   const { usage, quota } = item;
-  const data = useGet<Api["ProjectData"]>(`${pathOf(PROJECTS, item)}/data-rules`);
   return (
     <>
       <Section title={t("Quota")}>
@@ -157,28 +160,22 @@ function Summary({ item }: { item: Project }) {
         </div>
       </Section>
       {may.audit() && <People project={item} />}
-      <Section title={t("Data residency")}>
-        <Loaded from={data}>
-          {({ rules }) => (
-            <Facts
-              of={[
-                [t("Classes of data"), rules.classes.map(word).join(", ") || undefined],
-                [
-                  t("Policy"),
-                  rules.policy.length > 0 ? (
-                    <Said text={rules.policy.map((it) => it.text).join("; ")} />
-                  ) : (
-                    t("Anywhere")
-                  ),
-                ],
-              ]}
-            />
-          )}
-        </Loaded>
-      </Section>
     </>
   );
 }
+
+const Policy = lazy(async () => (await import("./project-policy")).ProjectPolicy);
+
+const erase = ({ id, name }: Project) =>
+  destructive(t("Erase with all data"), () => ({
+    title: `${t("Erase with all data")}: ${name}`,
+    manual: "operating/erasure",
+    loses: () =>
+      `${t("All its workloads, data and backups, its trash and its key are destroyed.")} ${t("This cannot be undone.")}`,
+    confirm: () => projectName(id),
+    command: () => ["project", "erase", projectName(id)],
+    run: () => send("POST", `/v1/projects/${id}/erase`).then(() => thenOpen("privacy", id)),
+  }));
 
 export const projectList = screenOf<Project>({
   ...PROJECTS,
@@ -196,6 +193,7 @@ export const projectList = screenOf<Project>({
         { ...it, name: projectName(it.id) },
         t("Its roles and its trash are removed. Its workloads have to be deleted first."),
       ),
+    may.administer() && erase(it),
   ],
   columns: () => [
     [t("Department"), (it) => it.department.name],
@@ -207,4 +205,5 @@ export const projectList = screenOf<Project>({
   ],
   facts: (it) => [[t("Department"), it.department.name]],
   Summary,
+  tabs: () => [{ route: "policy", title: t("Data policy"), View: Policy }],
 });

@@ -1,7 +1,7 @@
 // What a data protection officer needs: where data is, the audit log, and events.
 import { useState } from "preact/hooks";
 import { may, scope } from "../api/access";
-import { getConfirmed, saveFile, url } from "../api/client";
+import { getConfirmed, saveFile, send, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api } from "../api/types";
 import { commandLine, inProject, option, type Words } from "../forms/command";
@@ -16,7 +16,7 @@ import { Command, Loaded, Said } from "../ui/notices";
 import { Ago, Labelled, Link, PageHeader, Phase, Time } from "../ui/parts";
 import { PAGE_ROWS, Pager, Table } from "../ui/Table";
 
-function signedDownload(name: string, path: string, command: (file: string) => Words) {
+export function signedDownload(name: string, path: string, command: (file: string) => Words) {
   const file = `${name}-${new Date().toISOString().slice(0, 10)}.txt`;
   return action(t("Download, signed"), () => ({
     title: t("Download, signed"),
@@ -67,6 +67,17 @@ function Countries({ holdings }: { holdings: Api["Holding"][] }) {
   );
 }
 
+const confirmErasure = ({ name, outside, until }: Api["Holding"]) =>
+  may.administer() &&
+  !!outside &&
+  !until &&
+  action(t("Confirm the erasure"), () => ({
+    title: `${t("Confirm the erasure")}: ${name}`,
+    intro: t("You attest that this copy no longer exists. The city erases nothing."),
+    command: () => ["where", "--confirm-erased", String(outside.number)],
+    run: () => send("POST", "/v1/where/erasures", { copies: [outside.number] } satisfies Api["ErasureConfirm"]),
+  }));
+
 function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
   return (
     <Table
@@ -99,12 +110,13 @@ function Holdings({ holdings }: { holdings: Api["Holding"][] }) {
           ),
         ],
         [t("Since"), (it) => <Ago time={it.since} />],
+        holdings.some(confirmErasure) && ["", (it) => <ActionButton action={confirmErasure(it)} look="small" />],
       ]}
     />
   );
 }
 
-function Where() {
+function Where({ siblings }: ScreenProps) {
   const [at, setAt] = useState("");
   const [search, setSearch] = useState("");
   const [page, setPage] = useState(0);
@@ -127,6 +139,7 @@ function Where() {
       <PageHeader title={t("Where is my data")} about={t("Every replica and backup, with its server and country.")}>
         <ActionButton action={download} look="primary" />
       </PageHeader>
+      {siblings}
       <div class="toolbar">
         <Labelled label={t("Name")}>{(id) => <input id={id} type="search" onInput={onSearch} />}</Labelled>
         <TimeFilter label={t("At an earlier time")} onTime={setAt} />

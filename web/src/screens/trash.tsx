@@ -1,11 +1,11 @@
 // The trash.
 import { useState } from "preact/hooks";
 import { may, scope } from "../api/access";
-import { send, url } from "../api/client";
+import { get, send, url } from "../api/client";
 import { useAll } from "../api/hooks";
 import type { Api } from "../api/types";
 import { on, option } from "../forms/command";
-import { action, destructive, nameField } from "../forms/model";
+import { action, destructive, nameField, thenShow } from "../forms/model";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { word } from "../i18n/words";
@@ -25,7 +25,19 @@ function actions(entry: Entry) {
       title: `${t("Restore")}: ${entry.name}`,
       fields: { name: nameField(entry.name) },
       command: ({ name }) => on("trash restore", byId, name !== entry.name && option("--name", name)),
-      run: ({ name }) => send("POST", `/v1/trash/${entry.id}/restore`, { name } satisfies Api["TrashRestore"]),
+      async run({ name }) {
+        await send("POST", `/v1/trash/${entry.id}/restore`, { name } satisfies Api["TrashRestore"]);
+        if (entry.kind !== "vm" || !entry.volumes?.length) return undefined;
+        const { volumes } = await get<Api["Vm"]>(`/v1/vms/${entry.id}`);
+        const names = entry.volumes
+          .filter((it) => !volumes?.some(({ id }) => id === it.id))
+          .map((it) => it.name)
+          .join(", ");
+        return (
+          names &&
+          thenShow(<p class="notice warn">{t("The VM is restored without these volumes: {names}", { names })}</p>)
+        );
+      },
     })),
     destructive(t("Delete permanently"), () => ({
       title: `${t("Delete permanently")}: ${entry.name}`,

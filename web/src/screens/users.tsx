@@ -5,6 +5,7 @@ import type { Api } from "../api/types";
 import { on, option } from "../forms/command";
 import { deletion, type Place, pathOf } from "../forms/common";
 import { action, destructive, type Field, nameField, orNone, selectField, thenOpen } from "../forms/model";
+import { editing, setting, textField, wordChoices } from "../forms/settings";
 import { t } from "../i18n";
 import { word } from "../i18n/words";
 import { ActionButton, Actions } from "../ui/Actions";
@@ -15,14 +16,12 @@ import { Table } from "../ui/Table";
 type User = Api["User"];
 const USERS: Place = { path: "users", noun: "user" };
 
-const words = (keywords: string[]) => keywords.map((value) => ({ value, text: word(value) }));
-
 export const roleField = (): Field => ({
-  ...selectField(t("Role in the project"), words(["reader", "member", "manager"]), "member"),
+  ...selectField(t("Role in the project"), wordChoices("reader", "member", "manager"), "member"),
   hint: t("Readers look, members also change, managers also grant roles."),
 });
 const cityRoleField = (): Field => ({
-  ...selectField(t("Role in the city"), words(["auditor", "operator", "admin"])),
+  ...selectField(t("Role in the city"), wordChoices("auditor", "operator", "admin")),
   hint: t("Auditors read records, operators look after servers, administrators may do everything."),
 });
 export const anyProjectField = () =>
@@ -105,13 +104,27 @@ function actions(user: User) {
   if (!may.administer()) return [];
   const label = user.enabled ? t("Disable") : t("Enable");
   return [
-    action(t("Set the password"), () => ({
-      title: `${t("Set the password")}: ${user.name}`,
-      intro: t("Every login of this user ends, in browsers and in scpctl."),
-      fields: { password: newPasswordField() },
-      command: () => on("user password", user),
-      run: ({ password }) => send("PUT", `${pathOf(USERS, user)}/password`, { password } satisfies Api["PasswordSet"]),
-    })),
+    !user.directory &&
+      action(t("Edit"), () => ({
+        title: `${t("Edit")}: ${user.name}`,
+        ...editing<Api["UserUpdate"]>(
+          on("user set", user),
+          {
+            full_name: setting("--full-name=%", textField(t("Full name"), user.full_name)),
+            email: setting("--email=%", textField(t("Mail address"), user.email)),
+          },
+          (body) => update(user, body),
+        ),
+      })),
+    !user.directory &&
+      action(t("Set the password"), () => ({
+        title: `${t("Set the password")}: ${user.name}`,
+        intro: t("Every login of this user ends, in browsers and in scpctl."),
+        fields: { password: newPasswordField() },
+        command: () => on("user password", user),
+        run: ({ password }) =>
+          send("PUT", `${pathOf(USERS, user)}/password`, { password } satisfies Api["PasswordSet"]),
+      })),
     action(label, () => ({
       title: `${label}: ${user.name}`,
       intro: t("A disabled user cannot log in, and keeps all roles."),
@@ -151,7 +164,7 @@ function Roles({ item }: { item: User }) {
     }));
   const rows: { role: string; project?: string }[] = [...item.city_roles.map((role) => ({ role })), ...item.grants];
   return (
-    <Section title={t("Roles")} aside={may.administer() && <Actions of={grants(item)} />}>
+    <Section title={t("Roles")} aside={may.administer() && !item.directory && <Actions of={grants(item)} />}>
       <Table
         label={t("Roles")}
         rows={rows}
@@ -162,12 +175,13 @@ function Roles({ item }: { item: User }) {
             ({ project }) =>
               project ? <Link to="projects" item={{ id: project, name: projectName(project) }} /> : t("The whole city"),
           ],
-          may.administer() && [
-            "",
-            (it) => (
-              <ActionButton action={it.project ? revokeGrant(item.name, it.project) : revoke(it.role)} look="small" />
-            ),
-          ],
+          may.administer() &&
+            !item.directory && [
+              "",
+              (it) => (
+                <ActionButton action={it.project ? revokeGrant(item.name, it.project) : revoke(it.role)} look="small" />
+              ),
+            ],
         ]}
       />
     </Section>
@@ -189,12 +203,15 @@ export const users = screenOf<User>({
   create: createUser,
   actions,
   columns: () => [
+    [t("Full name"), (it) => it.full_name || undefined, (it) => it.full_name],
+    [t("Mail address"), (it) => it.email || undefined, (it) => it.email],
     [t("Roles"), rolesOf],
     [t("Two-factor login"), totp],
   ],
   facts: (it) => [
     [t("Full name"), it.full_name],
     [t("Mail address"), it.email],
+    [t("Directory"), it.directory],
     [t("Two-factor login"), totp(it)],
   ],
   Summary: Roles,

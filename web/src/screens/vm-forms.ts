@@ -1,6 +1,6 @@
 // What can be done with a VM.
 import { may } from "../api/access";
-import { send, url } from "../api/client";
+import { asApiError, send, url } from "../api/client";
 import type { Api, Volume } from "../api/types";
 import { gibToMib, inProject, on, option, size, splitList } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
@@ -14,12 +14,17 @@ import {
   objectField,
   orNone,
   projectField,
+  section,
   sizeField,
+  textFileField,
   thenOpen,
   type Values,
 } from "../forms/model";
+import { base64, secretField, textField } from "../forms/settings";
 import { t } from "../i18n";
-import { dateTime, localInput, mib } from "../i18n/format";
+import { dateTime, mib } from "../i18n/format";
+import { allowOption, fitsAllowOption, readRules, rulesField } from "./firewall-rules";
+import { cloneVm, snapshotName } from "./vm-clone";
 import { advancedHardware, cdFields, hardwareChange, hardwareFields, hardwareOptions } from "./vm-hardware";
 
 type Vm = Api["Vm"];
@@ -68,11 +73,7 @@ function newVm(values: { image: string } & Parameters<typeof hardwareChange>[0])
 
 export const reachFields = (): Record<"public" | "allow", Field> => ({
   public: checkboxField(t("Give it a floating IP"), t("It is then reachable from outside the city.")),
-  allow: {
-    label: t("Allowed incoming traffic"),
-    hint: t("For example: {example}", { example: "tcp:22, tcp:443, icmp" }),
-    optional: true,
-  },
+  allow: rulesField(),
 });
 
 /** One of the project's ports or volumes that no VM has. */
@@ -80,7 +81,7 @@ function unattachedField(label: string, path: string): Field {
   const choice = (it: Api["PortResource"] | Volume) =>
     !it.vm && !("share" in it && it.share) && { value: it.name, text: it.name };
   const source = { path: (values: Values) => url(path, { project: values.project }), choice };
-  return advanced(orNone({ label, type: "select", source }));
+  return orNone({ label, type: "select", source });
 }
 
 /** As in scpctl, an existing port comes first. */
@@ -89,49 +90,66 @@ function portsOf({ network, address, port }: Values<"network" | "address" | "por
   return [...(port ? [{ port }] : []), ...created];
 }
 
+const newVmFields = () => ({
+  name: nameField(),
+  project: projectField(),
+  image: imageField("disks and installers"),
+  flavor: flavorField("small"),
+  ...section(t("First start"), {
+    keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
+    root_password: secretField(
+      t("Password of root"),
+      t("For the screen and the serial console. The image needs cloud-init."),
+    ),
+    user_data: {
+      ...textFileField(t("User data")),
+      optional: true,
+      placeholder: "#cloud-config",
+      apiName: "user_data_base64",
+    },
+  }),
+  ...section(t("Disks"), {
+    disk: { ...sizeField(t("Disk"), 0, "disk_mib"), initial: "", optional: true, hint: t("Empty: as its size says.") },
+    volume: unattachedField(t("Existing volume"), "/v1/volumes"),
+  }),
+  ...section(t("Network"), {
+    network: orNone(objectField(t("Network"), "/v1/networks"), t("Default")),
+    ...reachFields(),
+    address: advanced(textField(t("Address"))),
+    port: advanced(unattachedField(t("Existing port"), "/v1/ports")),
+  }),
+  ...section(t("Hardware"), advancedHardware()),
+});
+
 export const createVm = () =>
   may.write() &&
   action(t("Create a VM"), () => ({
     title: t("Create a VM"),
-    fields: {
-      name: nameField(),
-      project: projectField(),
-      image: imageField("disks and installers"),
-      flavor: flavorField("small"),
-      keypair: orNone(objectField(t("SSH key"), "/v1/keypairs")),
-      ...reachFields(),
-      network: advanced(orNone(objectField(t("Network"), "/v1/networks"), t("Default"))),
-      address: advanced({ label: t("Address"), optional: true }),
-      port: unattachedField(t("Existing port"), "/v1/ports"),
-      volume: unattachedField(t("Existing volume"), "/v1/volumes"),
-      disk: advanced({
-        ...sizeField(t("Disk"), 0, "disk_mib"),
-        initial: "",
-        optional: true,
-        hint: t("Empty: as its size says."),
-      }),
-      ...advancedHardware(),
-    },
-    command: (it) => [
-      [
-        "vm",
-        "create",
-        it.name,
-        option("--image", newVm(it).image),
-        hardwareOptions(newVm(it).hardware),
-        option("--flavor", it.flavor),
-        option("--keypair", it.keypair),
+    manual: "operating/vms",
+    fields: newVmFields(),
+    command: (it) =>
+      fitsAllowOption(it.allow) && [
+        [
+          "vm",
+          "create",
+          it.name,
+          option("--image", newVm(it).image),
+          hardwareOptions(newVm(it).hardware),
+          option("--flavor", it.flavor),
+          option("--keypair", it.keypair),
+          option("--root-password-file", it.root_password && "password.txt"),
+          option("--user-data", it.user_data && "user-data"),
+        ],
+        [
+          it.public !== "" && "--public",
+          allowOption(it.allow),
+          option("--network", it.network),
+          option("--address", it.address),
+          option("--port", it.port),
+          option("--volume", it.volume),
+        ],
+        [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
       ],
-      [
-        it.public !== "" && "--public",
-        option("--allow", splitList(it.allow).join(",")),
-        option("--network", it.network),
-        option("--address", it.address),
-        option("--port", it.port),
-        option("--volume", it.volume),
-      ],
-      [option("--disk-size", it.disk && size(gibToMib(it.disk))), inProject(it.project)],
-    ],
     async run({ name, project, flavor, ...it }) {
       const vm = await send<Vm>("POST", "/v1/vms", {
         name,
@@ -140,7 +158,9 @@ export const createVm = () =>
         flavor,
         keypairs: it.keypair ? [it.keypair] : [],
         public: it.public !== "",
-        allow: splitList(it.allow).map((allow) => ({ allow })),
+        allow: readRules(it.allow),
+        root_password: it.root_password || undefined,
+        user_data_base64: it.user_data ? await base64(new Blob([it.user_data])) : undefined,
         ports: portsOf(it),
         volumes: it.volume ? [{ volume: it.volume }] : [],
         disk_mib: it.disk ? gibToMib(it.disk) : undefined,
@@ -157,6 +177,31 @@ function power(vm: Vm, verb: "start" | "stop" | "reboot", label: string, intro?:
     run: () => send("POST", `${pathOf(VMS, vm)}/${verb}`),
   }));
 }
+
+const act = (vm: Vm, body: Api["VmAction"]) => send("POST", `${pathOf(VMS, vm)}/actions`, body);
+
+const force = (vm: Vm, label: string, kind: Api["VmActionKind"], command: string) =>
+  destructive(label, () => ({
+    title: `${label}: ${vm.name}`,
+    loses: () => t("As in a power cut, the VM loses what it has not written to its disks."),
+    command: () => on(command, vm),
+    run: () => act(vm, { action: kind }),
+  }));
+
+const release = (vm: Vm, label: string, kind: "unpause" | "unlock") =>
+  action(label, () => ({
+    title: `${label}: ${vm.name}`,
+    command: () => on(`vm ${kind}`, vm),
+    run: () => act(vm, { action: kind }),
+  }));
+
+const cancelMigration = (vm: Vm) =>
+  ["preparing", "copying"].includes(vm.migration?.phase ?? "") &&
+  action(t("Cancel the migration"), () => ({
+    title: `${t("Cancel the migration")}: ${vm.name}`,
+    command: () => on("vm migrate", vm, "--cancel"),
+    run: () => send("DELETE", `${pathOf(VMS, vm)}/migration`),
+  }));
 
 const change = (vm: Vm, body: Api["VmChange"]) => send("PATCH", pathOf(VMS, vm), body);
 
@@ -223,7 +268,12 @@ export function vmActions(vm: Vm) {
       command: ({ flavor }) => on("vm resize", vm, option("--flavor", flavor)),
       run: ({ flavor }) => change(vm, { flavor }),
     })),
-    may.operate() && vm.phase === "running" && migrate(vm),
+    vm.phase !== "stopped" && force(vm, t("Power off"), "power_off", "vm stop --force"),
+    !isOff && force(vm, t("Force a restart"), "hard_reboot", "vm reboot --hard"),
+    vm.paused && release(vm, t("Resume"), "unpause"),
+    vm.locked && release(vm, t("Unlock"), "unlock"),
+    vm.has_boot_volume && cloneVm(vm),
+    may.operate() && vm.phase === "running" && (cancelMigration(vm) || migrate(vm)),
     changeHardware(vm),
     changeCd(vm),
     action(t("Rename"), () => ({
@@ -243,8 +293,6 @@ export function vmActions(vm: Vm) {
   ];
 }
 
-export const snapshotName = () => localInput(Date.now()).replace("T", "-").replaceAll(":", "");
-
 export const takeSnapshot = (vm: Vm) =>
   may.change(vm) &&
   action(t("Take a snapshot"), () => ({
@@ -252,6 +300,21 @@ export const takeSnapshot = (vm: Vm) =>
     fields: { name: nameField(snapshotName()) },
     command: ({ name }) => on("vm snapshot", vm, name),
     run: ({ name }) => send("POST", `${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"]),
+  }));
+
+/** A snapshot consists of its images. An earlier attempt may have deleted some. */
+export const deleteSnapshot = (vm: Vm, { name, disks }: Api["VmSnapshot"]) =>
+  destructive(t("Delete"), () => ({
+    title: t("Delete {name}", { name }),
+    loses: () => t("The VM can no longer return to this snapshot. Its disks stay."),
+    command: () => disks.length === 1 && ["image", "delete", disks[0]?.image.name, inProject(vm.project.id)],
+    async run() {
+      for (const { image } of disks) {
+        await send("DELETE", `/v1/images/${image.id}`).catch((error) => {
+          if (asApiError(error).problem.status !== 404) throw error;
+        });
+      }
+    },
   }));
 
 export const revert = (vm: Vm, snapshot: Api["VmSnapshot"]) =>

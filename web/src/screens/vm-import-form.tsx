@@ -20,6 +20,7 @@ import {
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { Said } from "../ui/notices";
+import { allowOption, fitsAllowOption, readRules } from "./firewall-rules";
 import { sendImage } from "./images";
 import type { Export, Medium } from "./vm-export";
 import { reachFields } from "./vm-forms";
@@ -96,7 +97,7 @@ function newVm(vm: Exported, project: string, it: Answers, portIds: string[]): A
     image: "",
     power: it.stopped ? "stopped" : "running",
     public: !!it.public,
-    allow: splitList(it.allow ?? "").map((allow) => ({ allow })),
+    allow: readRules(it.allow),
     hardware: { ...hardwareChange(it), cd_drive: vm.cd_drive || undefined },
     ports: cardsOf(vm).map(({ mac }, at) => ({
       id: portIds[at],
@@ -213,13 +214,14 @@ export const importVm = (source: Export, project: string, flavors: Api["Flavor"]
         ...hardware,
         tpm: { ...hardware.tpm, hint: undefined },
       },
-      command: (it) => [
-        ["vm", "import", fileArgument(source.name), option("--name", it.name), option("--flavor", it.flavor)],
-        [option("--configuration", vm.configuration), it.boot_disk !== "1" && option("--boot-disk", it.boot_disk)],
-        [cardOptions(vm, it as Answers), !!it.new_mac && "--new-mac", !!it.public && "--public"],
-        [option("--allow", splitList(it.allow ?? "").join(",")), !!it.stopped && "--stopped"],
-        [hardwareOptions(hardwareChange(it as Answers, profileOf(vm))), inProject(project)],
-      ],
+      command: (it) =>
+        fitsAllowOption(it.allow) && [
+          ["vm", "import", fileArgument(source.name), option("--name", it.name), option("--flavor", it.flavor)],
+          [option("--configuration", vm.configuration), it.boot_disk !== "1" && option("--boot-disk", it.boot_disk)],
+          [cardOptions(vm, it as Answers), !!it.new_mac && "--new-mac", !!it.public && "--public"],
+          [allowOption(it.allow), !!it.stopped && "--stopped"],
+          [hardwareOptions(hardwareChange(it as Answers, profileOf(vm))), inProject(project)],
+        ],
       run: importer(source, project),
     };
   });

@@ -2,6 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
+import { href } from "../route";
 import { Empty } from "../ui/notices";
 import type { Viewer } from "../ui/vnc";
 import { vmPhase } from "./workloads";
@@ -72,8 +73,9 @@ export function VmScreen({ item }: { item: Api["Vm"] }) {
       {state === "refused" && (
         <p class="notice bad" role="alert">
           {t(
-            "The screen cannot be opened. Check the overview for failures, then reconnect. Only a VM that was started before release 0.3 needs a stop and a start.",
-          )}
+            "The screen cannot be opened now. The VM may still be working, so do not restart it. Check for failures, then reconnect.",
+          )}{" "}
+          <a href={href()}>{t("Overview")}</a>
         </p>
       )}
       <div class="terminal-frame">

@@ -5,17 +5,27 @@ import { useAll } from "../api/hooks";
 import type { Api } from "../api/types";
 import { t } from "../i18n";
 import { href } from "../route";
-import { ActionButton } from "../ui/Actions";
+import { ActionButton, Actions } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
 import { CpuLoad, History } from "../ui/History";
 import { type Screen, screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
+import { lazy } from "../ui/lazy";
 import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
 import { ImportVm } from "./ImportVm";
-import { createVm, migrationSummary, resources, revert, takeSnapshot, VMS, vmActions } from "./vm-forms";
+import {
+  createVm,
+  deleteSnapshot,
+  migrationSummary,
+  resources,
+  revert,
+  takeSnapshot,
+  VMS,
+  vmActions,
+} from "./vm-forms";
 import { hardwareSummary } from "./vm-hardware";
 import { ConnectionBadge, VmScreen } from "./vm-screen";
 import { vmPhase } from "./workloads";
@@ -80,7 +90,10 @@ function Snapshots({ item }: { item: Vm }) {
               [t("Name"), (it) => it.name],
               [t("Created"), (it) => <Time time={it.taken_at} />],
               [t("Images"), (it) => <Links to="images" items={it.disks.map((disk) => disk.image)} />],
-              may.change(item) && ["", (it) => <ActionButton action={revert(item, it)} look="small" />],
+              may.change(item) && [
+                "",
+                (it) => <Actions of={[revert(item, it), deleteSnapshot(item, it)]} look="small" />,
+              ],
             ]}
           />
         )}
@@ -90,6 +103,8 @@ function Snapshots({ item }: { item: Vm }) {
 }
 
 const ConsoleLog = ({ item }: { item: Vm }) => <Log path={`/v1/vms/${item.id}/console-log`} format="text" />;
+const Disks = lazy(async () => (await import("./vm-disks")).VmDisks);
+const Cards = lazy(async () => (await import("./vm-network")).VmNetwork);
 const placement = placementTab("vms");
 
 const Pages = screenOf<Vm>({
@@ -111,6 +126,13 @@ const Pages = screenOf<Vm>({
     ],
   ],
   Notice: ({ item }) => (item.phase === "pending" || item.message ? <Obstacle route="vms" {...item} /> : null),
+  essentials: (vm) => [
+    [t("Addresses"), <Codes of={vm.addresses} />],
+    (!!vm.floating_ip || !!vm.forwards?.length) && [
+      t("Floating IP"),
+      <Codes of={[vm.floating_ip, ...(vm.forwards ?? []).map((it) => `${it.address} ${it.port} → ${it.to}`)]} />,
+    ],
+  ],
   facts: (vm) => [
     [t("Size"), `${vm.flavor} (${resources(vm.resources)})`],
     [t("Image"), <Link to="images" item={vm.image.id ? vm.image : null} />],
@@ -118,11 +140,6 @@ const Pages = screenOf<Vm>({
     [t("ISO image"), <Link to="images" item={vm.hardware?.cdrom} />],
     [t("Server"), <Link to="servers" item={vm.node} />],
     [t("Live migration"), migrationSummary(vm)],
-    [t("Addresses"), <Codes of={vm.addresses} />],
-    [
-      t("Floating IP"),
-      <Codes of={[vm.floating_ip, ...(vm.forwards ?? []).map((it) => `${it.address} ${it.port} → ${it.to}`)]} />,
-    ],
     [t("Volumes"), <Links to="volumes" items={vm.volumes} />],
     [t("Status since"), <Ago time={vm.since} />],
   ],
@@ -131,6 +148,8 @@ const Pages = screenOf<Vm>({
     may.change(vm) && { route: "screen", title: t("Screen"), View: VmScreen },
     may.change(vm) && { route: "console", title: t("Serial console"), View: SerialConsole },
     may.change(vm) && !!vm.node && { route: "log", title: t("Log"), View: ConsoleLog },
+    { route: "disks", title: t("Disks"), View: Disks },
+    { route: "network", title: t("Network"), View: Cards },
     { route: "snapshots", title: t("Snapshots"), View: Snapshots },
     placement(),
     eventsTab(),

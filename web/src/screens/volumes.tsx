@@ -7,13 +7,16 @@ import { lifecycle, type Place, pathOf } from "../forms/common";
 import {
   action,
   advanced,
+  destructive,
   nameField,
   numberField,
   objectField,
   orNone,
   projectField,
+  selectField,
   sizeField,
   thenOpen,
+  thenShow,
 } from "../forms/model";
 import { t } from "../i18n";
 import { mib } from "../i18n/format";
@@ -22,10 +25,12 @@ import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab } from "../ui/Explain";
 import { History } from "../ui/History";
 import { type Kind, screenOf } from "../ui/kind";
+import { lazy } from "../ui/lazy";
 import { Command, Said } from "../ui/notices";
 import { Ago, byServer, Codes, Link, Links, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
-import { imageField, snapshotName } from "./vm-forms";
+import { snapshotName } from "./vm-clone";
+import { imageField } from "./vm-forms";
 import { encryption, replicaPhase } from "./workloads";
 
 const VOLUMES: Place = { path: "volumes", noun: "volume" };
@@ -33,7 +38,7 @@ const SHARES: Place = { path: "volumes", route: "shares", noun: "share" };
 
 const inSync = (volume: Volume) => volume.replicas.filter((it) => it.up && it.in_sync).length;
 
-function volumePhase(volume: Volume): string {
+export function volumePhase(volume: Volume): string {
   // The replicas of a new volume are placed one at a time, and have a format once their servers have created them.
   const isNew = volume.replicas.every((it) => it.up && !it.format);
   if (isNew && inSync(volume) < volume.wanted_replicas) return "pending";
@@ -82,7 +87,7 @@ function create(place: Place, label: string) {
 
 const change = (volume: Volume, body: Api["VolumeChange"]) => send("PATCH", pathOf(VOLUMES, volume), body);
 
-function attachment(volume: Volume): Offered {
+export function attachment(volume: Volume): Offered {
   if (volume.share || volume.boots) return false;
   if (volume.vm) {
     return action(t("Detach"), () => ({
@@ -100,23 +105,66 @@ function attachment(volume: Volume): Offered {
   }));
 }
 
+export const resizeVolume = (volume: Volume) =>
+  action(t("Resize"), () => ({
+    title: `${t("Resize")}: ${volume.name}`,
+    fields: {
+      size: {
+        ...sizeField(t("Size"), volume.size_mib, "size_mib"),
+        min: volume.size_mib / 1024,
+        hint: t("It can only grow."),
+      },
+    },
+    command: (it) => on(`${volume.share ? "share" : "volume"} resize`, volume, size(gibToMib(it.size))),
+    run: (it) => change(volume, { size_mib: gibToMib(it.size) }),
+  }));
+
+const check = (volume: Volume) =>
+  action(t("Check its integrity"), () => ({
+    title: `${t("Check its integrity")}: ${volume.name}`,
+    intro: t("Damaged blocks are repaired from another replica, in the background."),
+    command: () => on("volume check", volume),
+    run: () => change(volume, { check: true }),
+  }));
+
+/** The last resorts for a volume without an intact replica. */
+function salvage(volume: Volume): Offered[] {
+  const path = pathOf(VOLUMES, volume);
+  const form = (label: string) => ({
+    title: `${label}: ${volume.name}`,
+    manual: "operating/volumes/damaged-replicas",
+    loses: () => t("The damaged or missing data is lost for good. Restoring a backup may lose less."),
+    confirm: () => volume.name,
+  });
+  const damaged = volume.replicas.filter((it) => it.defect).map(({ node }) => ({ value: node.name, text: node.name }));
+  const [accept, zero] = [t("Continue with a damaged replica"), t("Replace damaged blocks with zeros")];
+  return [
+    damaged.length > 0 &&
+      volume.replicas.every((it) => it.defect || !it.up || !it.in_sync) &&
+      destructive(accept, () => ({
+        ...form(accept),
+        fields: { node: selectField(t("Server"), damaged) },
+        command: ({ node }) => on("volume accept", volume, node),
+        run: ({ node }) => send("POST", `${path}/accept`, { node } satisfies Api["ReplicaAccept"]),
+      })),
+    volume.replicas.some((it) => it.damaged_blocks) &&
+      destructive(zero, () => ({
+        ...form(zero),
+        command: () => on("volume zero-damaged", volume),
+        async run() {
+          const { offsets } = await send<Api["ZeroedBlocks"]>("POST", `${path}/zero-damaged`);
+          return thenShow(<Command label={t("Offsets of the replaced blocks")} line={offsets.join(" ") || "–"} />);
+        },
+      })),
+  ];
+}
+
 function actions(volume: Volume) {
   if (!may.change(volume)) return [];
   const place = volume.share ? SHARES : VOLUMES;
   return [
     attachment(volume),
-    action(t("Resize"), () => ({
-      title: `${t("Resize")}: ${volume.name}`,
-      fields: {
-        size: {
-          ...sizeField(t("Size"), volume.size_mib, "size_mib"),
-          min: volume.size_mib / 1024,
-          hint: t("It can only grow."),
-        },
-      },
-      command: (it) => on(`${place.noun} resize`, volume, size(gibToMib(it.size))),
-      run: (it) => change(volume, { size_mib: gibToMib(it.size) }),
-    })),
+    resizeVolume(volume),
     action(t("Take a snapshot"), () => ({
       title: `${t("Take a snapshot")}: ${volume.name}`,
       intro: t("The snapshot becomes an image of the project."),
@@ -128,9 +176,13 @@ function actions(volume: Volume) {
         return thenOpen("images", id);
       },
     })),
+    check(volume),
+    ...(may.administer() ? salvage(volume) : []),
     ...lifecycle(place, volume, t("All data on it is removed ({size}).", { size: mib(volume.size_mib) })),
   ];
 }
+
+const Export = lazy(async () => (await import("./iscsi")).Iscsi);
 
 function Summary({ item }: { item: Volume }) {
   return (
@@ -156,10 +208,12 @@ function Summary({ item }: { item: Volume }) {
               ),
             ],
             [t("Disk"), (it) => it.disk ?? t("System disk")],
+            item.replicas.some((it) => it.damaged_blocks) && [t("Damaged blocks"), (it) => it.damaged_blocks],
             [t("Status since"), (it) => <Ago time={it.since} />],
           ]}
         />
       </Section>
+      {!item.share && !item.vm && <Export item={item} />}
       <History kind="volume" id={item.id} />
     </>
   );
@@ -178,12 +232,15 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
     [t("Replicas"), replicas],
     [t("Used by"), user],
   ],
+  essentials: (it) => [
+    !!it.share && [t("Addresses"), <Codes of={[it.share.dns_name, it.share.address]} />],
+    [t("Used by"), user(it)],
+    [t("Replicas"), replicas(it)],
+  ],
   facts: (it) => [
     [t("Size"), mib(it.size_mib)],
-    [t("Replicas"), replicas(it)],
-    [t("Used by"), user(it)],
+    !!it.snapshots_mib && [t("Snapshots"), mib(it.snapshots_mib)],
     [t("Encrypted"), encryption(it)],
-    !!it.share && [t("Addresses"), <Codes of={[it.share.dns_name, it.share.address]} />],
     !!it.image && [t("Image"), <Link to="images" item={it.image} />],
   ],
   Notice: ({ item }) =>

@@ -6,6 +6,7 @@ import { account, tokens } from "../screens/account";
 import { apps } from "../screens/apps";
 import { balancers } from "../screens/balancers";
 import { cities } from "../screens/cities";
+import { approvals, citySettings, departments, privacy } from "../screens/city-screens";
 import { databases } from "../screens/databases";
 import { externalNetworks, floatingIps, securityGroups } from "../screens/firewall";
 import { flavors, images, keypairs } from "../screens/images";
@@ -41,6 +42,7 @@ const ICONS = {
   trash: "M2 4h12M6 4V2h4v2M4 4l.5 10h7L12 4",
   servers: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4 4.75h1M4 11.25h1",
   people: "M6 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM1.5 14c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 1 2 2 2 4",
+  settings: "M2 4h12M2 8h12M2 12h12M5 2.5v3M11 6.5v3M7 10.5v3",
   cities: "M2 14h12M3 14V7h4v7M7 14V2h6v12M9.5 5h1M9.5 8h1",
   where: "M8 14.5C1 7 4 2 8 2s7 5 0 12.5zM8 5a1.5 1.5 0 100 3 1.5 1.5 0 000-3z",
   audit: "M3 2h10v12H3zM6 5h4M6 8h4M6 11h2",
@@ -82,10 +84,19 @@ export function visibleSections(): { title?: Label; entries: Entry[] }[] {
       title: "City",
       entries: [
         entry("Servers", "servers", may.seeServers() && servers),
-        entry("People", "people", may.audit() && users, projectList, tokens),
+        entry(
+          "People",
+          "people",
+          may.audit() && users,
+          projectList,
+          may.administer() && departments,
+          tokens,
+          approvals,
+        ),
         entry("Other cities", "cities", cities),
-        entry("Where is my data", "where", records && where),
+        entry("Where is my data", "where", records && where, may.audit() && privacy),
         entry("Audit log", "audit", records && audit, records && events),
+        entry("Settings", "settings", may.operate() && citySettings),
       ],
     },
     { entries: [entry("Account", "account", account), entry("Manual", "manual", manual)] },

@@ -109,7 +109,7 @@ pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
 
 /// `demo console`, on servers that are still off.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
-    packages::install(&[Step::Browser, Step::Firefox])?;
+    packages::install(&[Step::Browser, Step::Firefox, Step::Runtimes])?;
     prepare(city)?;
     let mut figures = Figures::new(GOALS);
     let report = drive(city, "demo")?;

@@ -1,0 +1,101 @@
+// Automatic certificates: the CA, its account, DNS updates, and the projects' names.
+import { projectName } from "../../api/access";
+import type { Api } from "../../api/types";
+import { option } from "../../forms/command";
+import { action, advanced, projectField, textFileField } from "../../forms/model";
+import { authorityField, editing, secretField, setting, textField } from "../../forms/settings";
+import { t } from "../../i18n";
+import { ListPanel, Panel, removal } from "../../ui/Panel";
+import { Facts } from "../../ui/parts";
+import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+
+function fields({ now }: SettingsProps) {
+  const [account, dns] = [
+    { section: t("External account") },
+    { section: t("DNS updates, for wildcards and intranet names") },
+  ];
+  const hint = "Let's Encrypt: https://acme-v02.api.letsencrypt.org/directory";
+  return {
+    acme_directory: setting("--acme-directory=%", {
+      label: t("Directory URL"),
+      initial: now.acme_directory ?? "",
+      hint,
+    }),
+    acme_contact: setting("--acme-contact=%", textField(t("Mail address"), now.acme_contact)),
+    acme_root: setting("--acme-root=ca.pem", advanced(authorityField())),
+    acme_eab_id: setting("--acme-eab-id=%", { ...textField(t("Key ID"), now.acme_eab_id), ...account }),
+    acme_eab_key: setting("--acme-eab-key=eab.key", {
+      ...secretField(t("HMAC key"), t("Empty: unchanged.")),
+      ...account,
+    }),
+    acme_dns_server: setting("--acme-dns-server=%", { ...textField(t("DNS server"), now.acme_dns_server), ...dns }),
+    acme_dns_key: setting("--acme-dns-key=tsig.key", {
+      ...textFileField(t("TSIG key")),
+      optional: true,
+      hint: t("Empty: unchanged."),
+      ...dns,
+    }),
+  };
+}
+
+const setUp = ({ now }: SettingsProps) =>
+  action(t("Set up ACME"), () => ({
+    title: t("Set up ACME"),
+    manual: "operating/app-settings/acme",
+    intro: t("By saving, you accept the CA's terms of service."),
+    // A new key or CA needs the identifier again.
+    ...editing<Api["AppSettingsChange"]>(APP_SETTINGS, fields({ now }), (body) =>
+      saveSettings({ acme_eab_id: now.acme_eab_id, ...body }),
+    ),
+  }));
+
+const assign = () =>
+  action(t("Assign a name"), () => ({
+    title: t("Assign a name"),
+    manual: "operating/app-settings/assigned-names",
+    fields: { acme_name: { label: t("Host name") }, project: projectField() },
+    command: (it) => [APP_SETTINGS, option("--acme-name", `${it.acme_name}=${projectName(it.project)}`)],
+    run: (it) => saveSettings({ acme_names: { [it.acme_name]: it.project } }),
+  }));
+
+export function AcmeSettings({ now }: SettingsProps) {
+  const loses = t("Certificates that depend on this setting are no longer renewed.");
+  const remove = removal("ACME", loses, [APP_SETTINGS, "--acme-directory="], () =>
+    saveSettings({ acme_directory: "" }),
+  );
+  return (
+    <>
+      <Panel
+        title="ACME"
+        about={t("The city orders and renews certificates automatically.")}
+        actions={[setUp({ now }), !!now.acme_directory && remove]}
+      >
+        <Facts
+          of={[
+            [t("Directory URL"), now.acme_directory ?? t("None")],
+            [t("Mail address"), now.acme_contact],
+            [t("External account"), now.acme_eab_id],
+            [t("DNS server"), now.acme_dns_server],
+          ]}
+        />
+      </Panel>
+      {now.acme_directory && (
+        <ListPanel
+          title={t("Assigned names")}
+          about={t("With DNS updates or an external account, a project gets certificates only for its assigned names.")}
+          actions={[assign()]}
+          from={{ data: Object.entries(now.acme_names ?? {}) }}
+          columns={[
+            [t("Host name"), ([name]) => <code>{name}</code>],
+            [t("Project"), ([, project]) => project.name],
+          ]}
+          rowActions={([name]) => [
+            removal(name, loses, [APP_SETTINGS, `--acme-name=${name}=`], () =>
+              saveSettings({ acme_names: { [name]: "" } }),
+            ),
+          ]}
+        />
+      )}
+    </>
+  );
+}

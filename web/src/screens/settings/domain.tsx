@@ -1,0 +1,73 @@
+// The applications' domain, and where the router listens.
+import { splitList } from "../../forms/command";
+import { action, advanced, numberField } from "../../forms/model";
+import { editing, setting, textField } from "../../forms/settings";
+import { t } from "../../i18n";
+import { ListPanel, Panel } from "../../ui/Panel";
+import { Facts } from "../../ui/parts";
+import { APP_SETTINGS, type SettingsProps, saveSettings } from "./shared";
+
+const setDomain = ({ now }: SettingsProps) =>
+  action(t("Set the domain"), () => ({
+    title: t("Set the domain"),
+    manual: "operating/app-settings/domain-and-dns",
+    intro: t("A new domain changes the address of every application, and needs a new wildcard certificate."),
+    ...editing(
+      APP_SETTINGS,
+      {
+        domain: setting("--domain=%", { label: t("Domain"), initial: now.domain, placeholder: "apps.town.example" }),
+        address: setting(
+          "--address=%",
+          textField(
+            t("Floating IP"),
+            now.address,
+            t("An address of an external network, or auto. Empty: the servers' own addresses."),
+          ),
+        ),
+        http_port: setting("--http-port=%", advanced(numberField(`${t("Port")} (HTTP)`, now.http_port, 1, 65_535))),
+        https_port: setting("--https-port=%", advanced(numberField(`${t("Port")} (HTTPS)`, now.https_port, 1, 65_535))),
+      },
+      saveSettings,
+    ),
+  }));
+
+const setProxies = ({ now }: SettingsProps) =>
+  action(t("Set the reverse proxies"), () => ({
+    title: t("Set the reverse proxies"),
+    verb: t("Save"),
+    manual: "operating/routes/behind-a-proxy",
+    fields: {
+      trusted_proxies: textField(
+        t("Addresses"),
+        now.trusted_proxies?.join(", "),
+        t("The router trusts the client addresses that these proxies report."),
+      ),
+    },
+    command: (it) => [APP_SETTINGS, `--trusted-proxy=${splitList(it.trusted_proxies)}`],
+    run: (it) => saveSettings({ trusted_proxies: splitList(it.trusted_proxies) }),
+  }));
+
+export const DomainSettings = ({ now }: SettingsProps) => (
+  <>
+    <Panel title={t("Domain")} actions={[setDomain({ now }), setProxies({ now })]}>
+      <Facts
+        of={[
+          [t("Domain"), <code>{now.domain}</code>],
+          [t("Floating IP"), now.address ?? t("None")],
+          [t("Ports"), `HTTP ${now.http_port} · HTTPS ${now.https_port}`],
+          [t("Reverse proxies"), now.trusted_proxies?.join(", ") || t("None")],
+        ]}
+      />
+    </Panel>
+    <ListPanel
+      title="DNS"
+      about={t("Add these entries to your DNS zone.")}
+      from={{ data: now.router_addresses }}
+      columns={[
+        [t("Name"), () => <code>*.{now.domain}</code>],
+        [t("Kind"), (it) => (it.includes(":") ? "AAAA" : "A")],
+        [t("Address"), (it) => <code>{it}</code>],
+      ]}
+    />
+  </>
+);

@@ -1,0 +1,161 @@
+// Failover, updates, logins, overcommitment, and the maintenance and shutdown of the whole city.
+import { may } from "../../api/access";
+import { send } from "../../api/client";
+import { useGet } from "../../api/hooks";
+import { city } from "../../api/live";
+import type { Api } from "../../api/types";
+import { action, destructive, numberField, thenShow } from "../../forms/model";
+import { editing, setting, switchField, yesOrNo } from "../../forms/settings";
+import { confirmCode, createCode } from "../../health/recovery-forms";
+import { t } from "../../i18n";
+import { duration, mib } from "../../i18n/format";
+import { Loaded } from "../../ui/notices";
+import { Panel, TestResult } from "../../ui/Panel";
+import { Facts, Phase, Time } from "../../ui/parts";
+
+type Now = Api["CitySettings"];
+const save = (body: Api["SettingsChange"]) => send("PATCH", "/v1/settings", body);
+const seconds = (label: string, initial: number) => numberField(`${label} (s)`, initial, 0);
+
+const change = (now: Now) =>
+  action(t("Change the settings"), () => ({
+    title: t("Change the settings"),
+    ...editing(
+      ["settings", "set"],
+      {
+        evacuation_delay_s: setting(
+          "--evacuation-delay=%s",
+          seconds(t("Restart a failed server's VMs after"), now.evacuation_delay_s),
+        ),
+        rebuild_delay_s: setting(
+          "--rebuild-delay=%s",
+          seconds(t("Rebuild a failed server's replicas after"), now.rebuild_delay_s),
+        ),
+        shutdown_timeout_s: setting(
+          "--shutdown-timeout=%s",
+          seconds(t("Time for a VM to shut down"), now.shutdown_timeout_s),
+        ),
+        background_mib_s: setting(
+          "--background-rate=%",
+          numberField(`${t("Background work")} (MiB/s)`, now.background_mib_s, 1),
+        ),
+        update_hour: setting(
+          "--update-hour=%",
+          numberField(t("Hour of security updates (UTC)"), now.update_hour ?? 0, 0, 23),
+        ),
+        update_window_h: setting(
+          "--update-window=%",
+          numberField(t("Update window (hours)"), now.update_window_h ?? 0, 0, 24),
+        ),
+        requires_second_factor:
+          may.administer() &&
+          setting("--require-second-factor=%", switchField(t("Require two-factor login"), now.requires_second_factor)),
+      },
+      save,
+    ),
+  }));
+
+const maintenance = (now: Now) =>
+  now.maintenance_until
+    ? action(t("End the city's maintenance"), () => ({
+        title: t("End the city's maintenance"),
+        command: () => ["maintenance", "end"],
+        run: () => save({ maintenance_s: 0 }),
+      }))
+    : action(t("Start the city's maintenance"), () => ({
+        title: t("Start the city's maintenance"),
+        intro: t("Meanwhile the VMs and replicas of a server that is off are not moved elsewhere."),
+        fields: { hours: numberField(t("Hours"), 1, 1, 72) },
+        command: (it) => ["maintenance", "start", "--for", `${it.hours}h`],
+        run: (it) => save({ maintenance_s: Number(it.hours) * 3600 }),
+      }));
+
+const shutDown = () =>
+  destructive(t("Shut down the city"), () => ({
+    title: t("Shut down the city"),
+    manual: "operating/shutdown",
+    loses: () => t("All services stop, and all servers power off. The console cannot switch them on again."),
+    confirm: () => city.get()?.status.city ?? false,
+    command: () => ["shutdown"],
+    async run() {
+      const { nodes } = await send<Api["Shutdown"]>("POST", "/v1/shutdown", {});
+      const failure = nodes.flatMap((it) => (it.error ? `${it.node.name}: ${it.error}` : [])).join("; ");
+      return thenShow(<TestResult failure={failure} success={t("All servers are shutting down.")} />);
+    },
+  }));
+
+function Overcommitment({ now }: { now: Api["Overcommit"] }) {
+  const percent = (label: string, initial: number) => numberField(`${label} (%)`, initial, 1);
+  const edit = action(t("Change the ratios"), () => ({
+    title: t("Change the ratios"),
+    intro: t("Above 100%, VMs stop when a server runs out of memory or disk space."),
+    ...editing<Partial<Api["Overcommit"]>>(
+      ["overcommit", "set"],
+      {
+        vcpus_percent: setting("--vcpus=%", percent(t("vCPUs"), now.vcpus_percent)),
+        memory_percent: setting("--memory=%", percent(t("Memory"), now.memory_percent)),
+        disk_percent: setting("--disk=%", percent(t("Disk"), now.disk_percent)),
+      },
+      (body) => send("PUT", "/v1/overcommit", { ...now, ...body }),
+    ),
+  }));
+  return (
+    <Panel title={t("Overcommitment")} actions={[may.administer() && edit]}>
+      <Facts
+        of={[
+          [t("vCPUs"), `${now.vcpus_percent}%`],
+          [t("Memory"), `${now.memory_percent}%`],
+          [t("Disk"), `${now.disk_percent}%`],
+        ]}
+      />
+    </Panel>
+  );
+}
+
+function Joining({ required }: Api["JoinApproval"]) {
+  const label = t("Servers that operators add need an administrator's approval");
+  const toggle = action(required ? t("Disable") : t("Enable"), () => ({
+    title: t("Approval of new servers"),
+    intro: label,
+    command: () => ["node", "approval", required ? "off" : "on"],
+    run: () => send("PUT", "/v1/join-approval", { required: !required }),
+  }));
+  return (
+    <Panel title={t("Approval of new servers")} actions={[may.administer() && toggle]}>
+      <Facts of={[[label, yesOrNo(required)]]} />
+    </Panel>
+  );
+}
+
+const Encryption = ({ now }: { now: Api["Encryption"] }) => (
+  <Panel title={t("Encryption")} actions={may.administer() ? [now.enabled && confirmCode(), createCode(now)] : []}>
+    <Facts of={[[t("Status"), <Phase of={now.enabled ? "enabled" : "disabled"} />]]} />
+  </Panel>
+);
+
+export function GeneralSettings() {
+  return (
+    <>
+      <Loaded from={useGet<Now>("/v1/settings")}>
+        {(now) => (
+          <Panel title={t("City")} actions={[change(now), maintenance(now), shutDown()]}>
+            <Facts
+              of={[
+                !!now.maintenance_until && [t("Maintenance until"), <Time time={now.maintenance_until} />],
+                [t("Restart a failed server's VMs after"), duration(now.evacuation_delay_s)],
+                [t("Rebuild a failed server's replicas after"), duration(now.rebuild_delay_s)],
+                [t("Time for a VM to shut down"), duration(now.shutdown_timeout_s)],
+                [t("Background work"), `${mib(now.background_mib_s)}/s`],
+                [t("Hour of security updates (UTC)"), now.update_window_h ? `${now.update_hour}:00` : t("Disabled")],
+                [t("Require two-factor login"), yesOrNo(now.requires_second_factor)],
+              ]}
+            />
+          </Panel>
+        )}
+      </Loaded>
+      <Loaded from={useGet<Api["Encryption"]>("/v1/encryption")}>{(now) => <Encryption now={now} />}</Loaded>
+      <Loaded from={useGet<Api["Overcommit"]>("/v1/overcommit")}>{(now) => <Overcommitment now={now} />}</Loaded>
+      <Loaded from={useGet<Api["JoinApproval"]>("/v1/join-approval")}>{(now) => <Joining {...now} />}</Loaded>
+    </>
+  );
+}

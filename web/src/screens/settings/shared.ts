@@ -1,0 +1,10 @@
+// What the tabs of the settings share.
+import { send } from "../../api/client";
+import type { Api } from "../../api/types";
+
+export interface SettingsProps {
+  now: Api["AppSettings"];
+}
+
+export const APP_SETTINGS = ["app", "settings"];
+export const saveSettings = (body: Api["AppSettingsChange"]) => send("PATCH", "/v1/app-settings", body);

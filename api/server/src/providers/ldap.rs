@@ -54,6 +54,10 @@ impl Entry {
             || self.text(&["nsAccountLock"]).eq_ignore_ascii_case("true")
     }
 
+    fn group_name(&self) -> String {
+        super::folded(&self.text(&["sAMAccountName", "cn"]))
+    }
+
     pub(crate) fn dn(&self) -> &str {
         &self.0.dn
     }
@@ -96,6 +100,8 @@ pub(crate) struct Connection {
     base: String,
     group_base: String,
     user_filter: String,
+    /// The groups that have a role.
+    mapped: BTreeSet<String>,
 }
 
 impl Connection {
@@ -126,6 +132,7 @@ impl Connection {
             base: settings.base.clone(),
             group_base: settings.group_base.clone(),
             user_filter: settings.user_filter.clone(),
+            mapped: settings.roles.iter().map(|it| it.0.clone()).collect(),
         };
         let account = &settings.account;
         if !this.bind(account, &settings.secret.0).await? {
@@ -239,7 +246,7 @@ impl Connection {
             subject: HEXLOWER.encode(&entry.values(self.subject_attribute()).concat()),
             login: super::printable(&entry.text(&["sAMAccountName", "uid", "mail"])),
             person: super::person(&entry.text(&["displayName", "cn"]), &entry.text(&["mail"])),
-            groups: groups.iter().map(|it| super::folded(&it.text(&["sAMAccountName", "cn"]))).collect(),
+            groups: groups.iter().map(Entry::group_name).collect(),
         }))
     }
 
@@ -275,6 +282,34 @@ impl Connection {
             found.retain(|group| seen.insert(group.dn().to_owned()));
             next = found.iter().map(|group| has_member(group.dn())).collect();
             groups.append(&mut found);
+        }
+        self.unambiguous(groups, &seen).await
+    }
+
+    /// A `cn` need not be unique, so a name counts only for a member of all groups that have it. For a mapped name that is an error,
+    /// because a person who loses the last role also loses their API tokens.
+    async fn unambiguous(
+        &mut self,
+        mut groups: Vec<Entry>,
+        own_dns: &BTreeSet<String>,
+    ) -> Result<Vec<Entry>, String> {
+        let names = groups.iter().map(Entry::group_name).filter(|it| !it.is_empty());
+        let names = names.map(|it| format!("(cn={})", escaped(it.as_bytes()))).collect::<Vec<_>>().concat();
+        if names.is_empty() {
+            return Ok(groups);
+        }
+        let filter = format!("(&(|{names})(|(member=*)(uniqueMember=*)(objectClass=posixGroup)))");
+        for other in self.groups(&[filter]).await? {
+            let (name, dn) = (other.group_name(), other.dn());
+            if own_dns.contains(dn) {
+                continue;
+            }
+            if self.mapped.contains(&name) && groups.iter().any(|it| it.group_name() == name) {
+                return Err(format!(
+                    "several groups are named {name}, among them {dn}. Rename one, or exclude it with --group-base"
+                ));
+            }
+            groups.retain(|it| it.group_name() != name);
         }
         Ok(groups)
     }

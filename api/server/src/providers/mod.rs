@@ -61,6 +61,10 @@ pub(crate) async fn limited<T>(
     work: impl Future<Output = Result<T, Problem>>,
 ) -> Result<T, Problem> {
     let _permit = server.shared.providers.logins.try_acquire().map_err(|_| overloaded())?;
+    timed(work).await
+}
+
+pub(crate) async fn timed<T>(work: impl Future<Output = Result<T, Problem>>) -> Result<T, Problem> {
     let late = |_| Problem::new(Code::DirectoryUnavailable, "the directory did not answer in time");
     timeout(LOGIN_WITHIN, Box::pin(work)).await.map_err(late)?
 }

@@ -88,6 +88,15 @@ async fn exchange<T>(
     providers::limited(server, logged).await.map_err(refusal)
 }
 
+/// Exempt from the limit on logins, which a leaver could exhaust to feign an outage. The router bounds the number of rechecks.
+async fn rechecked<T>(
+    provider: &Opened,
+    work: impl Future<Output = Result<Option<T>, String>>,
+) -> Result<T, Refusal> {
+    let logged = async { work.await.map_err(|cause| provider.unavailable(&cause)) };
+    providers::timed(logged).await.map_err(refusal)?.ok_or(Refusal::Denied)
+}
+
 pub(super) fn methods(state: &State) -> Methods {
     Methods {
         has_password: !providers::ldap_names(state).is_empty(),
@@ -176,7 +185,7 @@ pub(super) async fn recheck(
     let Some(issuer) = provider.settings.issuer() else {
         let now = server.shared.cluster.now();
         let work = async { Connection::open(&provider).await?.recheck(subject, now).await };
-        let account = exchange(server, &provider, work).await?.ok_or(Refusal::Denied)?;
+        let account = rechecked(&provider, work).await?;
         return Ok(person_of(&provider, account, "", groups));
     };
     if !subject.starts_with(issuer.trim_end_matches('/')) {
@@ -187,7 +196,7 @@ pub(super) async fn recheck(
     }
     let token = decrypt(&provider.settings.secret.0, token).ok_or(Refusal::Denied)?;
     let work = async { Issuer::discover(server, &provider).await?.refresh(&token).await };
-    let own = exchange(server, &provider, work).await?.ok_or(Refusal::Denied)?;
+    let own = rechecked(&provider, work).await?;
     Ok(Person { groups: among(groups, &own), ..person.clone() })
 }
 

@@ -5,7 +5,7 @@ mod pass;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, PoisonError},
 };
 
 use scp_cluster::Consistency;
@@ -18,13 +18,34 @@ use scp_state::State;
 use self::pass::Claims;
 use crate::Server;
 
-/// The directory's last answer for each login, by its expiry and subject; none: denied.
-type Answers = BTreeMap<(Timestamp, String), Option<Person>>;
+/// A session that was idle for longer may be a leaver's, so it needs an answer of the directory.
+const IDLE_MS_MAX: u64 = 5 * 60_000;
+
+/// The people whom the directory has confirmed to this node, by subject, with the time of their last recheck.
+#[derive(Default)]
+struct Confirmed(BTreeMap<String, (Person, Timestamp)>);
+
+impl Confirmed {
+    /// During an outage of the directory, only the sessions that are in use on this node continue.
+    fn resolve(
+        &mut self,
+        subject: String,
+        answer: Result<Person, Refusal>,
+        now: Timestamp,
+    ) -> Result<Person, Refusal> {
+        self.0.retain(|_, (_, used_at)| now < used_at.plus_ms(IDLE_MS_MAX));
+        let person = match (answer, self.0.remove(&subject)) {
+            (Ok(person), _) | (Err(Refusal::Unavailable), Some((person, _))) => person,
+            (Err(refusal), _) => return Err(refusal),
+        };
+        self.0.insert(subject, (person.clone(), now));
+        Ok(person)
+    }
+}
 
 pub struct StaffLogins {
     server: Server,
-    /// An outage of the directory neither ends a session nor revives one that this node has seen end.
-    last_answers: Mutex<Answers>,
+    confirmed: Mutex<Confirmed>,
 }
 
 /// The groups that sites name.
@@ -35,7 +56,7 @@ fn groups(state: &State) -> BTreeSet<String> {
 
 impl StaffLogins {
     pub(crate) fn new(server: Server) -> Self {
-        Self { server, last_answers: Mutex::default() }
+        Self { server, confirmed: Mutex::default() }
     }
 
     pub async fn answer(&self, request: Request) -> Reply {
@@ -85,25 +106,33 @@ impl StaffLogins {
 
     async fn recheck(&self, state: &State, login: Login) -> Result<Login, Refusal> {
         let Login { person, expires_at } = login;
-        let key = (expires_at, person.subject.clone());
         let answer = directory::recheck(&self.server, state, &person, &groups(state)).await;
-        let person = match answer {
-            Err(Refusal::Unavailable | Refusal::Throttled) => {
-                let last = self.last_answers().get(&key).cloned();
-                last.unwrap_or(Some(person))
-            }
-            Ok(_) | Err(Refusal::Denied) => {
-                let answer = answer.ok();
-                let mut answers = self.last_answers();
-                *answers = answers.split_off(&(self.server.shared.cluster.now(), String::new()));
-                answers.insert(key, answer.clone());
-                answer
-            }
-        };
-        Ok(Login { person: person.ok_or(Refusal::Denied)?, expires_at })
+        let now = self.server.shared.cluster.now();
+        let mut confirmed = self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(Login { person: confirmed.resolve(person.subject, answer, now)?, expires_at })
     }
+}
 
-    fn last_answers(&self) -> MutexGuard<'_, Answers> {
-        self.last_answers.lock().unwrap_or_else(PoisonError::into_inner)
+#[cfg(test)]
+mod tests {
+    use super::{Confirmed, Person, Refusal, Timestamp};
+
+    #[test]
+    fn an_outage_continues_only_confirmed_sessions_that_are_in_use() {
+        let (mut confirmed, outage) = (Confirmed::default(), Err(Refusal::Unavailable));
+        for (minute, answer, is_admitted) in [
+            (0, outage, false),
+            (1, Ok(()), true),
+            (5, outage, true),
+            (9, outage, true),
+            (14, outage, false),
+            (15, Ok(()), true),
+            (16, Err(Refusal::Denied), false),
+            (17, outage, false),
+        ] {
+            let answer = answer.map(|()| Person::default());
+            let resolved = confirmed.resolve("ana".to_owned(), answer, Timestamp(minute * 60_000));
+            assert_eq!(resolved.is_ok(), is_admitted, "minute {minute}");
+        }
     }
 }

@@ -137,6 +137,8 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.talk(format!("{} is no longer a member.", node.name));
             if *force {
                 app.out.talk("Its disk has the key of the city's CA. Unless you erase it: scpctl encryption replace-keys");
+            } else if node.down.is_some() {
+                app.out.talk("It was down, so any mail that is still in its queue will not be delivered.");
             }
             Ok(())
         }

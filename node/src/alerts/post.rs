@@ -48,11 +48,7 @@ impl Post {
     }
 
     /// With the city's present settings.
-    pub fn within(&self, state: &State) -> Self {
-        Self { city: state.app_settings().mail.clone(), ..self.clone() }
-    }
-
-    /// As [`Self::within`], with the relay's secret unsealed.
+    /// The relay's secret is unsealed, unless the node is locked.
     pub fn unsealed(&self, state: &State, keyring: &Keyring) -> Self {
         Self { city: city_relay(state, keyring), ..self.clone() }
     }

@@ -25,6 +25,10 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(600);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For one transaction. Relays disconnect a client after some errors, and then no recipient would get the mail.
 const REFUSALS_MAX: usize = 4;
+/// The enhanced status codes (RFC 3463) of a bad recipient, and of a message that is too large.
+const FINAL_STATUSES: [&str; 8] = ["5.1.1", "5.1.2", "5.1.3", "5.1.6", "5.1.10", "5.2.1", "5.2.3", "5.3.4"];
+/// They mark a refusal by policy from a relay without enhanced status codes, such as Exim.
+const POLICY_WORDS: [&str; 7] = ["relay", "sender", "auth", "helo", "quota", "limit", "prohibit"];
 const SILENT: &str = "the relay did not respond in time";
 
 /// The city's relay. On a locked node its client secret stays sealed.
@@ -47,9 +51,18 @@ pub(crate) struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal by policy, such as "relay access denied", is not final: an administrator can correct the settings.
+    /// Relays also reply with 5xx to a wrong sender, greeting or login, and to an exhausted quota. Such a refusal affects all
+    /// mail and can be corrected, so it is not final.
     pub(crate) fn is_final(&self) -> bool {
-        self.code.starts_with('5') && self.code != "530" && !self.text.starts_with("5.7.")
+        let text = self.text.to_ascii_lowercase();
+        let status = text.split(' ').next().unwrap_or_default();
+        if !self.code.starts_with('5') || self.code == "530" || status.starts_with("5.7.") {
+            false
+        } else if status.starts_with("5.") {
+            FINAL_STATUSES.contains(&status) || text.contains("recipient address rejected")
+        } else {
+            !POLICY_WORDS.iter().any(|word| text.contains(word))
+        }
     }
 }
 
@@ -231,7 +244,22 @@ fn rewrite_from(message: &[u8], sender: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::rewrite_from;
+    use super::{Refusal, rewrite_from};
+
+    #[test]
+    fn a_refusal_that_an_administrator_can_correct_is_not_final() {
+        for (code, text, is_final) in [
+            ("550", "5.1.1 User unknown in relay recipient table", true),
+            ("550", "Unrouteable address", true),
+            ("550", "relay not permitted", false),
+            ("550", "5.1.0 <s@y>: Sender address rejected", false),
+            ("554", "5.2.252 SendAsDenied", false),
+            ("554", "5.7.1 <a@x>: Recipient address rejected: Access denied", false),
+            ("450", "greylisted", false),
+        ] {
+            assert_eq!(Refusal { code: code.into(), text: text.into() }.is_final(), is_final, "{text}");
+        }
+    }
 
     #[test]
     fn a_rewritten_mail_retains_its_name_its_reply_address_and_its_body() {

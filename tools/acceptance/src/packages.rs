@@ -2,7 +2,7 @@
 //!
 //! # Guarantees
 //! - Packages that are already installed cost one `dpkg-query`; nothing is done twice.
-//! - No service is started. Debian still enables the services for the next boot.
+//! - No service is started. Debian enables services for the next boot; those in `NETWORK_SERVICES` are disabled again.
 //! - Each package is printed with its reason before apt runs.
 //! - A package is downgraded to the Debian release's version only when apt cannot install a missing package beside the newer
 //!   one (`qemu-utils` from backports conflicts with the release's `qemu-system-x86`). The downgrade is announced first.
@@ -240,6 +240,10 @@ const LISTS_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Families that Debian's releases version together: apt cannot mix them.
 const FAMILIES: [&str; 2] = ["qemu-*", "libvirt*"];
 
+/// Services that would listen on the machine after its next boot. Tests start their own instances.
+const NETWORK_SERVICES: &str = "docker-registry etcd glewlwyd haproxy named nfs-ganesha nginx nmbd postfix redis-server \
+    samba-ad-dc slapd smbd squid tgt winbind";
+
 pub fn names(step: Step) -> Vec<&'static str> {
     TABLE.iter().filter(|(it, _, _)| *it == step).map(|(_, name, _)| *name).collect()
 }
@@ -273,12 +277,29 @@ pub fn install(steps: &[Step]) -> Result<()> {
             progress!("apt removes {removed}, which does not go with that");
         }
     }
-    install_now(&words).context("apt could not install what is missing")?;
+    let enabled_before = enabled_services();
+    let installed = install_now(&words);
+    for service in enabled_services().into_iter().filter(|it| !enabled_before.contains(it)) {
+        if let Err(error) = systemctl("disable", service) {
+            progress!(
+                "warning: {service} starts at the next boot ({error:#}). Run: systemctl disable {service}"
+            );
+        }
+    }
+    installed.context("apt could not install what is missing")?;
     let needed = TABLE.iter().filter(|(step, _, _)| steps.contains(step)).map(|(_, name, _)| name);
     match needed.into_iter().find(|name| !is_installed(name)) {
         Some(name) => bail!("apt ended well, but {name} is not installed"),
         None => Ok(()),
     }
+}
+
+fn systemctl(verb: &str, service: &str) -> Result<String> {
+    output(Command::new("systemctl").env("SYSTEMD_OFFLINE", "1").args([verb, service]))
+}
+
+fn enabled_services() -> Vec<&'static str> {
+    NETWORK_SERVICES.split_whitespace().filter(|it| systemctl("is-enabled", it).is_ok()).collect()
 }
 
 fn is_installed(name: &str) -> bool {

@@ -142,10 +142,12 @@ pub(crate) async fn restart(
     shown(&call, node)
 }
 
-/// Only the node has its mail queue, and it delivers nothing after its removal.
+/// Only the node has its mail queue, and it delivers nothing after its removal. A node that is down may never return.
 async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
-    let Some(node) = call.state.nodes.get(&id).filter(|it| knows(it, Level::FOURTH)) else { return Ok(()) };
-    let queue = if node.is_up() { call.cluster().call(id, GetMailQueue {}, QUICK).await.ok() } else { None };
+    let Some(node) = call.state.nodes.get(&id).filter(|it| it.is_up() && knows(it, Level::FOURTH)) else {
+        return Ok(());
+    };
+    let queue = call.cluster().call(id, GetMailQueue {}, QUICK).await.ok();
     let name = &node.profile.name;
     let (detail, first) = match queue {
         Some((0, _)) => return Ok(()),

@@ -70,6 +70,12 @@ fn due(state: &State, now: Timestamp) -> Option<(ResourceId, Option<ProjectId>, 
     (at <= now).then(|| (resource.id, resource.project, certificate.host.clone()))
 }
 
+fn is_renewal(state: &State, id: ResourceId) -> bool {
+    state
+        .each::<Certificate>()
+        .any(|(resource, it)| resource.id == id && it.issued.is_some() && !it.is_interim)
+}
+
 impl AcmeOrders {
     /// Of no effect if the resource is gone, or `change` returns nothing.
     async fn change<T: Of>(&self, id: ResourceId, change: impl FnOnce(&T) -> Option<Spec>) -> Result<()> {
@@ -176,7 +182,9 @@ impl AcmeOrders {
         let account = self.account(acme).await?;
         if !is_assigned || acme.dns.is_none() {
             let order = account.order(host).await?;
-            ensure!(is_assigned || !order.is_preauthorized(), refusal);
+            // The CA may remember a proof by the city's DNS key.
+            let may_borrow_proof = acme.dns.is_some() && order.is_preauthorized();
+            ensure!(!may_borrow_proof || is_renewal(&self.0.published.state(), id), refusal);
             return self.by_http(order, id, host).await;
         }
         let error = match self.by_dns(acme, &account, host).await {

@@ -78,7 +78,7 @@ export const unanswered = new Map<string, string>();
 type OnOperation = (operation: Api["Operation"]) => void;
 
 const OFFLINE_MS_MAX = 300_000;
-const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
+export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));
 
 /** Returns the operation when it has ended. It outlasts a restart of this server, and so does the wait. */
 async function follow(started: Api["Operation"], onOperation: OnOperation): Promise<Api["Operation"]> {
@@ -177,9 +177,9 @@ export function upload<T>(method: Method, path: string, file: Blob, onProgress: 
   return sendFrom(method, path, 0);
 }
 
-export function saveFile(name: string, text: string): void {
+export function saveFile(name: string, content: string | Blob): void {
   const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([text], { type: "text/plain" }));
+  link.href = URL.createObjectURL(new Blob([content], { type: "application/octet-stream" }));
   link.download = name;
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), 60_000);

@@ -1,4 +1,4 @@
-// The files of a tar archive, as slices of it. Only the headers are read: tar libraries for browsers read every byte.
+// Reads and writes tar archives as slices. Only the headers are read: tar libraries for browsers read every byte.
 import { t } from "../i18n";
 
 const BLOCK = 512;
@@ -60,4 +60,47 @@ export async function tarMembers(archive: File): Promise<Map<string, File>> {
     at += BLOCK + Math.ceil(size / BLOCK) * BLOCK;
   }
   return members;
+}
+
+export interface Member {
+  path: string;
+  /** A file, a symbolic link, a directory, or a pax header. */
+  kind: "0" | "2" | "5" | "x";
+  data: Blob;
+  mode?: number;
+  modified?: number;
+  link?: string;
+}
+
+function blocksOf({ path, kind, data, mode = 0o644, modified = 0, link = "" }: Member): BlobPart[] {
+  const header = new Uint8Array(BLOCK);
+  const put = (at: number, text: string) => new TextEncoder().encodeInto(text, header.subarray(at, at + 100));
+  const octal = (value: number, digits: number) =>
+    (value >= 0 && value < 8 ** digits ? Math.floor(value) : 0).toString(8).padStart(digits, "0");
+  put(0, path);
+  put(
+    100,
+    [octal(mode & 0o777, 7), octal(0, 7), octal(0, 7), octal(data.size, 11), octal(modified / 1000, 11)].join("\0"),
+  );
+  put(148, kind.padStart(9));
+  put(157, link);
+  put(257, "ustar\x0000");
+  const sum = header.reduce((total, byte) => total + byte, 0);
+  put(148, `${octal(sum, 6)}\0`);
+  return [header, data, new Uint8Array(-data.size & (BLOCK - 1))];
+}
+
+/** A record starts with its own length. */
+function paxRecord(pair: string): string {
+  const rest = new Blob([pair]).size + 2;
+  return `${rest + String(rest + String(rest).length).length} ${pair}\n`;
+}
+
+/** A pax archive. It refers to the members' data without copying it. */
+export function tarOf(members: Member[]): Blob {
+  const parts = members.flatMap((it) => {
+    const pairs = [`path=${it.path}`, `size=${it.data.size}`, ...(it.link ? [`linkpath=${it.link}`] : [])];
+    return [...blocksOf({ path: "pax", kind: "x", data: new Blob(pairs.map(paxRecord)) }), ...blocksOf(it)];
+  });
+  return new Blob([...parts, new Uint8Array(2 * BLOCK)]);
 }

@@ -1,6 +1,6 @@
 // Deploying an archive: upload, the advisor's findings, and the form that starts the rollout.
 import { useState } from "preact/hooks";
-import { type ApiError, asApiError, send, upload, url } from "../api/client";
+import { type ApiError, asApiError, upload, url } from "../api/client";
 import { useGet } from "../api/hooks";
 import type { Api, App } from "../api/types";
 import { fileArgument, inProject, option, readPairs, size } from "../forms/command";
@@ -10,24 +10,38 @@ import {
   advanced,
   type Context,
   type Field,
+  fileField,
   nameField,
   numberField,
   objectField,
+  orNone,
   projectField,
+  section,
+  selectField,
   thenOpen,
   thenShow,
+  type Values,
 } from "../forms/model";
+import { operate, paragraphs, storeFile } from "../forms/operation";
 import { type Label, t } from "../i18n";
 import { bytes } from "../i18n/format";
-import { ActionButton } from "../ui/Actions";
+import { ActionButton, Actions } from "../ui/Actions";
 import { DropZone } from "../ui/DropZone";
 import { Problem, Said } from "../ui/notices";
 import { Codes, Facts, PageHeader, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
+import { accessFields, accessOptions, accessRule } from "./app/access";
+import {
+  chooseComposeFile,
+  composeFields,
+  composeOptions,
+  composeRequest,
+  isCompose,
+  type Staged,
+} from "./app/compose";
+import { chooseImage, registryVariables, type Source, sourceOf } from "./app/source";
 import { filesKept } from "./app-forms";
 import { ENGINES } from "./database-forms";
-
-type Staged = Api["StagedPackage"] & { file: string };
 
 const PATHS: Record<Api["AdvicePath"], Label> = {
   paas: "The platform can run this application",
@@ -57,11 +71,13 @@ const blank = (field: Field): Field =>
   advanced({ ...field, initial: "", optional: true, hint: t("Empty: as configured or detected.") });
 
 const isNewPersistent = (staged: Staged) => !!staged.settings?.persistent && !staged.existing;
-const sharedOf = (staged: Staged) => (isNewPersistent(staged) ? [] : (staged.settings?.shared ?? []));
+const sharedOf = (staged: Staged) =>
+  isNewPersistent(staged) || isCompose(staged) ? [] : (staged.settings?.shared ?? []);
 
 const conflictsField = (): Field =>
   advanced({
     label: t("If the application has changed the same file"),
+    type: "select",
     optional: true,
     initial: "",
     choices: [
@@ -80,118 +96,111 @@ function changedShared(staged: Staged, text: string): string[] | undefined {
   return String(paths) === String(sharedOf(staged)) ? undefined : paths;
 }
 
-/** The ids of dumps that the city has, so that a corrected or repeated form does not upload its dump again. */
-const uploaded = new WeakMap<File, string>();
-/** The form shows only the last notes while it waits, so that its buttons stay in view. */
-const RECENT_NOTES = 3;
-
-const paragraphs = (texts: string[]) =>
-  texts.map((text) => (
-    <p key={text}>
-      <Said text={text} />
-    </p>
-  ));
-
-async function push(staged: Staged, { file, onProgress }: Omit<Context, "files">, settings: Api["PackageDeploy"]) {
-  if (file && !uploaded.has(file)) {
-    const path = url(`/v1/files/${crypto.randomUUID()}`, { project: staged.project.id });
-    const stored = await upload<Api["Reference"]>("PUT", path, file, (share) => onProgress(share, t("Uploading…")));
-    uploaded.set(file, stored.id);
-    onProgress(undefined);
-  }
-  let notes: string[] = [];
-  const show = ({ report, progress, obstacle, error }: Api["Operation"]) => {
-    notes = report.notes ?? [];
-    // A failed operation deletes its dump.
-    if (file && error) uploaded.delete(file);
-    const lines = notes.slice(-RECENT_NOTES).concat(obstacle?.detail ?? report.waiting_for ?? []);
-    onProgress(progress ? progress.done_bytes / progress.total_bytes : undefined, paragraphs(lines));
-  };
-  const body = { ...settings, dump: file && uploaded.get(file) } satisfies Api["PackageDeploy"];
-  const app = await send<App>("POST", `/v1/packages/${staged.id}/deploy`, body, show).catch((error) => {
-    if (file && asApiError(error).problem.status === 404) uploaded.delete(file);
-    throw error;
-  });
+async function push(staged: Staged, context: Context, settings: Api["PackageDeploy"]) {
+  const dump = await storeFile(staged.project.id, context);
+  const { response: app, notes } = await operate<App>(
+    `/v1/packages/${staged.id}/deploy`,
+    { ...settings, dump },
+    context,
+  );
   // Only the notes say whether the dump was skipped or adapted.
-  const isNoteworthy = notes.some((note) => file || note.startsWith("warning: "));
+  const isNoteworthy = notes.some((note) => dump || settings.packaged_dump || note.startsWith("warning: "));
   return isNoteworthy ? thenShow(paragraphs(notes), "apps", app.id) : thenOpen("apps", app.id);
 }
 
+function dumpFields(staged: Staged) {
+  const { dumps = [], existing, settings } = staged;
+  // A file further down is more often the schema of an installer.
+  const [top = "", another] = dumps.filter((path) => !path.includes("/"));
+  const hasDatabase = (it: Values) => !!it.database || !!settings?.databases.length;
+  const hint = t("It is imported if the database has no tables.");
+  return {
+    packaged_dump: dumps.length > 0 && {
+      ...orNone(
+        selectField(
+          t("Dump in the archive"),
+          dumps.map((value) => ({ value, text: value })),
+        ),
+      ),
+      initial: existing || another || isCompose(staged) ? "" : top,
+      when: (it: Values) => hasDatabase(it) && !it.dump,
+      hint,
+    },
+    dump: { ...fileField(t("Database dump")), optional: true, hint } satisfies Field,
+  };
+}
+
+const deployFields = (staged: Staged) => ({
+  name: nameField(staged.name ?? ""),
+  ...composeFields(staged),
+  ...section(t("Data"), {
+    database: !isCompose(staged) && databaseField(staged),
+    ...dumpFields(staged),
+    shared: !isCompose(staged) && {
+      label: t("Shared directories"),
+      optional: true,
+      initial: sharedOf(staged).join(", "),
+      hint: staged.settings?.persistent
+        ? t(
+            "Empty: everything that the application writes is kept. Otherwise only these directories are, separated by commas.",
+          )
+        : t("Files that the application writes anywhere else are lost. Separate the directories with commas."),
+    },
+    conflicts: conflictsField(),
+  }),
+  ...section(t("Access"), staged.existing ? { access: false, groups: false, networks: false } : accessFields()),
+  ...section(t("Settings"), {
+    env: {
+      label: t("Variables"),
+      type: "lines",
+      optional: true,
+      hint: t("One on each line, such as SITE_NAME=Market."),
+    },
+    instances: !isCompose(staged) && blank(numberField(t("Instances"), 2, 1)),
+    memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
+    runtime: !isCompose(staged) && blank({ label: t("Runtime") }),
+    command: !isCompose(staged) && blank({ label: t("Start command") }),
+  }),
+});
+
 const deploy = (staged: Staged) =>
   action(t("Deploy"), () => ({
-    title: `${t("Deploy")}: ${staged.file}`,
+    title: `${t("Deploy")}: ${staged.source.title}`,
     intro:
       staged.existing &&
       t("{name} exists already, and gets a new release under that name.", { name: staged.existing.name }),
-    fields: {
-      name: nameField(staged.name ?? ""),
-      database: databaseField(staged),
-      dump: {
-        label: t("Database dump"),
-        type: "file",
-        optional: true,
-        hint: t("It is imported if the database has no tables."),
-      },
-      shared: {
-        label: t("Shared directories"),
-        optional: true,
-        initial: sharedOf(staged).join(", "),
-        hint: staged.settings?.persistent
-          ? t(
-              "Empty: everything that the application writes is kept. Otherwise only these directories are, separated by commas.",
-            )
-          : t("Files that the application writes anywhere else are lost. Separate the directories with commas."),
-      },
-      conflicts: conflictsField(),
-      env: advanced({
-        label: t("Variables"),
-        type: "lines",
-        optional: true,
-        hint: t("One on each line, such as SITE_NAME=Market."),
-      }),
-      instances: blank(numberField(t("Instances"), 2, 1)),
-      memory_mib: blank(numberField(`${t("Memory of each instance")} (MiB)`, 256, 1)),
-      runtime: blank({ label: t("Runtime") }),
-      command: blank({ label: t("Start command") }),
-    },
+    manual: "operating/applications",
+    fields: deployFields(staged),
     command: (it) => [
-      [
-        "app",
-        "push",
-        fileArgument(staged.file),
-        option("--name", it.name),
-        option("--db", it.database),
-        option("--import", fileArgument(it.dump)),
-        option("--instances", it.instances),
-      ],
-      [
-        option("--memory", it.memory_mib && size(Number(it.memory_mib))),
-        option("--runtime", it.runtime),
-        option("--command", it.command),
-        option("--conflicts", it.conflicts),
-        changedShared(staged, it.shared)?.map((path) => option("--shared", path)),
-        changedShared(staged, it.shared)?.length === 0 && ["--shared", ""],
-        Object.entries(readPairs(it.env)).map((pair) => option("--env", pair.join("="))),
-      ],
+      ["app", "push", staged.source.words, option("--name", it.name), option("--db", it.database)],
+      option("--import", fileArgument(it.dump || it.packaged_dump)),
+      option("--instances", it.instances),
+      option("--memory", it.memory_mib && size(Number(it.memory_mib))),
+      [option("--runtime", it.runtime), option("--command", it.command), option("--conflicts", it.conflicts)],
+      changedShared(staged, it.shared)?.map((path) => option("--shared", path)),
+      changedShared(staged, it.shared)?.length === 0 && ["--shared", ""],
+      Object.entries(readPairs(it.env)).map((pair) => option("--env", pair.join("="))),
+      accessOptions(it),
+      composeOptions(it),
       inProject(staged.project.id),
     ],
-    run: (it, { file, onProgress }) =>
-      push(
-        staged,
-        { file: it.dump ? file : undefined, onProgress },
-        {
-          name: it.name,
-          database: it.database || undefined,
-          instances: Number(it.instances) || undefined,
-          memory_mib: Number(it.memory_mib) || undefined,
-          runtime: it.runtime || undefined,
-          command: it.command || undefined,
-          shared: changedShared(staged, it.shared),
-          persistent: true,
-          conflicts: it.conflicts || undefined,
-          env: readPairs(it.env),
-        },
-      ),
+    run: (it, context) =>
+      push(staged, context, {
+        name: it.name,
+        database: it.database || undefined,
+        packaged_dump: it.packaged_dump || undefined,
+        // The name may be that of a restricted application, which a deployment never opens.
+        staff_only: it.access === "staff" ? accessRule(it) : undefined,
+        instances: Number(it.instances) || undefined,
+        memory_mib: Number(it.memory_mib) || undefined,
+        runtime: it.runtime || undefined,
+        command: it.command || undefined,
+        shared: changedShared(staged, it.shared),
+        persistent: true,
+        conflicts: it.conflicts || undefined,
+        compose: isCompose(staged) ? composeRequest(staged, it) : undefined,
+        env: { ...staged.source.env, ...registryVariables(it), ...readPairs(it.env) },
+      }),
   }));
 
 function Findings({ findings }: { findings: Api["AdviceFinding"][] }) {
@@ -254,8 +263,9 @@ function Advice({ staged }: { staged: Staged }) {
       ))}
       <Facts
         of={[
-          [t("Package"), `${staged.file} (${bytes(staged.unpacked_bytes)})`],
+          [t("Package"), `${staged.source.title} (${bytes(staged.unpacked_bytes)})`],
           [t("Runtime"), settings?.program.runtime ?? advice.runtime],
+          isCompose(staged) && [t("Services"), <Codes of={Object.keys(settings?.program.services ?? {})} />],
           [t("Database"), advice.database?.product],
           [t("Files that it writes"), filesKept(!!settings?.persistent)],
           [t("Shared directories"), <Codes of={sharedOf(staged)} />],
@@ -283,14 +293,24 @@ export function Deploy({ appId }: { appId?: string }) {
   const field = projectField();
   const [project, setProject] = useState(field.initial ?? "");
   const [state, setState] = useState<{ progress?: number; staged?: Staged; error?: ApiError }>({});
-  const stage = (file: File) => {
-    const query = { file_name: file.name, project: app.data?.project?.id ?? project, name: app.data?.name };
-    setState({ progress: 0 });
-    upload<Api["StagedPackage"]>("POST", url("/v1/packages", query), file, (progress) => setState({ progress })).then(
-      (staged) => setState({ staged: { ...staged, file: file.name } }),
-      (error) => setState({ error: asApiError(error) }),
-    );
+  const stage = async (choose: () => Source) => {
+    try {
+      const source = choose();
+      const query = {
+        file_name: source.archive.name,
+        compose_file: source.composeFile,
+        project: app.data?.project?.id ?? project,
+        name: app.data?.name,
+      };
+      const show = (progress: number) => setState({ progress });
+      show(0);
+      const staged = await upload<Api["StagedPackage"]>("POST", url("/v1/packages", query), source.archive, show);
+      setState({ staged: { ...staged, source } });
+    } catch (error) {
+      setState({ error: asApiError(error) });
+    }
   };
+  const restage = (source: Source) => void stage(() => source);
   const { progress, staged, error = app.error } = state;
   const title = app.data ? `${t("Deploy a new release")}: ${app.data.name}` : t("Deploy an application");
   const choose = (id: string) => {
@@ -299,7 +319,9 @@ export function Deploy({ appId }: { appId?: string }) {
   };
   return (
     <>
-      <PageHeader title={title} parent={{ title: t("Applications"), route: "apps" }} />
+      <PageHeader title={title} parent={{ title: t("Applications"), route: "apps" }}>
+        <Actions of={[staged && chooseComposeFile(staged, restage), (!appId || app.data) && chooseImage(restage)]} />
+      </PageHeader>
       {!appId && (
         <div class="toolbar">
           <Input name="project" field={field} values={{ project }} onValue={choose} />
@@ -314,9 +336,10 @@ export function Deploy({ appId }: { appId?: string }) {
         (!appId || app.data) && (
           <DropZone
             title={t("Drop an archive here, or choose a file")}
-            hint={t("ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.")}
+            hint={`${t("ZIP, tar, WAR or JAR. It is analysed first; nothing is deployed yet.")} ${t("For Compose, choose compose.yaml with its .env, or a ZIP of its folder.")}`}
             isCompact={!!staged}
-            onFiles={([file]) => stage(file)}
+            multiple
+            onFiles={(files) => stage(() => sourceOf(files))}
           />
         )
       )}

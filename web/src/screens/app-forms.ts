@@ -4,13 +4,15 @@ import { send } from "../api/client";
 import type { Api, App } from "../api/types";
 import { on, option, size } from "../forms/command";
 import { lifecycle, type Place, pathOf } from "../forms/common";
-import { action, destructive, numberField } from "../forms/model";
+import { action, destructive, numberField, thenShow } from "../forms/model";
+import { operate, report } from "../forms/operation";
 import { t } from "../i18n";
 import { href } from "../route";
+import { accessFields, accessOptions, accessRule } from "./app/access";
 
 export const APPS: Place = { path: "apps", noun: "app" };
 
-const change = (app: App, body: Api["AppChange"]) => send("PATCH", pathOf(APPS, app), body);
+export const changeApp = (app: App, body: Api["AppChange"]) => send("PATCH", pathOf(APPS, app), body);
 
 export const filesKept = (isPersistent: boolean) =>
   isPersistent ? t("All are kept (persistent)") : t("Kept only in shared directories");
@@ -33,11 +35,23 @@ const scale = (app: App) =>
         Number(memory_mib) !== app.memory_mib && ["--memory", size(Number(memory_mib))],
       ),
     run: (it) =>
-      change(app, {
+      changeApp(app, {
         min_instances: Number(it.min_instances),
         max_instances: Number(it.max_instances),
         memory_mib: Number(it.memory_mib) === app.memory_mib ? undefined : Number(it.memory_mib),
       }),
+  }));
+
+export const restrict = (app: App) =>
+  may.change(app) &&
+  action(t("Change the access"), () => ({
+    title: `${t("Change the access")}: ${app.name}`,
+    verb: t("Save"),
+    manual: "operating/staff-only",
+    fields: accessFields(app.staff_only),
+    command: (it) =>
+      on("app set", app, (!!app.staff_only || it.access !== "staff") && "--no-staff-only", accessOptions(it)),
+    run: (it) => changeApp(app, { staff_only: accessRule(it) }),
   }));
 
 function simple(app: App, label: string, verb: string, body: Api["AppChange"], intro?: string) {
@@ -45,7 +59,7 @@ function simple(app: App, label: string, verb: string, body: Api["AppChange"], i
     title: `${label}: ${app.name}`,
     intro,
     command: () => on(`app ${verb}`, app),
-    run: () => change(app, body),
+    run: () => changeApp(app, body),
   }));
 }
 
@@ -58,6 +72,7 @@ export function appActions(app: App) {
   return [
     { label: t("Deploy a new release"), href: href("apps", "deploy", app.id) },
     scale(app),
+    restrict(app),
     !isStopped && simple(app, t("Restart"), "restart", { restart: true }, restart),
     isStopped
       ? simple(app, t("Start"), "start", { running: true })
@@ -77,7 +92,28 @@ export const rollBack = (app: App, { number, phase }: Api["AppRelease"]) =>
     title: t("Roll back to release {number}", { number }),
     intro: t("Its package and variables become a new release. Databases and shares keep their present contents."),
     command: () => on("app rollback", app, String(number)),
-    run: () => change(app, { rollback: number }),
+    run: () => changeApp(app, { rollback: number }),
+  }));
+
+export const rollBackWithData = (app: App, { number, phase }: Api["AppRelease"]) =>
+  may.change(app) &&
+  phase === "retired" &&
+  !!app.persistent_share &&
+  // Only another package causes a snapshot.
+  app.releases.find((it) => it.number > number && (it.phase !== "failed" || it.changes.includes("package")))?.changes.includes("package") &&
+  destructive(t("Roll back with data"), () => ({
+    title: t("Roll back to release {number}", { number }),
+    manual: "operating/app-files/rollback-with-data",
+    loses: () =>
+      t(
+        "The application stops, and returns to its files and databases from the moment when this release was replaced. The newer data stays in a snapshot and in the former databases.",
+      ),
+    confirm: () => app.name,
+    command: () => on("app rollback", app, String(number), "--with-data"),
+    async run(_, context) {
+      const { notes } = await operate(`/v1/apps/${app.id}/revert`, { release: number }, context);
+      return thenShow(report(t("The data is restored, and the release is starting."), notes));
+    },
   }));
 
 export const addRoute = (app: App) =>
@@ -93,7 +129,7 @@ export const addRoute = (app: App) =>
       },
     },
     command: ({ route }) => on("app route add", app, route),
-    run: ({ route }) => change(app, { add_routes: [route] }),
+    run: ({ route }) => changeApp(app, { add_routes: [route] }),
   }));
 
 export const removeRoute = (app: App, route: string) =>
@@ -102,7 +138,7 @@ export const removeRoute = (app: App, route: string) =>
     title: `${t("Remove")}: ${route}`,
     loses: () => t("Visitors no longer reach the application at this address."),
     command: () => on("app route remove", app, route),
-    run: () => change(app, { remove_routes: [route] }),
+    run: () => changeApp(app, { remove_routes: [route] }),
   }));
 
 export const setVariable = (app: App) =>
@@ -112,7 +148,7 @@ export const setVariable = (app: App) =>
     intro: t("This creates a new release."),
     fields: { key: { label: t("Name") }, value: { label: t("Value"), optional: true } },
     command: ({ key, value }) => on("app env", app, option("--set", `${key}=${value}`)),
-    run: ({ key, value }) => change(app, { env: { [key]: value } }),
+    run: ({ key, value }) => changeApp(app, { env: { [key]: value } }),
   }));
 
 export const removeVariable = (app: App, key: string) =>
@@ -121,5 +157,5 @@ export const removeVariable = (app: App, key: string) =>
     title: `${t("Remove")}: ${key}`,
     loses: () => t("A new release starts without this variable."),
     command: () => on("app env", app, option("--unset", key)),
-    run: () => change(app, { env: { [key]: null } }),
+    run: () => changeApp(app, { env: { [key]: null } }),
   }));

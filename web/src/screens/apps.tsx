@@ -7,17 +7,36 @@ import { t } from "../i18n";
 import { mib } from "../i18n/format";
 import { phase } from "../i18n/words";
 import { href } from "../route";
-import { ActionButton } from "../ui/Actions";
+import { ActionButton, Actions } from "../ui/Actions";
 import { eventsTab } from "../ui/Events";
 import { Obstacle, placementTab, WhyLink } from "../ui/Explain";
 import { History } from "../ui/History";
 import { type Screen, screenOf } from "../ui/kind";
-import { Log } from "../ui/Log";
+import { lazy } from "../ui/lazy";
 import { Said } from "../ui/notices";
 import { Ago, Codes, Link, Links, Phase, Section, WebLink } from "../ui/parts";
 import { Table } from "../ui/Table";
-import { APPS, addRoute, appActions, filesKept, removeRoute, removeVariable, rollBack, setVariable } from "./app-forms";
-import { Deploy } from "./Deploy";
+import { accessOf } from "./app/access";
+import { AppLog, Services } from "./app/services";
+import {
+  APPS,
+  addRoute,
+  appActions,
+  filesKept,
+  removeRoute,
+  removeVariable,
+  restrict,
+  rollBack,
+  rollBackWithData,
+  setVariable,
+} from "./app-forms";
+import { backupFact, backupsTab } from "./backup";
+
+const Deploy = lazy(async () => (await import("./Deploy")).Deploy);
+const Data = lazy(async () => (await import("./app/data")).Data);
+const Files = lazy(async () => (await import("./app/files")).Files);
+const Jobs = lazy(async () => (await import("./app/jobs")).Jobs);
+const Shell = lazy(async () => (await import("./app/shell")).Shell);
 
 const STAGES = ["building", "preparing", "starting", "live"];
 
@@ -72,6 +91,7 @@ const Summary = ({ item }: { item: App }) => (
         <Said text={text} />
       </p>
     ))}
+    <Services app={item} />
     <Section title={t("Instances")}>
       <Table
         label={t("Instances")}
@@ -113,7 +133,7 @@ const Releases = ({ item }: { item: App }) => (
       [t("Changes"), (it) => <Codes of={it.changes} />],
       [t("Package"), (it) => <Codes of={[it.digest.slice(0, 12)]} />],
       [t("Created"), (it) => <Ago time={it.created_at} />],
-      may.change(item) && ["", (it) => <ActionButton action={rollBack(item, it)} look="small" />],
+      may.change(item) && ["", (it) => <Actions of={[rollBack(item, it), rollBackWithData(item, it)]} look="small" />],
     ]}
   />
 );
@@ -122,7 +142,7 @@ function Routes({ item }: { item: App }) {
   const isDefault = (route: string) => item.default_route && route === item.routes.at(-1);
   const port = /^https:\/\/[^/]*(:\d+)/.exec(item.url ?? "")?.[1] ?? "";
   return (
-    <Section title={t("Routes")} aside={<ActionButton action={addRoute(item)} />}>
+    <Section title={t("Routes")} aside={<Actions of={[addRoute(item), restrict(item)]} />}>
       <Table
         label={t("Routes")}
         rows={item.routes}
@@ -170,7 +190,6 @@ function Variables({ item }: { item: App }) {
 
 /** A change of the variables hides their values again, instead of showing outdated ones. */
 const VariablesTab = ({ item }: { item: App }) => <Variables key={item.generation} item={item} />;
-const AppLog = ({ item }: { item: App }) => <Log path={`/v1/apps/${item.id}/log?lines=500`} format="lines" />;
 const placement = placementTab("apps");
 const instances = (app: App) =>
   t("{used} of {total}", {
@@ -192,8 +211,14 @@ const Pages = screenOf<App>({
     [t("Instances"), instances],
   ],
   Notice,
-  facts: (it) => [
+  essentials: (it) => [
     [t("Address"), <WebLink url={it.url} />],
+    [t("Who may open it"), accessOf(it.staff_only)],
+    backupFact(it),
+  ],
+  facts: (it) => [
+    !!it.staff_only?.groups?.length && [t("Directory groups"), <Codes of={it.staff_only.groups} />],
+    !!it.staff_only?.networks?.length && [t("Office networks"), <Codes of={it.staff_only.networks} />],
     [t("Runtime"), it.runtime],
     [t("Release"), it.release],
     [t("Instances"), `${instances(it)} · ${it.vcpus} vCPU · ${mib(it.memory_mib)}`],
@@ -207,6 +232,11 @@ const Pages = screenOf<App>({
     { route: "releases", title: t("Releases"), View: Releases },
     { route: "routes", title: t("Routes"), View: Routes },
     { route: "variables", title: t("Variables"), View: VariablesTab },
+    { route: "data", title: t("Data"), View: Data },
+    may.change(it) && !!it.release && { route: "files", title: t("Files"), View: Files },
+    { route: "jobs", title: t("Cron jobs"), View: Jobs },
+    may.change(it) && !!it.release && { route: "shell", title: t("Shell"), View: Shell },
+    backupsTab(),
     placement(),
     eventsTab(),
   ],

@@ -24,7 +24,7 @@ export const ENGINES = [
   { value: "mysql", text: "MariaDB (MySQL)" },
 ];
 /** How far back a database can be restored. */
-const RETENTION_MS = 7 * 86_400_000;
+export const RETENTION_MS = 7 * 86_400_000;
 
 /** The first backup ends some time after it begins. Only the database's primary knows when. */
 const FIRST_BACKUP_MS = 60_000;
@@ -162,7 +162,8 @@ export const restore = (database: Database, moment?: number) =>
       }),
   }));
 
-const change = (database: Database, body: Api["DatabaseChange"]) => send("PATCH", pathOf(DATABASES, database), body);
+export const changeDatabase = (database: Database, body: Api["DatabaseChange"]) =>
+  send("PATCH", pathOf(DATABASES, database), body);
 
 export const backUp = (database: Database) =>
   may.change(database) &&
@@ -170,7 +171,7 @@ export const backUp = (database: Database) =>
     title: `${t("Back up now")}: ${database.name}`,
     command: () => on("db backup", database),
     run: () =>
-      change(database, {
+      changeDatabase(database, {
         backup_after: new Date(Date.parse(database.backup?.full_at ?? database.created_at) + 1).toISOString(),
       }),
   }));
@@ -184,7 +185,7 @@ export const addUser = (database: Database) =>
     command: ({ user }) => on("db user add", database, user),
     async run({ user }) {
       const password = formPassword();
-      await change(database, { user: { name: user, password } });
+      await changeDatabase(database, { user: { name: user, password } });
       return showSecret(t("Connection URL, with the password"), connectionUrl(database, `${user}:${password}`));
     },
   }));
@@ -195,7 +196,7 @@ export const removeUser = (database: Database, user: string) =>
     title: `${t("Remove")}: ${user}`,
     loses: () => t("Programs that log in as this user lose their access. The user's tables stay."),
     command: () => on("db user remove", database, user),
-    run: () => change(database, { without_user: user }),
+    run: () => changeDatabase(database, { without_user: user }),
   }));
 
 export function databaseActions(database: Database) {
@@ -208,7 +209,7 @@ export function databaseActions(database: Database) {
       intro: t("For other memory or vCPUs the members restart one at a time. The disk can only grow."),
       fields: sizeFields(database),
       command: (it) => on("db resize", database, sizeOptions(it)),
-      run: (it) => change(database, sizeBody(it)),
+      run: (it) => changeDatabase(database, sizeBody(it)),
     })),
     database.members.length > 1 &&
       action(t("Switch the primary"), () => ({
@@ -221,7 +222,7 @@ export function databaseActions(database: Database) {
       title: `${t("Restart")}: ${database.name}`,
       intro: reconnect,
       command: () => on("db restart", database),
-      run: () => change(database, { restart: true }),
+      run: () => changeDatabase(database, { restart: true }),
     })),
     ...lifecycle(DATABASES, database, t("All its tables, users and backups are removed.")),
   ];

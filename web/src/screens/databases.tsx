@@ -12,9 +12,11 @@ import { Obstacle, placementTab } from "../ui/Explain";
 import { loadTab } from "../ui/History";
 import { screenOf } from "../ui/kind";
 import { Log } from "../ui/Log";
+import { lazy } from "../ui/lazy";
 import { Command, Empty, Said } from "../ui/notices";
 import { Ago, byServer, Codes, Facts, Link, Phase, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
+import { backupFact, RestorePoints } from "./backup";
 import {
   addUser,
   backUp,
@@ -134,7 +136,7 @@ function Timeline({ item, backup }: { item: Database; backup: Api["DatabaseBacku
   );
 }
 
-function Backups({ item }: { item: Database }) {
+function LocalBackups({ item }: { item: Database }) {
   const { backup } = item;
   if (!backup)
     return (
@@ -144,7 +146,7 @@ function Backups({ item }: { item: Database }) {
       />
     );
   return (
-    <Section title={t("Backups")} aside={<ActionButton action={backUp(item)} />}>
+    <Section title={t("Backups on the servers")} aside={<ActionButton action={backUp(item)} />}>
       <p class="muted">
         {t(
           "A full backup is made daily, and changes are saved every minute. Any moment of the last seven days can be restored.",
@@ -161,6 +163,15 @@ function Backups({ item }: { item: Database }) {
     </Section>
   );
 }
+
+const Backups = ({ item }: { item: Database }) => (
+  <>
+    <LocalBackups item={item} />
+    <RestorePoints item={item} />
+  </>
+);
+const Dumps = lazy(async () => (await import("./database-dumps")).Dumps);
+const Settings = lazy(async () => (await import("./database-settings")).Settings);
 
 const Users = ({ item }: { item: Database }) => (
   <Section title={t("Users")} aside={<ActionButton action={addUser(item)} />}>
@@ -199,10 +210,14 @@ export const databases = screenOf<Database>({
     item.obstacle || item.members.length === 0 ? (
       <Obstacle route="databases" id={item.id} message={item.obstacle} />
     ) : null,
+  essentials: (it) => [
+    [t("Addresses"), <Codes of={[`${it.dns_name}:${it.port}`, it.public && `${it.public.address}:${it.port}`]} />],
+    [t("Members"), members(it)],
+    backupFact(it),
+  ],
   facts: (it) => [
     [t("Engine"), it.product],
     [t("Size"), `${it.vcpus} vCPU · ${mib(it.memory_mib)} · ${mib(it.storage_mib)}`],
-    [t("Addresses"), <Codes of={[`${it.dns_name}:${it.port}`, it.public && `${it.public.address}:${it.port}`]} />],
     [t("Databases"), <Codes of={it.databases} />],
     [t("Network"), <Link to="networks" item={it.network} />],
     [t("Encrypted"), encryption(it)],
@@ -211,6 +226,8 @@ export const databases = screenOf<Database>({
   tabs: (it) => [
     { route: "backups", title: t("Backups"), View: Backups },
     { route: "users", title: t("Users"), View: Users },
+    may.change(it) && { route: "dumps", title: t("Import and export"), View: Dumps },
+    { route: "settings", title: t("Settings"), View: Settings },
     load(),
     may.change(it) && !!it.primary && { route: "log", title: t("Log"), View: EngineLog },
     placement(),

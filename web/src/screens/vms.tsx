@@ -15,6 +15,7 @@ import { lazy } from "../ui/lazy";
 import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
+import { backupsTab } from "./backup";
 import { ImportVm } from "./ImportVm";
 import {
   createVm,
@@ -151,6 +152,7 @@ const Pages = screenOf<Vm>({
     { route: "disks", title: t("Disks"), View: Disks },
     { route: "network", title: t("Network"), View: Cards },
     { route: "snapshots", title: t("Snapshots"), View: Snapshots },
+    backupsTab(),
     placement(),
     eventsTab(),
   ],

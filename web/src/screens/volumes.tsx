@@ -29,6 +29,7 @@ import { lazy } from "../ui/lazy";
 import { Command, Said } from "../ui/notices";
 import { Ago, byServer, Codes, Link, Links, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
+import { backupsTab } from "./backup";
 import { snapshotName } from "./vm-clone";
 import { imageField } from "./vm-forms";
 import { encryption, replicaPhase } from "./workloads";
@@ -248,7 +249,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
       <Obstacle route={item.share ? "shares" : "volumes"} id={item.id} />
     ) : null,
   Summary,
-  tabs: () => [placement(), eventsTab()],
+  tabs: () => [backupsTab(), placement(), eventsTab()],
 };
 
 export const volumes = screenOf<Volume>({

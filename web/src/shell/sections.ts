@@ -4,6 +4,7 @@ import type { Label } from "../i18n";
 import { manual } from "../manual";
 import { account, tokens } from "../screens/account";
 import { apps } from "../screens/apps";
+import { backups } from "../screens/backup";
 import { balancers } from "../screens/balancers";
 import { cities } from "../screens/cities";
 import { approvals, citySettings, departments, privacy } from "../screens/city-screens";
@@ -39,6 +40,7 @@ const ICONS = {
   images: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 6.5a1.5 1.5 0 100 3 1.5 1.5 0 000-3z",
   networks: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3",
   balancers: "M2 8h12M6 8l4-5h4M6 8l4 5h4",
+  backups: "M2.5 2.5v3h3M2.7 5.5A5.8 5.8 0 112.3 9M8 5v3.3l2.2 1.4",
   trash: "M2 4h12M6 4V2h4v2M4 4l.5 10h7L12 4",
   servers: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4 4.75h1M4 11.25h1",
   people: "M6 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM1.5 14c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 1 2 2 2 4",
@@ -77,6 +79,7 @@ export function visibleSections(): { title?: Label; entries: Entry[] }[] {
           externalNetworks,
         ),
         entry("Load balancers", "balancers", tenant && balancers),
+        entry("Backups", "backups", (tenant || may.seeServers()) && backups),
         entry("Trash", "trash", tenant && trash),
       ],
     },

@@ -3,7 +3,8 @@ import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 
 export interface Options {
-  path: string;
+  /** Or a function that opens the connection for a terminal of this size. */
+  path: string | ((rows: number, columns: number) => Promise<WebSocket>);
   screenReaderMode: boolean;
   label: string;
   onState(state: "open" | "closed"): void;
@@ -24,6 +25,34 @@ function documentWithNonce(): Document {
       return typeof value === "function" ? value.bind(target) : value;
     },
   });
+}
+
+/** Returns the function that disconnects it. */
+function connect(terminal: Terminal, { path, onState }: Options): () => void {
+  let isDetached = false;
+  const relay = (socket: WebSocket) => {
+    const onOpen = () => {
+      onState("open");
+      terminal.focus();
+    };
+    if (isDetached) return socket;
+    socket.binaryType = "arraybuffer";
+    socket.onopen = onOpen;
+    if (socket.readyState === WebSocket.OPEN) onOpen();
+    socket.onclose = () => isDetached || onState("closed");
+    socket.onmessage = (event) => terminal.write(new Uint8Array(event.data));
+    terminal.onData((text) => socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(text)));
+    return socket;
+  };
+  const opening =
+    typeof path === "string"
+      ? Promise.resolve(new WebSocket(`${location.origin.replace(/^http/, "ws")}${path}`))
+      : path(terminal.rows, terminal.cols);
+  const relayed = opening.then(relay, () => void onState("closed"));
+  return () => {
+    isDetached = true;
+    relayed.then((socket) => socket?.close());
+  };
 }
 
 /** Returns the function that closes it. */
@@ -49,18 +78,10 @@ export function attach(element: HTMLElement, options: Options): () => void {
     }
     return !leaves;
   });
-  const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}${options.path}`);
-  socket.binaryType = "arraybuffer";
-  socket.onopen = () => {
-    options.onState("open");
-    terminal.focus();
-  };
-  socket.onclose = () => options.onState("closed");
-  socket.onmessage = (event) => terminal.write(new Uint8Array(event.data));
-  terminal.onData((text) => socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(text)));
+  fit.fit();
+  const disconnect = connect(terminal, options);
   return () => {
-    socket.onclose = null;
-    socket.close();
+    disconnect();
     resizing.disconnect();
     // xterm.js has timers pending that fail on a disposed terminal.
     setTimeout(() => terminal.dispose(), 1000);

@@ -103,6 +103,7 @@ async fn a_file_is_stored_encrypted_serves_only_its_user_and_is_downloaded_from_
 async fn a_dump_needs_no_password_and_leaves_no_user() {
     let jobs = FakeJobs::new(1);
     let city = add_services(City::risen().await, &jobs).await;
+    city.cluster.seen_as.get_or_init(|| kinds::with_working_services);
     let before = city.get("member", "/v1/databases/ledger").await.ok();
     let (login, file) = (json!({ "name": "ledger" }), upload(&city, &jobs.dump).await);
     let import = json!({ "dump_import": { "into": login, "dump": { "file": file } } });

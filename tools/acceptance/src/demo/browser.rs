@@ -109,7 +109,10 @@ pub fn import(city: &mut City, _: args::Demo) -> Result<()> {
 
 /// `demo console`, on servers that are still off.
 pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
-    packages::install(&[Step::Browser, Step::Firefox, Step::Runtimes])?;
+    packages::install(&[Step::Browser, Step::Firefox, Step::Disaster, Step::Runtimes])?;
+    // For web/test/services.sh.
+    packages::unpack("openssh-server", &city.share().join("openssh"))?;
+    std::os::unix::fs::symlink(crate::openstack::install_minio()?, city.bin().join("minio"))?;
     prepare(city)?;
     let mut figures = Figures::new(GOALS);
     let report = drive(city, "demo")?;

@@ -1,0 +1,98 @@
+// An application's files, as `scpctl app files` reaches them: by scripts in its sandbox. They must also work with BusyBox.
+import { quote } from "../forms/command";
+import { t } from "../i18n";
+import { openPipe } from "./task";
+import type { App } from "./types";
+
+export interface FileEntry {
+  name: string;
+  kind: "file" | "directory" | "link" | "special";
+  size: number;
+  modified?: string | null;
+}
+
+const argument = (path: string) => quote(path.startsWith("/") ? path : `./${path}`);
+const fail = (text: string) => `{ printf '%s\\n' ${quote(text)} >&2; exit 1; }`;
+
+/** An open task delays a server's maintenance. */
+const IDLE_MS = 30_000;
+/** No name contains a slash. */
+const LISTED = "//listed";
+const LIST = `show() { [ $# = 0 ] || stat -L -c '%f %s %Y %n/' "$@"; }
+  while IFS= read -r dir && [ "$dir" ]; do
+    (cd "$dir" && [ -r . ] || exit; set --
+    for name in ./* ./.[!.]* ./..?*; do set -- "$@" "$name"; [ $# -lt 200 ] || { show "$@"; set --; }; done
+    show "$@" .); printf ${LISTED}
+  done`;
+
+function entriesOf(text: string): FileEntry[] {
+  if (!text.endsWith(" ./\n")) throw new Error(t("This directory does not exist, or cannot be read."));
+  const kinds: Record<string, FileEntry["kind"]> = { 4: "directory", 8: "file" };
+  return [...text.matchAll(/(\w)\w{3} (\d+) (-?\d+) \.\/([^/]+)\/\n/g)].map(([, type = "", size, time, name = ""]) => ({
+    name,
+    kind: kinds[type] ?? "special",
+    size: Number(size),
+    modified: new Date(Number(time) * 1000).toJSON(),
+  }));
+}
+
+/** Lists directories in one task, which ends when it is idle. */
+export function directoryLister(app: App) {
+  let pipe: Awaited<ReturnType<typeof openPipe>> | undefined;
+  let queue: Promise<unknown> = Promise.resolve();
+  let timer: number | undefined;
+  function inTurn<T>(step: () => Promise<T>): Promise<T> {
+    const result = queue.then(step);
+    queue = result.catch(() => undefined);
+    return result;
+  }
+  const close = () =>
+    void inTurn(async () => {
+      clearTimeout(timer);
+      await pipe?.write(new Blob(["\n"]));
+      pipe = undefined;
+    });
+  const list = (path: string) =>
+    inTurn(async () => {
+      if (path.includes("\n")) return entriesOf("");
+      clearTimeout(timer);
+      if (!pipe?.isOpen()) pipe = await openPipe(app, LIST);
+      timer = setTimeout(close, IDLE_MS);
+      await pipe.write(new Blob([path.startsWith("/") ? "" : "./", path, "\n"]));
+      return entriesOf(await (await pipe.reader.until(LISTED)).text());
+    });
+  return { list, close };
+}
+
+/** A directory arrives as a tar archive. */
+export async function getFile(app: App, path: string, kind: FileEntry["kind"], onBytes: (count: number) => void) {
+  // tar refuses to write to a terminal, and not every shell has `pipefail`.
+  const pack = `cd ${argument(path)} && { tar -cf - . || : >/tmp/failed; } | cat && [ ! -e /tmp/failed ]`;
+  const pipe = await openPipe(app, kind === "directory" ? pack : `cat ${argument(path)}`);
+  pipe.reader.onBytes = onBytes;
+  return pipe.finish();
+}
+
+/** The file appears only when it is complete. A replaced one keeps its owner and mode; a new one gets its directory's owner. */
+export async function putFile(
+  app: App,
+  path: string,
+  data: Blob,
+  existing: "refuse" | "replace",
+  onShare: (share: number) => void,
+) {
+  const exists = fail(t("A file or directory of this name exists."));
+  // Shares are the only mounts of these types. A closed terminal adds a byte to the input, so a full stop marks the end.
+  const script = `to=${argument(path)}; [ ! -L "$to" ] || to=$(readlink -f "$to") || exit
+[ ! ${existing === "refuse" ? "-e" : "-d"} "$to" ] || ${exists}
+at=$to; until [ -e "$at" ]; do new=$at; at=$(dirname "$at"); done
+case $(stat -f -c %T "$at") in fuse*) ;; ext*) [ "$(stat -L -c %d "$at")" != "$(stat -c %d /tmp)" ] ;; *) false ;; esac ||
+${fail(t("This path is on no share, so the file would be lost."))}
+owner=$(stat -L -c %u:%g "$at"); dir=$(dirname "$to"); part=$dir/.scp-upload-${crypto.randomUUID().slice(0, 8)}
+trap 'rm -f "$part"' EXIT
+mkdir -p "$dir" && head -c ${data.size + 1} >"$part" && [ "$(tail -c +${data.size + 1} "$part")" = . ] && truncate -s ${data.size} "$part" || exit
+[ ! -e "$to" ] || chmod "$(stat -c %a "$to")" "$part" || exit
+mv -f "$part" "$to" && { [ "$(id -u)" != 0 ] || chown -Rh "$owner" "\${new:-$to}"; }`;
+  const pipe = await openPipe(app, `new=; ${script}`);
+  await Promise.all([pipe.write(new Blob([data, "."]), onShare), pipe.finish()]).finally(pipe.reader.close);
+}

@@ -1,0 +1,55 @@
+// Staff-only access, for deployments and for existing sites.
+import type { Api } from "../../api/types";
+import { option, splitList, type Words } from "../../forms/command";
+import { type Field, selectField, type Values } from "../../forms/model";
+import { t } from "../../i18n";
+
+type Key = "access" | "groups" | "networks";
+type Rule = Api["StaffOnly"] | null | undefined;
+
+export const accessOf = (rule: Rule) => (rule ? t("Staff only") : t("Everybody"));
+
+export function accessFields(rule?: Rule): Record<Key, Field> {
+  const shared = { optional: true, when: (it: Values) => it.access === "staff" } as const;
+  const choices = [
+    { value: "public", text: t("Everybody") },
+    { value: "staff", text: t("Staff only") },
+  ];
+  return {
+    access: selectField(t("Who may open it"), choices, rule ? "staff" : "public"),
+    groups: {
+      ...shared,
+      label: t("Directory groups"),
+      type: "lines",
+      initial: rule?.groups?.join("\n"),
+      hint: t("One on each line. Visitors log in, and must be in one of them."),
+    },
+    networks: {
+      ...shared,
+      label: t("Office networks"),
+      initial: rule?.networks?.join(", "),
+      placeholder: "192.168.1.0/24",
+      hint: t("With groups and networks, a visitor needs both."),
+    },
+  };
+}
+
+/** A group's name may contain commas and blanks. */
+const groupsOf = (text: string) =>
+  text
+    .split("\n")
+    .map((it) => it.trim())
+    .filter(Boolean);
+
+export const accessOptions = ({ groups, networks }: Values<Key>): Words => [
+  groupsOf(groups).map((it) => option("--staff-group", it)),
+  option("--staff-network", splitList(networks).join()),
+];
+
+/** Two empty lists make a site public, so they are refused for staff. */
+export function accessRule(it: Values<Key>): Api["StaffOnly"] {
+  const [groups, networks] = [groupsOf(it.groups), splitList(it.networks)];
+  if (it.access === "staff" && groups.length + networks.length === 0)
+    throw new Error(t("Name at least one group or network."));
+  return { groups, networks };
+}

@@ -1,0 +1,91 @@
+// The services of a Compose file or a Procfile. The route names the chosen one: `#/apps/ID/log/SERVICE`.
+import { may } from "../../api/access";
+import { url } from "../../api/client";
+import type { Api, App } from "../../api/types";
+import { on, size } from "../../forms/command";
+import { action, numberField } from "../../forms/model";
+import { t } from "../../i18n";
+import { mib } from "../../i18n/format";
+import { go, href, route } from "../../route";
+import { useStore } from "../../store";
+import { Actions } from "../../ui/Actions";
+import { Log } from "../../ui/Log";
+import { Said } from "../../ui/notices";
+import { Codes, Phase, Section } from "../../ui/parts";
+import { Table } from "../../ui/Table";
+import { changeApp } from "../app-forms";
+
+type Service = Api["AppServiceStatus"];
+
+export function useService(app: App): Service | undefined {
+  const name = useStore(route)[3];
+  return app.services?.find((it) => it.name === name);
+}
+
+export function ServiceChoice({ app, tab, none }: { app: App; tab: string; none: string }) {
+  const chosen = useService(app);
+  if (!app.services?.length) return null;
+  return (
+    <select
+      aria-label={t("Service")}
+      value={chosen?.name ?? ""}
+      onChange={(it) => go("apps", app.id, tab, it.currentTarget.value)}
+    >
+      <option value="">{none}</option>
+      {app.services.map(({ name }) => (
+        <option key={name}>{name}</option>
+      ))}
+    </select>
+  );
+}
+
+export const AppLog = ({ item }: { item: App }) => (
+  <Log path={url(`/v1/apps/${item.id}/log`, { lines: 500, source: useService(item)?.log_source })} format="lines">
+    <ServiceChoice app={item} tab="log" none={t("All services")} />
+  </Log>
+);
+
+const limitMemory = (app: App, { name, memory_mib }: Service) =>
+  app.program.services?.[name] &&
+  action(t("Resize"), () => ({
+    title: `${t("Resize")}: ${name}`,
+    intro: t("All services of the application restart."),
+    fields: { memory: numberField(`${t("Memory")} (MiB)`, memory_mib, 32) },
+    command: ({ memory }) => on("app scale", app, "--service", name, "--memory", size(Number(memory))),
+    run: ({ memory }) => changeApp(app, { service_memory_mib: { [name]: Number(memory) } }),
+  }));
+
+const memory = ({ memory_used_mib: used, memory_mib: total }: Service) =>
+  used == null ? mib(total) : t("{used} of {total}", { used: mib(used), total: mib(total) });
+
+export function Services({ app }: { app: App }) {
+  if (!app.services?.length) return null;
+  const actions = (it: Service) => [
+    { label: t("Log"), href: href("apps", app.id, "log", it.name) },
+    !!app.release && { label: t("Shell"), href: href("apps", app.id, "shell", it.name) },
+    limitMemory(app, it),
+  ];
+  return (
+    <Section title={t("Services")}>
+      <Table
+        label={t("Services")}
+        rows={app.services}
+        columns={[
+          [t("Name"), (it) => it.name],
+          [
+            t("Status"),
+            (it) => (
+              <>
+                <Phase of={it.phase} /> <Said text={it.message} />
+              </>
+            ),
+          ],
+          [t("Image"), (it) => <Codes of={[it.image?.replace(/(@sha256:\w{12})\w+/, "$1…")]} />],
+          [t("Memory"), memory],
+          [t("Restarts"), (it) => it.restarts],
+          may.change(app) && ["", (it) => <Actions of={actions(it)} look="small" />],
+        ]}
+      />
+    </Section>
+  );
+}

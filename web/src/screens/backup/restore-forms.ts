@@ -1,0 +1,104 @@
+// Restores of whole services, their tests, and the deletion of backups.
+import { may, projects } from "../../api/access";
+import { send } from "../../api/client";
+import type { Api } from "../../api/types";
+import { inProject, option, type Words } from "../../forms/command";
+import { action, destructive, nameField, selectField, thenOpen, thenShow } from "../../forms/model";
+import { operate, report } from "../../forms/operation";
+import { t } from "../../i18n";
+import { dateTime, fromLocalInput, localInput, timeZone } from "../../i18n/format";
+import type { Saved } from ".";
+
+export type Point = Api["RestorePoint"];
+
+const subject = ({ kind, id, project }: Saved) => ({ kind, name: id, project: project.id });
+/** A deleted object's name may be another's by now. */
+export const named = (saved: Saved): Words => [saved.deleted ? saved.id : saved.name, inProject(saved.project.id)];
+export const hasFiles = (saved: Saved) =>
+  !["database", "project"].includes(saved.kind) &&
+  may.write(saved.project.id) &&
+  projects().some((it) => it.id === saved.project.id);
+
+export function restore(saved: Saved, point: Point) {
+  // Only without a time does a deleted service return to the data that has outlived it.
+  const isNewest = point.at === saved.last_backup?.at;
+  const moment = (it: Record<"at" | "name", string>) =>
+    fromLocalInput(it.at) || (isNewest && !it.name ? undefined : point.at);
+  const modes = [
+    { value: "copy", text: t("A copy beside the original") },
+    { value: "original", text: t("The original, if it is deleted or its data is lost") },
+  ];
+  return action(t("Restore"), () => ({
+    title: `${t("Restore")}: ${saved.name}, ${dateTime(point.at)}`,
+    intro: t(
+      "A restore never overwrites data. A copy gets no public addresses and no cron jobs; a copied VM stays stopped.",
+    ),
+    manual: "operating/restores/a-service",
+    fields: {
+      mode: selectField(t("Restore as"), modes, saved.deleted ? "original" : "copy"),
+      name: { ...nameField(`${saved.name}-restored`), apiName: "as", when: (it) => it.mode === "copy" },
+      at: saved.kind === "database" &&
+        !!point.from && {
+          label: `${t("Moment, in your time zone")} (${timeZone()})`,
+          type: "datetime-local",
+          step: 1,
+          min: localInput(Date.parse(point.from) + 999),
+          max: localInput(Date.parse(point.at)),
+          optional: true,
+          hint: t("Empty: the last moment that was saved."),
+        },
+    },
+    command: (it) => [
+      "restore",
+      saved.kind,
+      named(saved),
+      "--from",
+      point.target,
+      option("--to", moment(it)),
+      option("--as", it.name),
+    ],
+    async run(it, context) {
+      const body: Api["BackupRestore"] = {
+        ...subject(saved),
+        from: point.target,
+        to: moment(it),
+        as: it.name || undefined,
+      };
+      const { response, notes } = await operate("/v1/backups/restore", body, context);
+      const { id, name, at } = response.report.result as unknown as Record<"id" | "name" | "at", string>;
+      return thenShow(
+        report(t("{name} is restored as of {time}.", { name, time: dateTime(at) }), notes),
+        `${saved.kind}s`,
+        id,
+      );
+    },
+  }));
+}
+
+export const prove = (saved: Saved) =>
+  may.write(saved.project.id) &&
+  !!saved.last_backup &&
+  !saved.deleted &&
+  saved.kind !== "project" &&
+  action(t("Test the restore"), () => ({
+    title: `${t("Test the restore")}: ${saved.name}`,
+    intro: t("The newest backup is restored into an isolated network and tested. That copy is then removed."),
+    manual: "operating/backups/checking-it",
+    command: () => ["backup", "prove", saved.kind, named(saved)],
+    async run(_, context) {
+      const { notes } = await operate("/v1/backups/prove", subject(saved), context);
+      return thenShow(report(t("The backup can be restored."), notes));
+    },
+  }));
+
+export const forget = (saved: Saved) =>
+  may.administer() &&
+  saved.deleted &&
+  destructive(t("Delete the backups"), () => ({
+    title: `${t("Delete the backups")}: ${saved.name}`,
+    loses: () =>
+      `${t("Its backups are deleted in all targets, with those of its deleted databases and shares.")} ${t("This cannot be undone.")}`,
+    confirm: () => saved.name,
+    command: () => ["backup", "forget", saved.kind, named(saved)],
+    run: () => send("POST", "/v1/backups/forget", subject(saved)).then(() => thenOpen("backups")),
+  }));

@@ -1,0 +1,317 @@
+// What can be done with a backup target.
+import { may } from "../../api/access";
+import { orderedUuid, send, sleep, url } from "../../api/client";
+import type { Api } from "../../api/types";
+import { option, type Words } from "../../forms/command";
+import {
+  action,
+  advanced,
+  type Context,
+  checkboxField,
+  destructive,
+  type Field,
+  nameField,
+  numberField,
+  section,
+  selectField,
+  textFileField,
+  thenOpen,
+  thenShow,
+  type Values,
+} from "../../forms/model";
+import { paragraphs } from "../../forms/operation";
+import { t } from "../../i18n";
+import { localInput, timeZone } from "../../i18n/format";
+import { word } from "../../i18n/words";
+import { Command } from "../../ui/notices";
+
+export type Target = Api["BackupTarget"];
+type Login = Values<keyof ReturnType<typeof loginFields>>;
+type Settings = Values<keyof ReturnType<typeof settingFields>>;
+
+const CLASSES = ["public", "internal", "personal", "special"] as const;
+const TEST_MS_MAX = 600_000;
+const WEEK_MINUTES = 7 * 1440;
+const pathOf = (name: string) => `/v1/backup-targets/${encodeURIComponent(name)}`;
+const scpctl = (verb: string, name: string, ...more: Words): Words => ["backup", "target", verb, name, more];
+const kindOf = ({ url }: Target) => (url.startsWith("/") ? "folder" : (/^(sftp|partner):/.exec(url)?.[1] ?? "s3"));
+const only = (kind: string, field: Field): Field => ({ ...field, when: (it) => it.kind === kind });
+
+const placeFields = () => ({
+  kind: selectField(t("Kind"), [
+    { value: "sftp", text: t("NAS or server, by SFTP") },
+    { value: "s3", text: t("S3 storage") },
+    { value: "folder", text: t("Folder on the servers") },
+    { value: "partner", text: t("Partner city") },
+  ]),
+  host: only("sftp", { label: t("Host name"), placeholder: "nas.example.org:22" }),
+  path: only("sftp", { label: t("Path"), placeholder: "/backups/city" }),
+  user: only("sftp", { label: t("User name") }),
+  endpoint: only("s3", { label: t("Address"), placeholder: "https://s3.example.org" }),
+  bucket: only("s3", { label: t("Bucket and prefix"), placeholder: "backups/city" }),
+  folder: only("folder", {
+    label: t("Path"),
+    placeholder: "/mnt/backup",
+    hint: t("Mount a NAS or an external disk there first."),
+  }),
+  city: only("partner", {
+    label: t("Name of the other city"),
+    hint: t("It needs a treaty that allows backups, and must offer space for them."),
+  }),
+});
+
+function urlOf(it: Values<keyof ReturnType<typeof placeFields>>): string {
+  if (it.kind === "sftp") return `sftp://${it.user}@${it.host.trim()}/${it.path.replace(/^\//, "")}`;
+  if (it.kind === "s3")
+    return `${it.endpoint.includes("://") ? "" : "s3://"}${it.endpoint.trim().replace(/\/$/, "")}/${it.bucket}`;
+  return it.kind === "folder" ? it.folder : `partner:${it.city}`;
+}
+
+function loginFields(target?: Target) {
+  const of = (kind: string, field: Field): Field => ({
+    ...field,
+    optional: true,
+    when: (it) => (target ? kindOf(target) : it.kind) === kind,
+  });
+  const secret = { type: "password", autocomplete: "new-password" } as const;
+  return {
+    password: of("sftp", { ...secret, label: t("Password") }),
+    ssh_key: of("sftp", advanced(textFileField(t("Private SSH key, instead of a password")))),
+    host_keys: of(
+      "sftp",
+      advanced({ label: t("Host key"), hint: t("Empty: the key of the first connection is trusted.") }),
+    ),
+    access_key: of("s3", { label: t("Access key") }),
+    secret_key: of("s3", { ...secret, label: t("Secret key") }),
+    region: of("s3", advanced({ label: t("Region") })),
+    ca: of("s3", advanced(textFileField(t("Certificate of a private CA")))),
+  };
+}
+
+const addressOf = (url: string, { password, ssh_key, host_keys, access_key, secret_key, region, ca }: Login) => ({
+  ...Object.fromEntries(
+    Object.entries({ url, password, ssh_key, access_key, secret_key, region, ca }).filter((it) => it[1]),
+  ),
+  host_keys: host_keys ? [host_keys] : [],
+});
+
+const loginOptions = (it: Login): Words => [
+  it.ssh_key ? ["--ssh-key", "FILE"] : option("--password-file", it.password && "FILE"),
+  [option("--host-key", it.host_keys), option("--credentials-file", it.secret_key && "FILE")],
+  [option("--region", it.region), option("--ca", it.ca && "ca.pem")],
+];
+
+/** The numbers of daily, weekly and monthly backups. */
+export const retention = (keep: string) => {
+  const count = (unit: string) => Number(new RegExp(`(\\d+)${unit}`).exec(keep)?.[1] ?? 0);
+  return { days: count("d"), weeks: count("w"), months: count("m") };
+};
+const runTime = (target: Target) => localInput(Date.parse(target.next_run_at)).slice(11, 16);
+
+function settingFields(target?: Target) {
+  const { days, weeks, months } = retention(target?.keep ?? "30d");
+  const takes = (name: string): Field => ({
+    ...checkboxField(word(name)),
+    initial: !target || target.classes.includes(name) ? "on" : "",
+  });
+  return {
+    ...section(t("Schedule"), {
+      hours: {
+        ...numberField(t("Hours between backups"), (target?.every_s ?? 86_400) / 3600, 0),
+        step: "any",
+        apiName: "every_s",
+      },
+      at: { label: t("Time of day"), type: "time", initial: target ? runTime(target) : "02:00", hint: timeZone() },
+    }),
+    ...section(t("Retention"), {
+      days: { ...numberField(t("Daily backups"), days, 0), apiName: "keep" },
+      weeks: numberField(t("Weekly backups"), weeks, 0),
+      months: numberField(t("Monthly backups"), months, 0),
+    }),
+    ...section(t("Data residency"), {
+      country: {
+        label: t("Country"),
+        optional: true,
+        initial: target?.country ?? "",
+        hint: t(
+          "Where the storage is, such as PT. It receives the projects whose most sensitive data is of a class selected below.",
+        ),
+      },
+      public: takes("public"),
+      internal: takes("internal"),
+      personal: takes("personal"),
+      special: takes("special"),
+    }),
+  };
+}
+
+/** Minutes after Monday 00:00 UTC; 1970 began on a Thursday. A weekly run keeps its day. */
+function minuteOfWeek(time: string, target?: Target): number {
+  const day = localInput(target ? Date.parse(target.next_run_at) : Date.now()).slice(0, 10);
+  return (Date.parse(`${day}T${time}`) / 60_000 + 3 * 1440) % WEEK_MINUTES;
+}
+
+const settingsOf = (it: Settings, target?: Target) => ({
+  keep: [`${it.days}d`, `${it.weeks}w`, `${it.months}m`].filter((part) => Number.parseInt(part, 10) > 0).join(),
+  every_s: Math.round(Number(it.hours) * 3600),
+  at_minute: target && it.at === runTime(target) ? undefined : minuteOfWeek(it.at, target),
+  country: it.country.toUpperCase() || undefined,
+  classes: CLASSES.filter((name) => it[name]),
+});
+
+function settingOptions(it: Settings): Words {
+  const { keep, every_s, country, classes } = settingsOf(it);
+  const every = every_s % 3600 === 0 ? `${it.hours}h` : `${every_s}s`;
+  return [
+    option("--keep", keep),
+    "--every",
+    every,
+    "--at",
+    it.at,
+    option("--country", country),
+    option("--classes", classes.join()),
+  ];
+}
+
+/** Repeats the request while the servers test the location. */
+async function setUp(method: "PUT" | "PATCH", name: string, body: Api["BackupTargetSet"], { onProgress }: Context) {
+  const test_id = orderedUuid();
+  for (const end = Date.now() + TEST_MS_MAX; Date.now() < end; await sleep(500)) {
+    const result = await send<Api["BackupTargetResult"]>(method, pathOf(name), { ...body, test_id });
+    if (result.target) return result;
+    onProgress(undefined, t("Testing the location…"));
+  }
+  throw new Error(t("The location does not answer. Nothing was changed."));
+}
+
+const passwordNote = (password: string) => (
+  <>
+    <p class="notice warn">
+      {t(
+        "Keep this password and the recovery code outside the server room. With the password, restic reads all backups.",
+      )}
+    </p>
+    <Command label={t("Password")} line={password} />
+  </>
+);
+
+export const addTarget = () =>
+  may.administer() &&
+  action(t("Add a backup target"), () => ({
+    title: t("Add a backup target"),
+    intro: t("All projects are backed up there, encrypted. The first run starts now."),
+    manual: "operating/backups/targets",
+    fields: {
+      ...section(t("Location"), { name: nameField(), ...placeFields(), ...loginFields() }),
+      ...settingFields(),
+    },
+    command: (it) => scpctl("add", it.name, urlOf(it), loginOptions(it), settingOptions(it)),
+    async run(it, context) {
+      const { password } = await setUp(
+        "PUT",
+        it.name,
+        { address: addressOf(urlOf(it), it), ...settingsOf(it) },
+        context,
+      );
+      return thenShow(password && passwordNote(password), "backups", "targets", it.name);
+    },
+  }));
+
+const edit = (target: Target) =>
+  action(t("Edit"), () => ({
+    title: `${t("Edit")}: ${target.name}`,
+    verb: t("Save"),
+    intro: t("A shorter retention deletes older backups. Empty credentials stay as they are."),
+    manual: "operating/backups/retention",
+    fields: {
+      ...section(t("Location"), {
+        url: { label: t("Address"), initial: target.url, hint: t("A new address must lead to the same backups.") },
+        ...loginFields(target),
+      }),
+      ...settingFields(target),
+    },
+    confirm: (it) =>
+      (["days", "weeks", "months"] as const).some((unit) => Number(it[unit]) < retention(target.keep)[unit]) &&
+      target.name,
+    command: (it) =>
+      scpctl(
+        "change",
+        target.name,
+        it.url !== target.url && option("--url", it.url),
+        loginOptions(it),
+        settingOptions(it),
+      ),
+    run: (it, context) =>
+      setUp(
+        "PATCH",
+        target.name,
+        { address: addressOf(it.url === target.url ? "" : it.url, it), ...settingsOf(it, target) },
+        context,
+      ),
+  }));
+
+function remove({ name, deleting, removal_losses: losses = [] }: Target) {
+  const force = losses.length > 0 || !!deleting;
+  return destructive(t("Remove"), () => ({
+    title: `${t("Remove")}: ${name}`,
+    loses: () => (
+      <>
+        <p>
+          {t(
+            "The city no longer backs up to this target, or restores from it. Its backups stay there, and no longer expire.",
+          )}
+        </p>
+        {!!deleting && <p>{t("Backups that are still being deleted stay too.")}</p>}
+        {paragraphs(losses)}
+      </>
+    ),
+    confirm: () => name,
+    command: () => scpctl("remove", name, force && "--force"),
+    run: () => send("DELETE", url(pathOf(name), { force })).then(() => thenOpen("backups")),
+  }));
+}
+
+const simple = (
+  { name }: Target,
+  label: string,
+  intro: string,
+  [verb, flag]: [string, string?],
+  run: () => Promise<unknown>,
+) => action(label, () => ({ title: `${label}: ${name}`, intro, command: () => scpctl(verb, name, flag), run }));
+
+export const runTarget = (target: Target) =>
+  may.operate() &&
+  !target.paused &&
+  simple(target, t("Back up now"), t("All services keep running."), ["run"], () =>
+    send("POST", `/v1/backup-targets/${target.name}/run`),
+  );
+
+export function targetActions(target: Target) {
+  if (!may.administer()) return [runTarget(target)];
+  const { name, paused } = target;
+  return [
+    runTarget(target),
+    edit(target),
+    simple(
+      target,
+      paused ? t("Resume") : t("Suspend"),
+      t("A suspended target is only read: no backups are made or deleted."),
+      ["change", paused ? "--resume" : "--pause"],
+      () => send("PATCH", pathOf(name), { paused: !paused }),
+    ),
+    simple(target, t("Show the password"), t("The audit log records this."), ["password"], async () =>
+      thenShow(
+        passwordNote((await send<Api["BackupPassword"]>("POST", `/v1/backup-targets/${name}/password`)).password),
+      ),
+    ),
+    target.protection === "locked" &&
+      simple(
+        target,
+        t("Recover deleted backups"),
+        t("Deleted backups that the storage still retains become available again."),
+        ["run", "--undelete"],
+        () => send("POST", `/v1/backup-targets/${name}/undelete`),
+      ),
+    remove(target),
+  ];
+}

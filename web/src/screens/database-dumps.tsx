@@ -1,0 +1,131 @@
+// The import and the export of dumps.
+import { send, url } from "../api/client";
+import { useItems } from "../api/hooks";
+import type { Api, Database } from "../api/types";
+import { fileArgument, on, option } from "../forms/command";
+import { action, advanced, checkboxField, destructive, fileField, selectField, thenShow } from "../forms/model";
+import { operate, report, storeFile } from "../forms/operation";
+import { t } from "../i18n";
+import { store, useStore } from "../store";
+import { ActionButton, Actions } from "../ui/Actions";
+import { Loaded, Said } from "../ui/notices";
+import { Phase, Section, Time } from "../ui/parts";
+import { Table } from "../ui/Table";
+
+type Operation = Api["Operation"];
+const FILE_KEPT_MS = 86_400_000;
+const deleted = store<string[]>([]);
+
+const innerField = ({ databases }: Database) =>
+  databases.length > 1 &&
+  selectField(
+    t("Database"),
+    databases.map((value) => ({ value, text: value })),
+  );
+const fileName = (database: Database) => `${database.name}.${database.engine === "mysql" ? "sql" : "dump"}`;
+const fileOf = (it: Operation) => (it.report.result as { file?: string } | undefined)?.file;
+
+const Download = ({ database, file }: { database: Database; file?: string }) => (
+  <a href={`/v1/files/${file}`} download={fileName(database)}>
+    {t("Download {name}", { name: fileName(database) })}
+  </a>
+);
+
+const importDump = (database: Database) =>
+  action(t("Import a dump"), () => ({
+    title: `${t("Import a dump")}: ${database.name}`,
+    intro: (
+      <p class="notice warn">{t("A dump can replace existing tables. To keep them, import it into a new database.")}</p>
+    ),
+    manual: "operating/dumps",
+    fields: {
+      file: fileField(t("Database dump")),
+      inner: innerField(database),
+      only: advanced({ label: t("Database to take from a dump of several"), optional: true }),
+      edited: advanced(checkboxField(t("Accept a dump without its usual last lines"))),
+    },
+    command: (it) =>
+      on(
+        "db import",
+        database,
+        fileArgument(it.file),
+        option("--database", it.inner),
+        option("--only", it.only),
+        !!it.edited && "--edited",
+      ),
+    async run(it, context) {
+      const file = await storeFile(database.project?.id, context);
+      const dump_import: Api["DumpImport"] = {
+        into: { name: database.id, database: it.inner || undefined },
+        dump: { file, name: it.file, only: it.only || undefined, edited: !!it.edited },
+      };
+      const { notes } = await operate("/v1/operations", { dump_import }, context);
+      return thenShow(report(t("The dump is imported."), notes));
+    },
+  }));
+
+const exportDump = (database: Database) =>
+  action(t("Export a dump"), () => ({
+    title: `${t("Export a dump")}: ${database.name}`,
+    intro: t("The database keeps running. Only you can download the dump, for up to a day."),
+    manual: "operating/dumps",
+    fields: { inner: innerField(database) },
+    command: ({ inner }) => on("db export", database, fileName(database), option("--database", inner)),
+    async run({ inner }, context) {
+      const dump_export: Api["DumpExport"] = { from: { name: database.id, database: inner || undefined } };
+      const { response, notes } = await operate("/v1/operations", { dump_export }, context);
+      return thenShow(
+        <>
+          {report(t("The dump is ready."), notes)}
+          <Download database={database} file={fileOf(response)} />
+        </>,
+      );
+    },
+  }));
+
+const deleteDump = (file: string) =>
+  destructive(t("Delete the dump"), () => ({
+    title: t("Delete the dump"),
+    loses: () => t("The dump can no longer be downloaded. The database is not changed."),
+    command: () => false,
+    run: () => send("DELETE", `/v1/files/${file}`).then(() => deleted.set([...deleted.get(), file])),
+  }));
+
+export function Dumps({ item }: { item: Database }) {
+  const operations = useItems<Operation>(url("/v1/operations", { name: item.name, project: item.project?.id }));
+  const gone = useStore(deleted);
+  const stored = (it: Operation) =>
+    gone.includes(fileOf(it) ?? "") || Date.now() - Date.parse(it.ended_at ?? "") > FILE_KEPT_MS
+      ? undefined
+      : fileOf(it);
+  return (
+    <Section title={t("Import and export")} aside={<Actions of={[importDump(item), exportDump(item)]} />}>
+      <Loaded from={operations}>
+        {(all) => (
+          <Table
+            label={t("Import and export")}
+            rows={all
+              .filter((it) => it.kind.startsWith("dump_"))
+              .sort((a, b) => b.started_at.localeCompare(a.started_at))}
+            empty={t("No dump was imported or exported recently.")}
+            columns={[
+              [t("Time"), (it) => <Time time={it.started_at} />],
+              [t("Action"), (it) => (it.kind === "dump_import" ? t("Import a dump") : t("Export a dump"))],
+              [t("User"), (it) => it.started_by],
+              [
+                t("Status"),
+                (it) => (
+                  <>
+                    <Phase of={it.phase} /> <Said text={it.error?.detail} />
+                  </>
+                ),
+              ],
+              [t("File"), (it) => stored(it) && <Download database={item} file={stored(it)} />],
+              ["", (it) => <ActionButton action={!!stored(it) && deleteDump(stored(it) ?? "")} look="small" />],
+            ]}
+          />
+        )}
+      </Loaded>
+    </Section>
+  );
+}

@@ -1,0 +1,192 @@
+// Applications. `shop` stays for later tasks, with its database and the file uploads/plan.bin.
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { scpctl, settings, shell, until } from "../city.mjs";
+import {
+  closeResult,
+  downloaded,
+  fetchPage,
+  file,
+  HOST,
+  openTab,
+  repository,
+  serve,
+  serves,
+  settled,
+  shows,
+} from "../workloads.mjs";
+
+const choose = (admin, files) => admin.main.locator("label.drop input").setInputFiles(files);
+const registryCa = () => shell("cat services/registry/work/registry/ca.crt");
+
+async function shopArchive(version) {
+  await shell(`rm -rf console-shop; cp -r '${repository}examples/shop' console-shop; cd console-shop
+    [ ${version} != 1 ] || cp '${repository}examples/shop.sql' .
+    sed -i 's/VERSION = 1/VERSION = ${version}/' index.php; zip -qr shop.zip .`);
+  return `${settings.share}/console-shop/shop.zip`;
+}
+
+/** Notes open a dialog. */
+async function deploy(admin, name, values) {
+  await admin.submit("Deploy", values);
+  await settled(name);
+  if (await admin.dialog.count()) await closeResult(admin);
+}
+
+async function deployShop(admin) {
+  await admin.go("#/apps/deploy");
+  await choose(admin, await shopArchive(1));
+  await deploy(admin, "shop", {});
+  await serves("shop", "", "Umbrella");
+  await shell("scpctl app run shop -- test ! -e shop.sql");
+}
+
+async function transferFiles(admin) {
+  const plan = file("plan.bin", randomBytes(3 << 20));
+  await openTab(admin, "apps", "shop", "Files");
+  await admin.press("Browse the files");
+  await admin.press("uploads/");
+  await admin.submit("Upload a file", { File: plan, "Replace an existing file": true });
+  await fetchPage("shop", "uploads/plan.bin", "-o plan.bin");
+  assert.ok(plan.buffer.equals(readFileSync(`${settings.share}/plan.bin`)));
+  await assert.rejects(admin.submit("Upload a file", { File: file("plan.bin", "other") }), /of this name exists/);
+  await admin.page.keyboard.press("Escape");
+  assert.ok(plan.buffer.equals(await downloaded(admin, () => admin.submit("Download", {}, admin.row("plan.bin")))));
+  await admin.inspect("apps-files-open");
+}
+
+async function addCronJob(admin) {
+  await openTab(admin, "apps", "shop", "Cron jobs");
+  await admin.submit("Add a cron job", { Name: "report", Command: "echo $((6 * 7)) orders | tee uploads/report.bin" });
+  await shows("app show shop", (it) => it.cron.report?.schedule === "CRON_TZ=Europe/Lisbon 30 2 * * *");
+  await admin.submit("Run now");
+  await admin.main.getByRole("table").getByText("Succeeded").first().waitFor();
+  await admin.main.getByLabel("Follow").check();
+  await admin.main.locator(".log").getByText("42 orders").waitFor();
+  await serves("shop", "uploads/report.bin", "42 orders");
+}
+
+async function typeInShell(admin, line, output) {
+  await admin.press("Open a shell");
+  const screen = admin.main.locator(".xterm-rows");
+  await screen.getByText(/[$#]/).first().waitFor();
+  await admin.page.keyboard.type(`${line}\n`);
+  await screen.getByText(output).waitFor();
+  await admin.inspect("apps-shell-open");
+  await admin.page.keyboard.type("exit\n");
+  await admin.main.getByText("Disconnected").waitFor();
+}
+
+async function openShell(admin) {
+  await openTab(admin, "apps", "shop", "Shell");
+  await typeInShell(admin, "echo typed-$((6 * 7)) | tee uploads/typed.bin", "typed-42");
+  await serves("shop", "uploads/typed.bin", "typed-42");
+}
+
+async function restrictToStaff(admin) {
+  await openTab(admin, "apps", "shop", "Routes");
+  await admin.submit("Change the access", { "Who may open it": "staff", "Office networks": "192.0.2.0/24" });
+  await until("others are refused", async () =>
+    /403/.test(await fetchPage("shop", "", "-o /dev/null -w '%{http_code}'")),
+  );
+  await admin.submit("Change the access", { "Who may open it": "public" });
+  await serves("shop", "", "Umbrella");
+}
+
+async function connectDatabase(admin) {
+  await openTab(admin, "apps", "shop", "Data");
+  await admin.submit("Connect a database", { Database: "records" });
+  await settled("shop");
+  await shows("app show shop", (it) => it.databases.length === 2);
+  await admin.submit("Disconnect", {}, admin.row("PostgreSQL"));
+  await shows("app show shop", (it) => it.databases.length === 1);
+  await settled("shop");
+}
+
+async function mountShare(admin) {
+  await admin.go("#/shares");
+  await admin.submit("Create a share", { Name: "leaflets", "Size (GiB)": "0.125" });
+  await openTab(admin, "apps", "shop", "Data");
+  await admin.submit("Mount a share", { Share: "leaflets", "Path in the application": "public-leaflets" });
+  await settled("shop");
+  await shell("scpctl app run shop -- grep public-leaflets /proc/mounts");
+  await admin.submit("Unmount");
+  await shows("app show shop", (it) => it.mounts.length === 0);
+  await settled("shop");
+}
+
+async function rollBackWithData(admin) {
+  await fetchPage("shop", "", "-d product=1 -d number=1001");
+  await openTab(admin, "apps", "shop", "Releases");
+  await admin.main.getByRole("link", { name: "Deploy a new release" }).click();
+  await choose(admin, await shopArchive(2));
+  await deploy(admin, "shop", {});
+  assert.match(await fetchPage("shop", "", "-d product=1 -d number=1002"), /ordered/);
+  const former = (await scpctl("app show shop")).databases[0].database.id;
+  await admin.tab("Releases");
+  await admin.submit("Roll back with data", { "Type shop to confirm": "shop" });
+  await settled("shop");
+  await serves("shop", "", "Version 1");
+  assert.equal((await fetchPage("shop", "?orders")).trim(), "1001");
+  await shell(`scpctl db delete ${former} --yes`);
+}
+
+async function deployImage(admin) {
+  await serve("registry");
+  await admin.go("#/apps/deploy");
+  await admin.submit("Use an image from a registry", {
+    Image: `${HOST}:5000/box:1`,
+    "Certificate of a private CA": await registryCa(),
+  });
+  await deploy(admin, "box", { "Memory of each instance (MiB)": "64" });
+  await serves("box", "image", "box:1");
+  await admin.submit("Stop");
+}
+
+const COMPOSE = `x-box: &box {image: "${HOST}:5000/box:1", mem_limit: 64m, stop_grace_period: 1s, volumes: ["site:/data"]}
+services:
+  web: {<<: *box, command: httpd -f -p 80 -h /data, ports: ["80:80"], depends_on: [worker]}
+  worker:
+    <<: *box
+    environment: {ROLE: worker}
+    command: sh -c 'echo $WORD >/data/index.html; echo prepared; exec sleep 99999'
+volumes: {site: {}}
+`;
+
+async function deployCompose(admin) {
+  await serve("registry");
+  await admin.go("#/apps/deploy");
+  await choose(admin, [file("compose.yaml", COMPOSE), file(".env", "WORD=welcome\n")]);
+  await deploy(admin, "desk", { Name: "desk", "Certificate of a private CA": await registryCa() });
+  await serves("desk", "", "welcome");
+}
+
+async function operateService(admin) {
+  await openTab(admin, "apps", "desk", "Summary");
+  await admin.submit("Resize", { "Memory (MiB)": "96" }, admin.row("worker"));
+  await shows("app show desk", (it) => it.services.find(({ name }) => name === "worker").memory_mib === 96);
+  await settled("desk");
+  await admin.inspect("apps-services");
+  await admin.row("worker").getByRole("link", { name: "Log" }).click();
+  await admin.main.locator(".log").getByText("prepared").first().waitFor();
+  await admin.tab("Summary");
+  await admin.row("worker").getByRole("link", { name: "Shell" }).click();
+  await typeInShell(admin, "echo role-$ROLE >/data/role; cat /data/role", "role-worker");
+  await serves("desk", "role", "role-worker");
+}
+
+const needs = ["deploy-shop"];
+export const tasks = [
+  { name: "deploy-shop", run: deployShop },
+  { name: "transfer-files", needs, run: transferFiles },
+  { name: "add-cron-job", needs, run: addCronJob },
+  { name: "open-shell", needs, run: openShell },
+  { name: "restrict-to-staff", needs, run: restrictToStaff },
+  { name: "connect-database", needs: [...needs, "create-database"], run: connectDatabase },
+  { name: "mount-share", needs, run: mountShare },
+  { name: "roll-back-with-data", needs, run: rollBackWithData },
+  { name: "deploy-image", run: deployImage },
+  { name: "deploy-compose", run: deployCompose },
+  { name: "operate-compose-service", needs: ["deploy-compose"], run: operateService },
+];

@@ -100,7 +100,9 @@ export const rollBackWithData = (app: App, { number, phase }: Api["AppRelease"])
   phase === "retired" &&
   !!app.persistent_share &&
   // Only another package causes a snapshot.
-  app.releases.find((it) => it.number > number && (it.phase !== "failed" || it.changes.includes("package")))?.changes.includes("package") &&
+  app.releases
+    .find((it) => it.number > number && (it.phase !== "failed" || it.changes.includes("package")))
+    ?.changes.includes("package") &&
   destructive(t("Roll back with data"), () => ({
     title: t("Roll back to release {number}", { number }),
     manual: "operating/app-files/rollback-with-data",

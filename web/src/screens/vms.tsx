@@ -15,7 +15,7 @@ import { lazy } from "../ui/lazy";
 import { Empty, Loaded } from "../ui/notices";
 import { Ago, Codes, Link, Links, Section, Time } from "../ui/parts";
 import { Table } from "../ui/Table";
-import { backupsTab } from "./backup";
+import { backupFact, backupsTab } from "./backup";
 import { ImportVm } from "./ImportVm";
 import {
   createVm,
@@ -133,6 +133,7 @@ const Pages = screenOf<Vm>({
       t("Floating IP"),
       <Codes of={[vm.floating_ip, ...(vm.forwards ?? []).map((it) => `${it.address} ${it.port} → ${it.to}`)]} />,
     ],
+    backupFact(vm),
   ],
   facts: (vm) => [
     [t("Size"), `${vm.flavor} (${resources(vm.resources)})`],

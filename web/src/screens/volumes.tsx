@@ -29,7 +29,7 @@ import { lazy } from "../ui/lazy";
 import { Command, Said } from "../ui/notices";
 import { Ago, byServer, Codes, Link, Links, Phase, Section } from "../ui/parts";
 import { Table } from "../ui/Table";
-import { backupsTab } from "./backup";
+import { backupFact, backupsTab } from "./backup";
 import { snapshotName } from "./vm-clone";
 import { imageField } from "./vm-forms";
 import { encryption, replicaPhase } from "./workloads";
@@ -237,6 +237,7 @@ const both: Omit<Kind<Volume>, keyof Place | "title" | "about"> = {
     !!it.share && [t("Addresses"), <Codes of={[it.share.dns_name, it.share.address]} />],
     [t("Used by"), user(it)],
     [t("Replicas"), replicas(it)],
+    backupFact(it),
   ],
   facts: (it) => [
     [t("Size"), mib(it.size_mib)],

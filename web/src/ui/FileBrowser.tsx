@@ -81,7 +81,8 @@ export function FileBrowser(props: Props) {
           name="path"
           class="search grow"
           aria-label={t("Path")}
-          placeholder={t("Path")} defaultValue={path === "." ? "" : path}
+          placeholder={t("Path")}
+          defaultValue={path === "." ? "" : path}
           spellcheck={false}
           autocapitalize="none"
         />

@@ -120,6 +120,7 @@ export const texts = {
     "Πιστοποιητικό ιδιωτικής CA",
   ],
   "Change the access": ["Alterar o acesso", "Cambiar el acceso", "Αλλαγή πρόσβασης"],
+  Changed: ["Alterado", "Modificado", "Τροποποιήθηκε"],
   "Choose a new directory: files that the application has written there are not copied to the share.": [
     "Escolha uma pasta nova: os ficheiros que a aplicação lá escreveu não são copiados para a partilha.",
     "Elija un directorio nuevo: los archivos que la aplicación haya escrito allí no se copian al recurso compartido.",
@@ -466,6 +467,7 @@ export const texts = {
   "Time zone": ["Fuso horário", "Zona horaria", "Ζώνη ώρας"],
   Unmount: ["Desmontar", "Desmontar", "Αποπροσάρτηση"],
   "Upgrade the engine": ["Atualizar o motor", "Actualizar el motor", "Αναβάθμιση μηχανής"],
+  Upgrading: ["A atualizar", "Actualizando", "Σε αναβάθμιση"],
   "Upload a file": ["Carregar um ficheiro", "Subir un archivo", "Μεταφόρτωση αρχείου"],
   "Use a Compose file of the archive": [
     "Usar um ficheiro Compose do arquivo",

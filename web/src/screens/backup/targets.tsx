@@ -64,16 +64,17 @@ export const Targets = () => (
 
 function Notices({ target: { hold, paused, warnings = [], left_out, run, saves_audit_log } }: { target: Target }) {
   const notice = (tone: string, text: string, label?: string) => (
-    <p key={text} class={`notice ${tone}`}>
+    <p key={`${label} ${text}`} class={`notice ${tone}`}>
       {label && <strong>{label}: </strong>}
       <Said text={text} />
     </p>
   );
-  const omitted = [...left_out.map((it) => `${it.project.name} (${it.why})`), ...(run.skipped ?? [])];
+  const omitted = run.skipped ?? [];
   return (
     <>
       {run.failures.map((it) => notice("bad", it, t("Failed")))}
       {warnings.concat(hold && !paused ? hold : []).map((it) => notice("warn", it))}
+      {left_out.map((it) => notice("warn", it.why, `${t("Not backed up")} (${it.project.name})`))}
       {omitted.concat(saves_audit_log ? [] : t("Audit log")).map((it) => notice("warn", it, t("Not backed up")))}
       {run.pending > 0 && !hold && !paused && (
         <div class="notice busy" role="status">

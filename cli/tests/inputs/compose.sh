@@ -22,6 +22,7 @@ services:
     <<: *box
     command: httpd -f -p 9000 -h /pages
     volumes: [./pages:/pages:ro]
+    extra_hosts: [ledger=192.0.2.7]
     healthcheck: {test: 'wget -qO- http://127.0.0.1:9000/', interval: 1s}
   setup:
     <<: *box

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     custody::{Custody, Dealer, Error},
-    secret::{SEALED_KEY_BYTES, Secret, seal_key, unseal_key},
+    secret::{SEALED_KEY_BYTES, Secret, new_sealed_key, seal_key, unseal_key},
     shares::ShareFault,
 };
 

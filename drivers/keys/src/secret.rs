@@ -132,6 +132,12 @@ impl Secret {
 /// The length of a sealed key: the ephemeral public key, the nonce, the key and the tag.
 pub const SEALED_KEY_BYTES: usize = 32 + NONCE_LEN + 32 + 16;
 
+/// A random key, and that key sealed to a recovery code. None: no code has this public key.
+pub fn new_sealed_key(recovery_key: PublicKey) -> Option<(Digest, Wrapped)> {
+    let key = Secret::generate();
+    Some((Digest(key.0), key.seal(recovery_key)?))
+}
+
 /// Seals an existing key. None: no code has this public key.
 pub fn seal_key(key: Digest, recovery_key: PublicKey) -> Option<Wrapped> {
     Secret(key.0).seal(recovery_key)

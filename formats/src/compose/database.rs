@@ -69,7 +69,7 @@ impl Service {
     }
 
     /// None also for a service that only uses the image's client, as a backup job does.
-    fn engine(&self) -> Option<Engine> {
+    pub(super) fn engine(&self) -> Option<Engine> {
         let program = self.spec.entrypoint.iter().chain(&self.spec.command).flatten().next();
         let is_server = program.is_none_or(|it| {
             it.starts_with('-') || matches!(it.as_str(), "postgres" | "mysqld" | "mariadbd")

@@ -48,7 +48,7 @@ pub(super) const SERVICE: Table = &[
     ),
     ("dns dns_opt dns_search", Warned("services use the DNS of the project's network")),
     ("extends", FLATTEN),
-    ("extra_hosts external_links", Refused("Remove it, and give the service an address or a name in DNS")),
+    ("external_links", Refused("Remove it, and give the service an address or a name in DNS")),
     ("network_mode", Refused("Remove it: services reach each other by name")),
     ("volumes_from", Refused("Mount the same named volumes in both services")),
     (

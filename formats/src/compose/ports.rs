@@ -96,7 +96,7 @@ impl Project {
 
     fn detected_port(&mut self, before: Option<&v1::App>) -> Option<(String, u16)> {
         let mut candidates: Vec<(&String, &Port)> = Vec::new();
-        for (name, service) in &self.services {
+        for (name, service) in self.services.iter().filter(|it| it.1.engine().is_none()) {
             let is_http = |it: &&Port| {
                 it.protocol == "tcp" && !NOT_HTTP.contains(&it.first) && !INTERNAL.contains(&it.first)
             };

@@ -1,6 +1,9 @@
 //! The keys of one service, and the references between services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use scp_client::v1::{AppService, AppServiceCheck};
 use scp_model::{Name, app::service::STOP_GRACE_S_MAX};
@@ -23,7 +26,8 @@ impl Reader<'_> {
         if let Err(error) = Name::new(name) {
             self.report.refuse(&place, error.to_string(), "Rename the service");
         }
-        let env = self.environment(&mut keys);
+        let mut env = self.environment(&mut keys);
+        env.extend(extra_hosts(keys.remove("extra_hosts"), &mut self.report));
         let mounts = self.mounts(&mut keys);
         let aliases = self.aliases(name, &mut keys);
         let report = &mut self.report;
@@ -126,6 +130,21 @@ fn image(place: &Place, keys: &mut Map, report: &mut Report) -> Option<String> {
         (None, _) => {}
     }
     report.parsed(image, "NAME:TAG or REGISTRY/NAME:TAG, and set the variables in it", scalars::image)
+}
+
+/// The variable whose entries the server adds to the service's `/etc/hosts`.
+fn extra_hosts(node: Option<Node>, report: &mut Report) -> Option<(String, String)> {
+    const FORM: &str =
+        "NAME=ADDRESS with a fixed IP address; no service reaches its server, as host-gateway asks";
+    fn parse(text: &str) -> Option<String> {
+        let (name, address) = text.split_once(['=', ':'])?;
+        let address: IpAddr = address.trim_matches(['[', ']']).parse().ok()?;
+        let is_name = name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+        (is_name && !name.is_empty()).then(|| format!("{name}={address}"))
+    }
+    let hosts: Vec<String> =
+        items(node).into_iter().filter_map(|it| report.parsed(Some(it), FORM, parse)).collect();
+    (!hosts.is_empty()).then(|| ("SCP_EXTRA_HOSTS".to_owned(), hosts.join(" ")))
 }
 
 fn command(node: Option<Node>, report: &mut Report) -> Option<Vec<String>> {

@@ -196,6 +196,9 @@ impl Node {
                     ("env_file" | "tmpfs", text @ Value::Text(_)) => {
                         Value::List(vec![Self::new(node.place.clone(), text)])
                     }
+                    ("extra_hosts", Value::Map(hosts)) => {
+                        Value::List(hosts.into_iter().flat_map(Self::host_items).collect())
+                    }
                     ("environment" | "depends_on" | "networks", Value::List(items))
                         if items.iter().all(|it| it.text().is_some()) =>
                     {
@@ -205,6 +208,14 @@ impl Node {
                 };
             }
         }
+    }
+
+    /// The items `NAME=ADDRESS` for an entry of `extra_hosts`.
+    fn host_items((name, addresses): (String, Self)) -> Vec<Self> {
+        let item = |it: &Self| {
+            Self::new(it.place.clone(), Value::Text(format!("{name}={}", it.text().unwrap_or_default())))
+        };
+        addresses.into_items().iter().map(item).collect()
     }
 
     /// The entry of a mapping that an item of a list stands for.

@@ -33,7 +33,12 @@ const NEEDED_TIMEOUT: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Has this node removed from its city. When it cannot be, it is a member as before.
-pub async fn leave(
+pub async fn leave(proposer: &Proposer, issuer: &Issuer) -> Result<(), LifeError> {
+    leave_unless_mail_waits(proposer, issuer, None).await
+}
+
+/// Like [`leave`], but refuses while the node's applications have queued mail.
+pub(crate) async fn leave_unless_mail_waits(
     proposer: &Proposer,
     issuer: &Issuer,
     apps: Option<&Applications>,

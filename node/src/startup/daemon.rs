@@ -328,7 +328,8 @@ impl Daemon {
     pub async fn leave(&self) -> Result<(), LifeError> {
         let _guard = self.change.lock().await;
         let Some(member) = self.member() else { return Err(LifeError::NoMember) };
-        leave::leave(&member.proposer, &member.issuer, self.server.engines.apps.as_deref()).await?;
+        leave::leave_unless_mail_waits(&member.proposer, &member.issuer, self.server.engines.apps.as_deref())
+            .await?;
         self.member.store(None);
         member.shutdown().await;
         if let Some(city) = &member.proposer.published.state().city {

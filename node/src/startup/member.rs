@@ -379,7 +379,8 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(leases);
     }
     if let Some(apps) = &server.engines.apps {
-        apps.start_services(core, issuer, api.staff_logins());
+        apps.start_services(core, issuer);
+        apps.serve_staff_logins(core, api.staff_logins());
     }
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));

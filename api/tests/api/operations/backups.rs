@@ -113,6 +113,11 @@ pub async fn serve_fills(cluster: Arc<TestCluster>) {
                 answer.result.expect("the replica is assigned");
             }
         }
+        for (id, mut status) in cluster.snapshot().storage.volumes {
+            if status.reverting.take_if(|it| it.of == Some(id)).is_some() {
+                cluster.state.lock().expect("no panic").storage.volumes.insert(id, status);
+            }
+        }
         for (id, mut status) in cluster.snapshot().storage.databases {
             if std::mem::take(&mut status.is_restoring) {
                 cluster.state.lock().expect("no panic").storage.databases.insert(id, status);

@@ -21,8 +21,8 @@ use super::{
     footprint::{Changes, UNFINISHED, added, changes, footprint},
     jobs::FakeJobs,
     kinds::{
-        COPIES, DATABASE_PASSWORD, IN_REPLICAS, Kind, Request, WORKFLOWS, add_services, city,
-        with_working_services,
+        COPIES, DATABASE_PASSWORD, IN_REPLICAS, Kind, Request, WORKFLOWS, add_revertible_app, add_services,
+        city, with_working_services,
     },
 };
 use crate::{
@@ -228,6 +228,9 @@ async fn every_operation_is_complete_or_leaves_nothing_whatever_happens_at_any_s
     let (furnished, mut failures) = (city.cluster.snapshot(), Vec::new());
     for kind in COPIES.into_iter().chain(IN_REPLICAS).chain(WORKFLOWS) {
         city.cluster.reset(furnished.clone());
+        if kind.0 == "app_rollback" {
+            caught(&mut failures, kind.0, add_revertible_app(&city)).await;
+        }
         let Some(baseline) = caught(&mut failures, kind.0, Baseline::new(&city, kind)).await else {
             continue;
         };

@@ -1,17 +1,18 @@
 //! The kinds of operations: the city that they need, and the request that starts each.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::http::Method;
-use scp_api::cluster::{BackupSet, SavedVolume};
+use scp_api::cluster::{BackupSet, SavedVolume, Storage};
 use scp_model::{
     Actor, Command, Digest, Epoch, NodeId, Report, ResourceId, Timestamp,
-    app::{Runtime, settings::AppSupport},
+    app::{Runtime, settings::AppSupport, status::ReleasePhase},
     command::AssignMember,
     database::{Engine, MemberPhase, upgrade::UpgradePhase},
     sandbox::Placement,
     vm_snapshot::SnapshotConsistency,
     volume::Replica,
+    volume_snapshot::SnapshotOwner,
 };
 use scp_state::State;
 use serde_json::{Value, json};
@@ -46,8 +47,9 @@ pub const IN_REPLICAS: [Kind; 2] = [
     ("instant volume_snapshot", "volume snapshot result", 1),
     ("instant vm_snapshot", "VM snapshot result", 2),
 ];
-pub const WORKFLOWS: [Kind; 14] = [
+pub const WORKFLOWS: [Kind; 15] = [
     ("push", "release", 1),
+    ("app_rollback", "release 2", 1),
     ("dump_import", "data in ledger", 1),
     ("dump_export", "archive", 1),
     ("vm_import", "VM result", 1),
@@ -104,6 +106,22 @@ pub async fn add_services(city: City, jobs: &FakeJobs) -> City {
     status.backup.full_at = Timestamp(1);
     city.cluster.reset(state);
     city.with_api(jobs.api(&city.cluster))
+}
+
+/// Adds the stopped, persistent application `shop`, with a snapshot of its live release.
+pub async fn add_revertible_app(city: &City) {
+    city.cluster.allow_snapshots();
+    let settings = json!({ "running": false, "persistent_share": "files" });
+    crate::apps::push(city, "member", "shop", settings).await.ok();
+    let mut state = city.cluster.snapshot();
+    let app = *state.apps.statuses.keys().next().expect("the shop");
+    let share = state.app(app).and_then(|it| it.spec.template.shares().next()).expect("its share");
+    let status = Arc::make_mut(state.apps.statuses.get_mut(&app).expect("the shop"));
+    status.live = status.next.take();
+    status.releases.values_mut().for_each(|it| it.phase = ReleasePhase::Live);
+    city.cluster.reset(state);
+    let owner = SnapshotOwner::Release { app, live: 1, next: 1 };
+    city.cluster.take_snapshot(None, &[share], owner).await.expect("the share has a replica");
 }
 
 /// Stands in for the scheduler and the node: databases are ready and upgraded, and shares are served.
@@ -209,6 +227,7 @@ impl Request {
             "vm_snapshot" => to("/v1/vms/web/snapshots", json!({ "name": "result" })),
             "vm_restore" => to("/v1/vms/web/snapshots", json!({ "name": "result", "backup": backup })),
             "push" => workflow(push(city).await),
+            "app_rollback" => to("/v1/apps/shop/revert", json!({})),
             "dump_import" => {
                 workflow(json!({ "into": login(), "dump": { "file": upload(city, ROW).await } }))
             }

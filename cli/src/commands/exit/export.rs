@@ -281,7 +281,7 @@ impl Directory {
 
     /// A failed file does not hold up the others.
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
-        let (items, mut failures) = (description.items(), Vec::new());
+        let (items, mut failures, mut lost) = (description.items(), Vec::new(), Vec::new());
         self.remove_obsolete(&items)?;
         self.prune_snapshots(&items, app).await?;
         let missing = self.missing(&items);
@@ -300,10 +300,14 @@ impl Directory {
                 Err(error) if error.exit == Exit::Denied => return Err(error),
                 Err(error) => {
                     app.out.talk(format!("{title} failed: {}", error.what));
+                    lost.extend(
+                        self.journal.snapshots.of(*item).filter(|_| error.exit == Exit::NotFound).cloned(),
+                    );
                     failures.push((item.object(), error));
                 }
             }
         }
+        self.forget_snapshots(&lost, &items)?;
         let Some((object, first)) = failures.first() else { return Ok(()) };
         let what = format!("the export lacks {}", count(failures.len(), "file"));
         let mut error = CliError::new(first.exit, "incomplete", what);
@@ -312,6 +316,22 @@ impl Directory {
             error.why.extend(failure.why.iter().chain(&failure.remedy).map(|line| format!("  {line}")));
         }
         Err(error.because(format!("to do without one, add for example: --without {object}")))
+    }
+
+    /// A repeat replaces expired or lost snapshots. It also replaces their complete files, because a VM's disks must be of one moment.
+    fn forget_snapshots(&mut self, lost: &[v1::ExportSnapshot], items: &[Item<'_>]) -> Result<()> {
+        let parts = self.parts()?;
+        for snapshot in lost {
+            for item in items {
+                if self.journal.snapshots.of(*item).is_some_and(|it| it.id == snapshot.id)
+                    && let Some(written) = self.journal.files.get_mut(&item.path())
+                {
+                    written.version.clear();
+                }
+            }
+            self.journal.snapshots.forget(&snapshot.id, &parts);
+        }
+        self.save_journal()
     }
 
     /// Removes the files of objects that were deleted or left out since the interruption.
@@ -342,13 +362,7 @@ impl Directory {
         let snapshot = self.journal.snapshots.of(item).cloned();
         let taken_at = snapshot.as_ref().map_or_else(|| v1::Time(Timestamp(now_ms())), |it| it.taken_at);
         let snapshot = snapshot.as_ref().map(|it| it.id.as_str());
-        if let Err(error) = contents::download(item, snapshot, &scratch, &parts, dumps, app).await {
-            // The snapshot has expired or is lost, so a repeat takes a new one.
-            if let Some(id) = snapshot.filter(|_| error.exit == Exit::NotFound) {
-                self.journal.snapshots.forget(id, &parts);
-            }
-            return Err(error);
-        }
+        contents::download(item, snapshot, &scratch, &parts, dumps, app).await?;
         let output = scratch.join(contents::OUTPUT);
         let failed = |error: io::Error| CliError::file(&output, &error);
         let file = File::open(&output).map_err(failed)?;

@@ -128,7 +128,11 @@ impl Applications {
         })
     }
 
-    pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>, logins: StaffLogins) {
+    pub(crate) fn serve_staff_logins(&self, core: &Core, logins: StaffLogins) {
+        core.start_service(staff::StaffSocket::new(self.router_run.clone(), logins));
+    }
+
+    pub fn start_services(self: &Arc<Self>, core: &Core, issuer: &Arc<Issuer>) {
         let (proposer, fresh) = (&core.proposer, &core.fresh);
         let certificate = router::RouterCertificates::new(self, proposer.clone(), issuer.clone());
         core.start_service(router::RouterConfiguration::new(
@@ -138,7 +142,6 @@ impl Applications {
             certificate.follow(),
         ));
         core.start_service(certificate);
-        core.start_service(staff::StaffSocket::new(self.router_run.clone(), logins));
         core.start_service(core.power.pausing(shares::ShareProcesses::new(
             self.clone(),
             proposer,

@@ -1,9 +1,13 @@
 //! Compares the imported objects with the exported ones. It reads the city, so it also covers what an interrupted import did.
 
 use scp_client::v1::{self, EncryptionState, Resource, ResourceKind};
+use scp_model::app::Runtime;
 
 use super::{Import, workloads::own_routes};
 use crate::{Result, project::description};
+
+const LOST_OWNERS: &str = "its volumes' files belong to the image's USER, or else to user 1000, and the files outside volumes \
+    are in /.earlier-images. If it cannot write, run chown in its shell: scpctl app shell --help";
 
 fn lost_encryption(before: EncryptionState, now: EncryptionState) -> Option<String> {
     let is_lost = before != EncryptionState::Unencrypted && now == EncryptionState::Unencrypted;
@@ -126,7 +130,9 @@ impl Import<'_> {
             let own = if before.default_route { own_routes(&before.routes) } else { &before.routes };
             let is_listed = before.published_release.is_some() || before.origin.is_some();
             let catalog = is_listed.then(|| "it is not published, and has no origin in a catalog".into());
-            [routes(own, &now.routes, &now.router_addresses), vec![catalog]].concat()
+            let has_owners = now.program.runtime == Runtime::Oci.word() && now.persistent_share.is_some();
+            let owners = has_owners.then(|| LOST_OWNERS.to_owned());
+            [routes(own, &now.routes, &now.router_addresses), vec![catalog, owners]].concat()
         };
         self.compare("app", &source.apps, application).await?;
         let balancer = |before: &Resource<v1::LoadBalancer>, now: &Resource<v1::LoadBalancer>| {

@@ -13,11 +13,26 @@ static TEMPORARY: LazyLock<Regex> = LazyLock::new(|| pattern("temporary"));
 /// Comments, quoted texts, words and the symbols that matter here. The contents of `/*! */` are code.
 static TOKENS: LazyLock<Regex> = LazyLock::new(|| {
     pattern(concat!(
-        r"/\*(?-i:M)?!\d*|(?s:/\*.*?\*/)|#.*|--[\x00-\x09\x0b-\x20].*",
-        r#"|'[^']*'|"[^"]*"|`[^`]*`|[\w$\x80-\xff]+|[();.]"#
+        r"/\*(?-i:M)?!\d*|(?s:/\*.*?\*/)|#.*|--[\x00-\x09\x0b-\x20\x7f].*",
+        r#"|'[^']*'|"[^"]*"|`[^`]*`|[\w$\x80-\xff]+|[();.,\[]"#
     ))
 });
 static SUBSTITUTED: LazyLock<Regex> = LazyLock::new(|| pattern(r#"^['"`]?(memory|heap|myisam|aria)['"`]?$"#));
+
+/// Whether the server may end a string, a name or a comment elsewhere than [`TOKENS`] does, so that the rest may be data.
+/// That depends on its version, and on the session's mode and character set.
+fn is_ambiguous(before: &[u8], token: &[u8]) -> bool {
+    match (before, token) {
+        // The end of `/*! */`, and a multiplication.
+        (_, [b'/', ..]) => before.ends_with(b"*"),
+        // An escape, or a quoted name in the mode MSSQL.
+        (_, [b'\'' | b'"', .., b'\\', _] | [b'[']) => true,
+        // In GBK, Big5 and Shift JIS, a backtick can be the second byte of a character.
+        ([.., 0x80..=0xff], [b'`', ..]) | (_, [b'`', .., 0x80..=0xff, _]) => true,
+        // Quotes do not count in a `/*! */` for a later version.
+        _ => token.windows(2).any(|pair| pair == b"*/"),
+    }
+}
 
 /// Changes the options of each `CREATE TEMPORARY TABLE`, also in the body of a routine. Strings and comments stay as they are.
 pub(super) fn use_innodb(text: &mut Vec<u8>) {
@@ -26,19 +41,20 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
     }
     let is = |token: &[u8], word: &str| token.eq_ignore_ascii_case(word.as_bytes());
     let (mut edited, mut copied) = (Vec::<u8>::new(), 0);
-    let mut previous: &[u8] = &[];
+    let (mut earlier, mut previous): (&[u8], &[u8]) = (&[], &[]);
     // The number of open parentheses; none outside the definition of a temporary table.
     let mut depth: Option<usize> = None;
     for found in TOKENS.find_iter(text) {
         let token = found.as_bytes();
         match token {
+            _ if is_ambiguous(&text[..found.start()], token) => break,
             [b'/' | b'#' | b'-', ..] => continue,
-            // Whether the string ends here depends on the session's mode and character set, so the rest may be data.
-            [.., b'\\', b'\'' | b'"'] => break,
             [b'('] => depth = depth.map(|open| open + 1),
             [b')'] => depth = depth.and_then(|open| open.checked_sub(1)),
             _ if is(token, ";") || is(token, "select") => depth = None,
-            _ if is(previous, "temporary") && is(token, "table") => depth = Some(0),
+            _ if is(previous, "temporary") && is(token, "table") => {
+                depth = (is(earlier, "create") || is(earlier, "replace")).then_some(0);
+            }
             _ => {}
         }
         let replacement = match depth {
@@ -53,7 +69,7 @@ pub(super) fn use_innodb(text: &mut Vec<u8>) {
             edited.extend([quote, replacement.as_bytes(), quote].concat());
             copied = found.end();
         }
-        previous = token;
+        (earlier, previous) = (previous, token);
     }
     if copied > 0 {
         edited.extend_from_slice(&text[copied..]);
@@ -70,6 +86,10 @@ mod tests {
             "CREATE TEMPORARY TABLE t (a char(1) DEFAULT ')', CHECK (engine = memory)) ENGINE=%",
             "create /*!32302 temporary */ table t /* it's */ engine'%' select engine memory from cars",
             "CREATE PROCEDURE p() BEGIN -- it's\nCREATE TEMPORARY TABLE é (a int) ENGINE = %; SET engine = heap; END",
+            "DROP TEMPORARY TABLE engine, memory",
+            "INSERT /*!999999 it's */ INTO posts VALUES ('CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
+            "INSERT INTO [it's] VALUES ('CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
+            "INSERT INTO `€`` VALUES ('` CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
             "CREATE TABLE temporary (a int) ENGINE=MEMORY",
             "INSERT INTO posts VALUES ('a''; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",
             r"INSERT INTO posts VALUES ('a\'; CREATE TEMPORARY TABLE t (a int) ENGINE=MEMORY')",

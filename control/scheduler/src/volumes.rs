@@ -6,7 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use scp_model::{Command, DiskId, Kind, NodeId, ResourceId, ResourceKey, Unit, node::Node, volume::Volume};
+use scp_model::{
+    Command, DiskId, Kind, NodeId, ResourceId, ResourceKey, Timestamp, Unit,
+    node::Node,
+    volume::{Volume, VolumeStatus},
+    volume_snapshot::SnapshotOwner,
+};
 use scp_state::{State, feasibility};
 
 use crate::{
@@ -62,7 +67,7 @@ fn next_step<'a>(
         let is_beside_head = status.head.is_some_and(|head| head.node == node);
         Replica {
             node,
-            has_everything: status.is_current(node) && state.has_all_snapshots(status, node),
+            has_everything: status.is_current(node) && has_snapshots(round, status, node, replica.since),
             is_unwanted: leaving_disk(node).is_some(),
             // It may have the only intact copy of a block, or of a snapshot.
             is_removable: (!status.is_current(node) || status.with_damaged_blocks().all(|it| it == node))
@@ -78,6 +83,18 @@ fn next_step<'a>(
         };
         copies.nodes().find(gives_way).map(|node| copies.removal(node))
     })
+}
+
+/// Nobody can delete the snapshot of a release, so one that cannot be received delays a move only for a while.
+fn has_snapshots(round: &Round<'_>, status: &VolumeStatus, node: NodeId, in_sync_since: Timestamp) -> bool {
+    const RELEASE_SNAPSHOT_WAIT_MS: u64 = 10 * 60_000;
+    let mut missing = status
+        .snapshots
+        .iter()
+        .filter(|it| !it.holders.contains(&node) && !round.state.snapshot_sources(status, it).is_empty());
+    round.state.has_all_snapshots(status, node)
+        || round.view.now.since_ms(in_sync_since) >= RELEASE_SNAPSHOT_WAIT_MS
+            && missing.all(|it| matches!(it.owner, SnapshotOwner::Release { .. }))
 }
 
 /// Whether a copy is lost with its disk, or finds room on another one of the same node.

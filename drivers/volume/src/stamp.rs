@@ -289,6 +289,19 @@ impl ReplicaFiles {
         self.set_opened(Proof { mark: self.mark()?, trust })
     }
 
+    /// Whether the file with the snapshots can be used. Files that were copied while in use may be of different instants.
+    pub(crate) fn trusts_snapshots(&self, snapshots: &Path) -> io::Result<bool> {
+        let trust = self.proof()?.trust;
+        if !matches!(trust, Trust::Modified) {
+            return Ok(!matches!(trust, Trust::Accepted));
+        }
+        // A power cut can leave the stamp's new change time with its old contents. A restore also changes the snapshots' file.
+        let inode = fs::metadata(file_in(&self.dir))?.ino();
+        let stamp = read_stamp(&self.stamp_path())?.filter(|it| !it.is_doubtful && it.inode == inode);
+        let both = stamp.zip(found(fs::metadata(snapshots))?);
+        Ok(both.is_some_and(|(stamp, file)| changed_at(&file) <= stamp.written_at + FILE_LAG_MAX))
+    }
+
     fn set_opened(&self, proof: Proof) -> io::Result<()> {
         let inode = fs::metadata(file_in(&self.dir))?.ino();
         write_volatile(&self.running.join("opened"), &Opened { inode, proof })

@@ -384,7 +384,7 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
     }
     if let Some(volumes) = server.engines.volumes.clone() {
         core.start_service(ProcessWatchdog::new(volumes.clone()));
-        core.start_service(SnapshotUpkeep::new(&core.proposer, &server.engines, fresh.clone()));
+        core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
         let (published, fresh) = (published.clone(), fresh.clone());
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
     }

@@ -76,6 +76,7 @@ async fn copy(run: &Run, work: &CopyImage) -> Result<CreateImage, Problem> {
         CopySource::Volume(volume) => take(call.cluster().read_volume(*volume).await?).await?,
         CopySource::Backup(reference) => {
             let found = backup::find(call, *reference).await?;
+            backup::fits_image(&found.backup)?;
             take(call.cluster().read_backup(reference.schedule, found.backup).await?).await?
         }
         CopySource::City(from) => pull::take(run, origin.insert(from.clone()), id, project).await?,

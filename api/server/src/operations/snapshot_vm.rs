@@ -141,6 +141,7 @@ async fn capture(
 async fn restore(run: &Run, work: &SnapshotVm, reference: BackupReference) -> Result<Taken, Problem> {
     let call = &run.call;
     let backup::Found { backup, set } = backup::find(call, reference).await?;
+    set.iter().try_for_each(backup::fits_image)?;
     let Some(about) = backup.set.filter(|about| about.disks == set.len() as u64) else {
         let why = format!("was not taken with all disks of its VM; see: scpctl backup list {}", backup.name);
         return Err(Problem::invalid_field("backup", why));

@@ -77,6 +77,9 @@ pub struct Restore {
     /// All disks of its VM, from the last backup that took them at one instant; they become a snapshot of the VM
     #[arg(long)]
     all_disks: bool,
+    /// Restore each disk, also a boot disk, into a new volume: without an unencrypted image, and of any size
+    #[arg(long)]
+    volumes: bool,
 }
 
 impl Schedule {
@@ -315,12 +318,10 @@ pub(super) async fn restore(order: &Restore, app: &App) -> Result<()> {
     };
     let old = &backup.volume.name;
     match backup.set.as_ref().filter(|_| order.all_disks) {
-        Some(set) => {
-            restore_set(schedule, backup, &set.vm, order.new.as_deref().unwrap_or("restored"), app).await
-        }
+        Some(set) => restore_set(schedule, backup, &set.vm, order, app).await,
         None => {
-            restore_one(schedule, backup, order.new.clone().unwrap_or_else(|| format!("{old}-restored")), app)
-                .await
+            let name = order.new.clone().unwrap_or_else(|| format!("{old}-restored"));
+            restore_one(schedule, backup, name, order, app).await
         }
     }
 }
@@ -330,21 +331,23 @@ fn has_all_disks(backup: &Backup) -> bool {
 }
 
 /// As a snapshot of the VM. If the VM is gone, as an image of its boot disk and a volume for each other disk.
-async fn restore_set(schedule: &str, backup: &Backup, vm: &str, name: &str, app: &App) -> Result<()> {
-    let client = app.client().await?;
+async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore, app: &App) -> Result<()> {
+    let (client, name) = (app.client().await?, order.new.as_deref().unwrap_or("restored"));
     match client.get_vm(vm, None).await {
+        _ if order.volumes => {}
         Ok(_) => {
             let create =
                 VmSnapshotCreate { name: name.into(), backup: Some(format!("{schedule}:{}", backup.id)) };
             return vm_snapshot::create(vm, &create, app).await;
         }
-        Err(ClientError::Problem(problem)) if problem.status == 404 => {}
+        Err(ClientError::Problem(problem)) if problem.status == 404 => {
+            app.out.talk("The VM no longer exists, so each disk is restored under a name of its own.");
+        }
         Err(error) => return Err(error.into()),
     }
-    app.out.talk("The VM no longer exists, so each disk is restored under a name of its own.");
     let all = client.backups(schedule).await?.items;
     for disk in all.iter().filter(|it| (it.at, &it.set) == (backup.at, &backup.set)) {
-        restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), app).await?;
+        restore_one(schedule, disk, format!("{name}-{}", disk.volume.name), order, app).await?;
     }
     Ok(())
 }
@@ -360,10 +363,16 @@ async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<
     Ok(Some(made.id))
 }
 
-async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -> Result<()> {
+async fn restore_one(
+    schedule: &str,
+    backup: &Backup,
+    name: String,
+    order: &Restore,
+    app: &App,
+) -> Result<()> {
     let (client, old) = (app.client().await?, &backup.volume.name);
     app.out.talk(format!("{name} will have what was in {old} at {}.", moment::shown(backup.at)));
-    if !backup.boots
+    if (order.volumes || !backup.boots)
         && let Some(id) = fill(schedule, backup, &name, app).await?
     {
         let made = match app.global.wait {
@@ -371,6 +380,10 @@ async fn restore_one(schedule: &str, backup: &Backup, name: String, app: &App) -
             false => client.get_resource::<Volume>(&id, None).await?,
         };
         return app.out.data(&made, resource::show);
+    }
+    if order.volumes {
+        return Err(CliError::failed("--volumes needs a city that is completely upgraded from release 0.3")
+            .remedy("see the state of the upgrade: scpctl status"));
     }
     let about = ImageUpload {
         name: name.clone(),

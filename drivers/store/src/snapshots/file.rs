@@ -20,13 +20,13 @@ use futures::future::join_all;
 use tokio::sync::Mutex;
 
 use super::{
-    Change, UNKNOWN_DIGEST,
+    Change, SnapshotDirectory, UNKNOWN_DIGEST, is_permanent,
     table::{PAGE_RECORDS, RECORD_NUMBERS, Record, SECTOR_RECORDS, Table, Version},
 };
 use crate::{
     BLOCK_BYTES, Buffer, CHUNK_BYTES, Store, damage,
     disk::{Disk, Operation},
-    is_damage, is_zero,
+    is_damage, is_unreadable, is_zero,
     layout::{BLOCK, Entry, SECTOR, seal, unseal},
     locks::{Locks, Mode},
     replica::chunks,
@@ -92,9 +92,9 @@ impl SnapshotFile {
     }
 
     /// Fails if either this file or the store's is an earlier copy.
-    pub(super) async fn open(store: &Store, disk: Rc<dyn Disk>) -> io::Result<Self> {
+    pub(super) async fn open(store: &Store, directory: &dyn SnapshotDirectory) -> io::Result<Self> {
         let live = store.header();
-        let file = Self::new(live.snapshot_file, disk);
+        let file = Self::new(live.snapshot_file, directory.open(live.snapshot_file).await?);
         // The previous process may have ended between a write and its sync.
         file.disk.run(Operation::Sync).await?;
         let header = file.read_header().await?;
@@ -149,8 +149,17 @@ impl SnapshotFile {
         results.into_iter().try_for_each(|result| result.map(drop))
     }
 
+    /// Ends the use of the file. An error that may be transient also stops the store, which keeps the snapshots.
+    fn fail(&self, store: &Store, error: &io::Error) {
+        use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        let is_full = matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge);
+        if !self.has_ended.replace(true) && !is_full && !is_permanent(error) {
+            store.stop(format!("the snapshots cannot be saved: {error}"));
+        }
+    }
+
     async fn sync(&self) -> io::Result<()> {
-        self.disk.run(Operation::Sync).await.map(drop).inspect_err(|_| self.has_ended.set(true))
+        self.disk.run(Operation::Sync).await.map(drop)
     }
 
     /// Makes all staged records durable, after their data. Calls that arrive during a commit share the next one.
@@ -162,13 +171,13 @@ impl SnapshotFile {
         if self.served.get() >= request {
             return Ok(());
         }
-        self.commit_locked(store).await.inspect_err(|_| self.has_ended.set(true))
+        self.commit_locked(store).await.inspect_err(|error| self.fail(store, error))
     }
 
     async fn commit_locked(&self, store: &Store) -> io::Result<()> {
         // A new header would make an earlier copy of the file look current. A damaged header is only rewritten.
         if self.read_header().await.is_ok_and(|header| header[2] != self.commits.get()) {
-            return Err(io::Error::other("another program has changed the snapshots' file"));
+            return Err(damage("another program has changed the snapshots' file"));
         }
         let (requested, commits) = (self.requested.get(), self.commits.get() + 1);
         let writes = self.take_writes(commits, store.header().generation);
@@ -196,18 +205,18 @@ impl SnapshotFile {
         writes
     }
 
-    pub(super) async fn allocate(&self) -> io::Result<usize> {
+    pub(super) async fn allocate(&self, store: &Store) -> io::Result<usize> {
         loop {
             self.ensure_valid()?;
             let free = self.table.borrow_mut().free.pop_first();
             match free {
                 Some(slot) => return Ok(slot),
-                None => self.grow().await?,
+                None => self.grow(store).await?,
             }
         }
     }
 
-    async fn grow(&self) -> io::Result<()> {
+    async fn grow(&self, store: &Store) -> io::Result<()> {
         let _committing = self.committing.lock().await;
         if !self.table.borrow().free.is_empty() {
             return Ok(());
@@ -219,14 +228,14 @@ impl SnapshotFile {
             (first..end).map(|page| self.encode_page(page, &[Record::Free; PAGE_RECORDS])).collect(),
         )
         .await?;
-        self.sync().await?;
+        self.sync().await.inspect_err(|error| self.fail(store, error))?;
         (first * PAGE_RECORDS..end * PAGE_RECORDS).for_each(|_| self.table.borrow_mut().push(Record::Free));
         Ok(())
     }
 
     /// Writes and stages a version. Its checksum is computed, and so is its digest if that is 0.
     pub(super) async fn add(&self, store: &Store, mut version: Version, data: &[u8]) -> io::Result<()> {
-        let slot = self.allocate().await?;
+        let slot = self.allocate(store).await?;
         if !is_zero(data) {
             let (mut buffer, cipher) = (Buffer::zeroed(CHUNK), store.cipher());
             buffer[..data.len()].copy_from_slice(data);
@@ -237,8 +246,7 @@ impl SnapshotFile {
             }
             version.checksum = Entry::of(&buffer).0;
             if version.digest == 0 {
-                let entry = |bytes: &[u8]| if is_zero(bytes) { Entry::UNWRITTEN } else { Entry::of(bytes) };
-                version.digest = Entry::digest(&buffer.chunks_exact(BLOCK).map(entry).collect::<Vec<_>>());
+                version.digest = digest_of(&buffer);
             }
             let written = self.disk.run(Operation::Write { offset: slot_offset(slot), buffer }).await;
             written.inspect_err(|_| self.table.borrow_mut().activate(slot, Record::Free))?;
@@ -248,7 +256,7 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Reads a version. A damaged one is staged as lost.
+    /// Reads a version. A damaged one is staged as lost, until a later read succeeds.
     pub(super) async fn load(&self, store: &Store, slot: usize, version: Version) -> io::Result<Buffer> {
         let lost =
             || damage(format!("the snapshot's chunk at offset {} is damaged", version.chunk * CHUNK_BYTES));
@@ -257,9 +265,14 @@ impl SnapshotFile {
         }
         // Twice: the fault may have been on the way from the disk.
         for _ in 0..2 {
-            if let Ok(mut buffer) = read(&*self.disk, slot_offset(slot), CHUNK).await
-                && Entry::of(&buffer).0 == version.checksum
-            {
+            let mut buffer = match read(&*self.disk, slot_offset(slot), CHUNK).await {
+                Err(error) if is_unreadable(&error) || is_permanent(&error) => continue,
+                result => result?,
+            };
+            if Entry::of(&buffer).0 == version.checksum {
+                if version.digest == UNKNOWN_DIGEST {
+                    self.set_digest(slot, version, digest_of(&buffer));
+                }
                 store
                     .cipher()
                     .iter()
@@ -267,11 +280,17 @@ impl SnapshotFile {
                 return Ok(buffer);
             }
         }
+        // A disk that is away fails every read, and has lost nothing.
+        store.verify_header().await?;
+        self.set_digest(slot, version, UNKNOWN_DIGEST);
+        Err(lost())
+    }
+
+    fn set_digest(&self, slot: usize, version: Version, digest: u64) {
         // The slot may have been reclaimed meanwhile.
         if self.find(version.chunk, version.serial) == Some((slot, version)) {
-            self.table.borrow_mut().set_version(slot, Version { digest: UNKNOWN_DIGEST, ..version });
+            self.table.borrow_mut().set_version(slot, Version { digest, ..version });
         }
-        Err(lost())
     }
 
     pub(super) fn find(&self, chunk: u64, serial: u64) -> Option<(usize, Version)> {
@@ -294,7 +313,7 @@ impl SnapshotFile {
             let _lock = self.locks.lock(part.clone(), Mode::Exclusive).await;
             self.ensure_valid()?;
             // Under the lock: the next writer must not rely on a version that is only staged.
-            self.save_locked(store, part, change).await.inspect_err(|_| self.has_ended.set(true))?;
+            self.save_locked(store, part, change).await.inspect_err(|error| self.fail(store, error))?;
         }
         Ok(())
     }
@@ -370,6 +389,12 @@ impl SnapshotFile {
         self.table.borrow_mut().changed_pages.insert(page);
         self.commit(store).await.map(|()| Some(bytes))
     }
+}
+
+/// Of a chunk as it is stored.
+fn digest_of(chunk: &[u8]) -> u64 {
+    let entry = |bytes: &[u8]| if is_zero(bytes) { Entry::UNWRITTEN } else { Entry::of(bytes) };
+    Entry::digest(&chunk.chunks_exact(BLOCK).map(entry).collect::<Vec<_>>())
 }
 
 fn first_block(chunk: u64) -> u64 {

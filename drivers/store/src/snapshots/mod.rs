@@ -14,7 +14,8 @@
 //! - After a power cut, a complete snapshot has its exact contents. Damage fails the read of a chunk.
 //! - The store's header names the file, and each has a counter of the other. The snapshots are discarded if either file is
 //!   from before the last checkpoint, or if a release without snapshots has written the header.
-//! - If a chunk cannot be saved, or the store has no space, all snapshots are discarded durably before the write proceeds.
+//! - If either file has no space, all snapshots are discarded durably before the write proceeds.
+//! - An error that may be transient discards nothing: the write fails, and the replica must be opened again.
 //!
 //! # Caveats
 //! - The first write to a chunk waits for two syncs, which concurrent writes share.
@@ -34,7 +35,7 @@ use self::{
     file::SnapshotFile,
     table::{Point, Record},
 };
-use crate::{Replica, Store, disk::Disk};
+use crate::{Replica, Store, disk::Disk, is_damage, is_unreadable};
 
 /// The digest of a chunk whose contents are not known. Two such chunks are not equal.
 pub const UNKNOWN_DIGEST: u64 = u64::MAX;
@@ -90,14 +91,25 @@ pub(crate) struct Snapshots {
     discarding: Mutex<()>,
 }
 
+/// Whether a file is missing, truncated or damaged.
+fn is_permanent(error: &io::Error) -> bool {
+    is_damage(error) || matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+}
+
 impl Replica {
-    /// A replica with its durable snapshots. They are discarded if their file cannot be used.
+    /// A replica with its durable snapshots. They are discarded if their file is missing or damaged.
     pub async fn open(store: Store, directory: Box<dyn SnapshotDirectory>) -> io::Result<Self> {
         let (number, mut snapshots) = (store.header().snapshot_file, Snapshots::default());
         if number != 0 {
-            let opened = async { SnapshotFile::open(&store, directory.open(number).await?).await }.await;
+            let mut opened = SnapshotFile::open(&store, &*directory).await;
+            if opened.as_ref().is_err_and(is_unreadable) {
+                // A sector counts as bad only if it fails again on a disk that works.
+                store.checkpoint().await?;
+                opened = SnapshotFile::open(&store, &*directory).await;
+            }
             match opened {
                 Ok(file) => snapshots.file = RefCell::new(Some(Rc::new(file))),
+                Err(error) if !is_permanent(&error) && !is_unreadable(&error) => return Err(error),
                 Err(error) => {
                     store.set_snapshot_file(0).await?;
                     directory.remove(number, Some(error.to_string())).await;
@@ -125,7 +137,11 @@ impl Replica {
 
     /// In the order of their serials. An id occurs twice while a damaged snapshot is received again.
     pub fn snapshots(&self) -> Vec<SnapshotInfo> {
-        let Some(file) = self.snapshot_file().filter(|file| !file.has_ended.get()) else { return Vec::new() };
+        // A store that has stopped accepts no write, so its snapshots stay valid.
+        let has_stopped = self.store().ensure_usable().is_err();
+        let Some(file) = self.snapshot_file().filter(|file| has_stopped || !file.has_ended.get()) else {
+            return Vec::new();
+        };
         let table = file.table.borrow();
         table.points.values().map(|(_, point)| table.describe(*point)).collect()
     }
@@ -234,7 +250,7 @@ impl Replica {
     /// Under the lock on the list. The snapshot exists only in memory until it is complete.
     async fn begin(&self, spec: SnapshotSpec, origin: Origin) -> io::Result<DurableSnapshot> {
         let (store, file) = (self.store(), self.ensure_file().await?);
-        let slot = file.allocate().await?;
+        let slot = file.allocate(store).await?;
         let is_verified = store.unverified_regions(0, 1).await?.is_empty();
         let _no_writes = self.writes.write().await;
         // The snapshot shares the store's blocks, so these and their checksums must be durable.
@@ -259,7 +275,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Before a change of the store. It fails only if the store does.
+    /// Before a change of the store. After a failure the store is not usable.
     pub(crate) async fn save_for_snapshots(&self, bytes: &Range<u64>, change: Change) -> io::Result<()> {
         let Some(file) = self.snapshot_file() else { return Ok(()) };
         match file.save(self.store(), bytes, change).await.and_then(|()| file.ensure_valid()) {
@@ -279,6 +295,7 @@ impl Replica {
     async fn discard(&self, file: &SnapshotFile, failure: Option<String>) -> io::Result<()> {
         file.has_ended.set(true);
         let _discarding = self.durable.discarding.lock().await;
+        self.store().ensure_usable()?;
         if self.store().header().snapshot_file == file.number {
             self.store().set_snapshot_file(0).await?;
             self.directory()?.remove(file.number, failure).await;

@@ -192,6 +192,11 @@ impl Store {
 
     fn fail(&self, why: String) -> io::Error {
         self.journal.iter().for_each(Journal::discard);
+        self.stop(why)
+    }
+
+    /// Refuses all further requests. The files are as after a crash of the process.
+    pub(crate) fn stop(&self, why: String) -> io::Error {
         io::Error::other(self.failure.borrow_mut().get_or_insert(why).clone())
     }
 

@@ -8,7 +8,11 @@ use std::{
 };
 
 use futures::future::{LocalBoxFuture, join, join_all};
-use scp_store::{CHUNK_BYTES as CHUNK, Replica, SnapshotDirectory, SnapshotSpec, disk::Disk, is_damage};
+use scp_store::{
+    Buffer, CHUNK_BYTES as CHUNK, Replica, SnapshotDirectory, SnapshotSpec,
+    disk::{Disk, Operation},
+    is_damage,
+};
 
 use crate::{
     BLOCK, ENCRYPTED, Shape,
@@ -30,6 +34,7 @@ struct Server {
     model: RefCell<BTreeMap<u128, (Vec<u8>, bool)>>,
     random: Random,
     is_observed: Cell<bool>,
+    is_starved: Cell<bool>,
 }
 
 struct Directory(Rc<Server>);
@@ -43,7 +48,7 @@ impl SnapshotDirectory for Directory {
     }
 
     fn open(&self, _: u64) -> LocalBoxFuture<'_, io::Result<Rc<dyn Disk>>> {
-        let disk: Rc<dyn Disk> = self.0.file();
+        let disk: Rc<dyn Disk> = Rc::new(Starvable(self.0.clone(), self.0.file()));
         Box::pin(async move { Ok(disk) })
     }
 
@@ -62,8 +67,8 @@ impl Server {
 
     async fn open(live: Rc<SimDisk>, file: Rc<SimDisk>, seed: u64) -> (Rc<Self>, Replica) {
         let (store, file) = (SHAPE.open(live.clone()).await.unwrap(), RefCell::new(file));
-        let (model, is_observed) = Default::default();
-        let server = Rc::new(Self { live, file, model, random: Random::new(seed), is_observed });
+        let (model, is_observed, is_starved) = Default::default();
+        let server = Rc::new(Self { live, file, model, random: Random::new(seed), is_observed, is_starved });
         (server.clone(), Replica::open(store, Box::new(Directory(server))).await.unwrap())
     }
 
@@ -212,6 +217,48 @@ fn a_full_disk_discards_snapshots_durably_and_the_write_succeeds() {
             server.take(&replica, 2).await;
         });
     }
+}
+
+/// A disk whose operations fail with `ENOMEM` while its server is starved.
+struct Starvable(Rc<Server>, Rc<SimDisk>);
+
+impl Disk for Starvable {
+    fn run(&self, operation: Operation) -> LocalBoxFuture<'_, io::Result<Buffer>> {
+        if self.0.is_starved.get() {
+            return Box::pin(async { Err(io::ErrorKind::OutOfMemory.into()) });
+        }
+        self.1.run(operation)
+    }
+
+    fn length(&self) -> u64 {
+        self.1.length()
+    }
+}
+
+#[test]
+fn a_transient_error_fails_a_read_a_write_or_the_start_and_keeps_the_snapshots() {
+    run(async {
+        let (server, replica) = Server::new(1).await;
+        server.take(&replica, 1).await;
+        replica.write(0, filled(1, BLOCK)).await.unwrap();
+        for is_damaged in [true, false] {
+            server
+                .file()
+                .unreadable
+                .replace(is_damaged.then_some((SLOTS + CHUNK) / 512).into_iter().collect());
+            replica.scrub_snapshots(0).await.unwrap();
+            assert_eq!(replica.snapshots()[0].is_damaged, is_damaged);
+        }
+        server.is_starved.set(true);
+        assert!(contents(&replica, 1).await.is_err());
+        for _ in 0..2 {
+            assert!(replica.write(CHUNK, filled(2, BLOCK)).await.is_err());
+        }
+        assert!(!replica.snapshots()[0].is_damaged);
+        let store = SHAPE.open(server.live.clone()).await.unwrap();
+        assert!(Replica::open(store, Box::new(Directory(server.clone()))).await.is_err());
+        server.check_power_cut().await;
+    });
 }
 
 #[test]

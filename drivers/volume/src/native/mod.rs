@@ -194,9 +194,9 @@ impl Copies {
             scrub_lock: paths.run.join("scrub.lock"),
             is_modified: matches!(files.proof()?.trust, Trust::Modified | Trust::Accepted),
         };
-        // Files that were copied while in use may be of different instants, so their snapshots are discarded.
-        let kept = if config.is_modified { 0 } else { header.snapshot_file };
-        snapshots::files::remove_except(&place::dir_of_file(&paths.copy(volume, order.epoch)), kept)?;
+        let dir = place::dir_of_file(&paths.copy(volume, order.epoch));
+        let is_trusted = files.trusts_snapshots(&snapshots::files::path(&dir, header.snapshot_file))?;
+        snapshots::files::remove_except(&dir, if is_trusted { header.snapshot_file } else { 0 })?;
         let replica = Supervised::at(paths.copy_pid(volume));
         replica.start(Command::new(&self.native.program).arg(STORE).arg(serde_json::to_string(&config)?))?;
         let listens = replica.until_listening(POLL_INTERVAL, &config.control);

@@ -71,6 +71,8 @@ pub struct Destination {
     pub head: Epoch,
     /// It holds only zeros, and what earlier attempts have written of the same source.
     pub is_blank: bool,
+    /// A source with more data fails with [`io::ErrorKind::StorageFull`] before the first write.
+    pub free_bytes: u64,
 }
 
 /// One entry for each id. A damaged snapshot is listed as such until its replacement is complete.

@@ -1,6 +1,6 @@
 //! Copies the chunks in which a snapshot differs from its destination: another replica's snapshot, or the volume itself.
 
-use std::{io, ops::Range, time::Duration};
+use std::{io, ops::Range, os::unix::fs::MetadataExt, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -105,6 +105,10 @@ async fn open_for(
 pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &FrozenVolume) -> io::Result<()> {
     let mut writer = open_for(paths, to.volume, to.head, source.size_bytes()).await?;
     let segments: Vec<Segment> = source.segments(&SegmentMap::default()).await?.iter().collect();
+    // Segments overestimate scattered data.
+    if segments.iter().map(|it| it.length).sum::<u64>() > to.free_bytes {
+        ensure_fits(data_bytes(source, &segments).await?, to.free_bytes)?;
+    }
     let mut end = 0;
     for Segment { offset, length, .. } in segments {
         let data = source.read(offset, length).await?;
@@ -122,9 +126,21 @@ pub(crate) async fn write_snapshot(paths: &Paths, to: Destination, source: &Froz
     writer.flush().await
 }
 
+async fn data_bytes(source: &FrozenVolume, segments: &[Segment]) -> io::Result<u64> {
+    let mut chunks = 0;
+    for segment in segments {
+        let (first, count) = (segment.offset / CHUNK_BYTES, segment.length.div_ceil(CHUNK_BYTES) as usize);
+        let digests = source.digests(Kind::SnapshotChunks, first, count).await?;
+        chunks += digests.iter().filter(|it| **it != 0).count() as u64;
+    }
+    Ok(chunks * CHUNK_BYTES)
+}
+
 pub(crate) async fn write_file(paths: &Paths, to: Destination, mut raw: tokio::fs::File) -> io::Result<()> {
     const PIECE_BYTES: u64 = RUN_CHUNKS_MAX * CHUNK_BYTES;
-    let length = raw.metadata().await?.len();
+    let file = raw.metadata().await?;
+    let length = file.len();
+    ensure_fits(length.min(file.blocks() * 512), to.free_bytes)?;
     let mut writer = open_for(paths, to.volume, to.head, length).await?;
     for offset in (0..length).step_by(PIECE_BYTES as usize) {
         let mut data = vec![0_u8; PIECE_BYTES.min(length - offset) as usize];
@@ -190,12 +206,16 @@ async fn ensure_current(paths: &Paths, revert: Revert) -> io::Result<()> {
 async fn ensure_space(source: &FrozenVolume, runs: &[Run]) -> io::Result<()> {
     let free = source.digests(Kind::FreeBytes, 0, 1).await?[0];
     let needed: u64 = runs.iter().map(|run| 2 * (run.chunks.end - run.chunks.start) * CHUNK_BYTES).sum();
+    ensure_fits(needed, free)
+}
+
+fn ensure_fits(needed: u64, free: u64) -> io::Result<()> {
     if needed <= free {
         return Ok(());
     }
     let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
     let why = format!(
-        "the revert may need {needed} MiB, and the replica's disk has {free} MiB free; see: scpctl storage list"
+        "the volume may need {needed} MiB, and the replica's disk has {free} MiB free; see: scpctl storage list"
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }

@@ -1,19 +1,30 @@
 //! Executes a [`Revert`] on the node of its volume's head.
 
-use std::io;
+use std::{io, time::Duration};
 
+use scp_cluster::LiveNode;
 use scp_model::{
     Epoch, NodeId, ResourceId,
+    volume::VolumeStatus,
     volume_snapshot::{Revert, RevertFault, SnapshotReport},
 };
 use scp_state::State;
-use scp_volume::snapshots::{self, Destination};
+use scp_volume::{
+    read::SegmentMap,
+    snapshots::{self, Destination},
+};
 
 use super::{Snapshots, for_each, peers};
-use crate::vm_capture::{driver, failed};
+use crate::{
+    live::LiveNodes,
+    vm_capture::{driver, failed},
+    volume_capture::lineage,
+};
 
 /// The pauses between as many attempts outlast the start of a head and its first reports.
 const FAILURES_MAX: u32 = 8;
+/// Each check of the space for an image reads and unpacks it.
+const IMAGE_SPACE_PAUSE: Duration = Duration::from_secs(60);
 
 /// A revert waits for the checks of its group, and for its image to reach this node.
 pub(super) fn is_due(state: &State, revert: Revert, me: NodeId) -> bool {
@@ -29,16 +40,41 @@ pub(super) struct Step {
     pub(super) is_checked: bool,
 }
 
+/// The node of the current replica whose disk has the least free space, and that space in bytes. None: no disk is measured.
+fn fullest(state: &State, status: &VolumeStatus, live: &LiveNodes) -> Option<(NodeId, u64)> {
+    let live = live.all();
+    let measured = state.openable(status).filter(|node| status.is_current(*node)).filter_map(|node| {
+        let free_mib = match status.replicas.get(&node)?.disk {
+            Some(disk) => *live.get(&node)?.disks_mib_free.get(&LiveNode::short(disk))?,
+            None => live.get(&node)?.disk_mib_free?,
+        };
+        Some((node, free_mib << 20))
+    });
+    measured.min_by_key(|it| it.1)
+}
+
 impl Snapshots {
     /// Makes one attempt, and reports its success or a lasting failure.
-    pub(super) async fn revert(&self, step: Step, failures: u32) -> io::Result<()> {
+    pub(super) async fn revert(&self, step: Step, failures: u32, live: &LiveNodes) -> io::Result<()> {
         let (state, Step { volume, head, is_checked }) = (self.proposer.published.state(), step);
         let Some(status) = state.storage.volumes.get(&volume).filter(|it| it.epoch == head) else {
             return Ok(());
         };
         let Some(revert) = status.reverting.filter(|it| it.is_checked == is_checked) else { return Ok(()) };
-        let outcome =
-            self.execute(&state, Destination { volume, head, is_blank: revert.is_blank }, revert).await;
+        if revert.of.is_none() && status.revert_fault == Some(RevertFault::NoSpace) {
+            tokio::time::sleep(IMAGE_SPACE_PAUSE).await;
+        }
+        let (node, free_bytes) = fullest(&state, status, live).unwrap_or((self.proposer.me(), u64::MAX));
+        let to = Destination { volume, head, is_blank: revert.is_blank, free_bytes };
+        let mut outcome = self.execute(&state, to, revert).await;
+        if to.is_blank && outcome.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull) {
+            // The space of an earlier attempt is used again.
+            let written = self.data_bytes(&state, volume, node).await.unwrap_or(0);
+            if written > 0 {
+                let free_bytes = free_bytes.saturating_add(written);
+                outcome = self.execute(&state, Destination { free_bytes, ..to }, revert).await;
+            }
+        }
         let fault = match outcome.as_ref().err().map(io::Error::kind) {
             None => None,
             Some(io::ErrorKind::StorageFull) => Some(RevertFault::NoSpace),
@@ -58,6 +94,13 @@ impl Snapshots {
         };
         self.report(for_each(&[volume], revert.id, &report)).await?;
         outcome
+    }
+
+    async fn data_bytes(&self, state: &State, volume: ResourceId, node: NodeId) -> io::Result<u64> {
+        let from = peers(state, &[node]).pop().ok_or_else(|| failed("the server has left"))?;
+        let frozen = driver(&self.engines)?.freeze(lineage(state, volume), from).await?;
+        let segments = frozen.segments(&SegmentMap::default()).await?;
+        Ok(segments.iter().map(|it| it.length).sum())
     }
 
     async fn execute(&self, state: &State, to: Destination, revert: Revert) -> io::Result<()> {

@@ -17,7 +17,9 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Snapshots, peers, revert};
-use crate::{chunks::Engines, freshness, proposer::Proposer, services::Service, vm_capture::driver};
+use crate::{
+    chunks::Engines, freshness, live::LiveNodes, proposer::Proposer, services::Service, vm_capture::driver,
+};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// The replicas are visited in every fourth round.
@@ -42,6 +44,7 @@ struct Running {
 pub(crate) struct SnapshotUpkeep {
     snapshots: Arc<Snapshots>,
     fresh: watch::Receiver<Option<Instant>>,
+    live: LiveNodes,
     tasks: BTreeMap<Task, Running>,
     replicas_due: Instant,
     replicas_error: Option<String>,
@@ -52,12 +55,20 @@ impl SnapshotUpkeep {
         proposer: &Proposer,
         engines: &Engines,
         fresh: watch::Receiver<Option<Instant>>,
+        live: LiveNodes,
     ) -> Self {
         let snapshots = Arc::new(Snapshots::new(proposer, engines));
         if let Some(apps) = &engines.apps {
             *scp_host::lock(&apps.snapshots) = Arc::downgrade(&snapshots);
         }
-        Self { snapshots, fresh, tasks: BTreeMap::new(), replicas_due: Instant::now(), replicas_error: None }
+        Self {
+            snapshots,
+            fresh,
+            live,
+            tasks: BTreeMap::new(),
+            replicas_due: Instant::now(),
+            replicas_error: None,
+        }
     }
 }
 
@@ -72,7 +83,7 @@ impl Service for SnapshotUpkeep {
         let due = tasks_due(&state, me);
         self.tasks.retain(|task, _| due.contains(task));
         for task in due {
-            self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), task));
+            self.tasks.entry(task).or_insert_with(|| start(self.snapshots.clone(), self.live.clone(), task));
         }
         if Instant::now() >= self.replicas_due {
             (self.replicas_due, self.replicas_error) = (Instant::now() + REPLICAS_INTERVAL, None);
@@ -110,13 +121,13 @@ fn tasks_due(state: &State, me: NodeId) -> Vec<Task> {
     due
 }
 
-fn start(snapshots: Arc<Snapshots>, task: Task) -> Running {
+fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
     let (stop, (errors, error)) = (CancellationToken::new(), watch::channel(None));
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
         for failures in 0..u32::MAX {
             let (outcome, retry) = match task {
                 Task::Revert(step) => {
-                    let reverted = snapshots.revert(step, failures).await;
+                    let reverted = snapshots.revert(step, failures, &live).await;
                     (reverted.with_context(|| format!("cannot revert volume {}", step.volume)), REVERT_RETRY)
                 }
                 Task::Copy { volume, id, image } => {

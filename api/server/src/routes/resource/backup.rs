@@ -306,6 +306,22 @@ pub(crate) fn resolve(call: &Call, text: &str, project: Option<&str>) -> Result<
     })
 }
 
+/// Refuses a backup that no image can hold, before it is read.
+pub(crate) fn fits_image(saved: &SavedVolume) -> Result<(), Problem> {
+    if saved.size_bytes <= scp_model::image::IMAGE_BYTES_MAX {
+        return Ok(());
+    }
+    let name = &saved.name;
+    Err(Problem::new(
+        crate::Code::TooLarge,
+        format!("the backup of volume {name} cannot be restored as an image"),
+    )
+    .reason("an image has at most 1 TiB")
+    .remedy(format!(
+        "Restore it into a new volume, with the same other options: scpctl backup restore {name} --volumes"
+    )))
+}
+
 pub(crate) struct Found {
     pub backup: SavedVolume,
     /// The backups that were taken at the same instant, itself included. Empty if it belongs to no set.

@@ -177,10 +177,10 @@ async fn a_large_trim_and_a_complete_overwrite_keep_the_snapshots() {
     ]));
     let driver = &mirror.nodes[0].driver;
     let source = driver.read_snapshot(LINEAGE, SECOND.id, mirror.address(1)).await.unwrap();
-    driver
-        .write_snapshot(Destination { volume: VOLUME, head: mirror.head.epoch, is_blank: false }, &source)
-        .await
-        .unwrap();
+    let to = Destination { volume: VOLUME, head: mirror.head.epoch, is_blank: false, free_bytes: 3 << 20 };
+    let refused = driver.write_snapshot(Destination { free_bytes: 2 << 20, ..to }, &source).await;
+    assert_eq!(refused.unwrap_err().kind(), ErrorKind::StorageFull);
+    driver.write_snapshot(to, &source).await.unwrap();
     assert!(mirror.guest(&["read -P 1 0 1M", "read -P 2 1M 2M", "read -P 0 3M 45M"]));
     mirror.assert_snapshot(0, FIRST).await;
     let rest: Vec<bytes::Bytes> = source.into_contents_from((1 << 20) - 1).1.try_collect().await.unwrap();

@@ -42,6 +42,7 @@ pub fn beginning() -> NewBeginning {
         tunnel_encryption: Default::default(),
         former_authorities: Vec::new(),
         had_clear_secrets_until: None,
+        providers: Default::default(),
     };
     NewBeginning { city, node: node_id_of(&public_key), public_key, profile, now: Timestamp(1) }
 }

@@ -18,14 +18,19 @@ use syn::{Attribute, Fields, Item};
 /// Log entries, snapshots, audit notes and answers consist of these types and of what they contain.
 const ROOTS: [&str; 4] = ["Proposal", "Row", "AuditNote", "Answer"];
 
-/// Types of the configuration that each node derives from the state. They are not stored, but have the names of stored types.
-const NAMESAKES: [(&str, &str); 5] = [
+/// Types of messages, and of the configuration that nodes derive. They are not stored, but have the names of stored types.
+const NAMESAKES: [(&str, &str); 7] = [
     ("app/order.rs", "Work"),
     ("network/node.rs", "Policy"),
     ("network/node.rs", "Router"),
+    ("network/node.rs", "Service"),
     ("network/node.rs", "Subnet"),
     ("endpoint.rs", "Place"),
+    ("staff.rs", "Person"),
 ];
+
+/// A struct that is stored from level 4 on and has the name of a released enum. It must be renamed before that level is frozen.
+const UNRELEASED_NAMESAKE: (&str, &str) = ("staff.rs", "Access");
 
 /// A field of a struct or a variant of an enum.
 #[derive(Debug, Clone, PartialEq)]
@@ -117,7 +122,10 @@ fn declared_below(dir: &Path, released: u32) -> Vec<(String, Type)> {
         if path.is_dir() {
             types.extend(declared_below(&path, released));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let is_namesake = |name: &str| NAMESAKES.iter().any(|it| path.ends_with(it.0) && name == it.1);
+            let unreleased = (released < Level::FOURTH.0).then_some(UNRELEASED_NAMESAKE);
+            let is_namesake = |name: &str| {
+                NAMESAKES.into_iter().chain(unreleased).any(|it| path.ends_with(it.0) && name == it.1)
+            };
             let found = declared(&fs::read_to_string(&path).unwrap(), released);
             types.extend(found.into_iter().filter(|(name, _)| !is_namesake(name)));
         }

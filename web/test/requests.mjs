@@ -104,8 +104,12 @@ function requestsAt(node) {
   if (!ts.isCallOrNewExpression(node)) return [];
   const name = node.expression.text;
   if (["send", "upload", "sendFrom"].includes(name)) return all(stringsOf(node.arguments[0]), node.arguments[1]);
-  return ["read", "getConfirmed", "EventSource"].includes(name) ? all(["GET"], node.arguments[0]) : [];
+  return ["read", "getConfirmed", "EventSource", "WebSocket"].includes(name) ? all(["GET"], node.arguments[0]) : [];
 }
 
-const found = nodes.flatMap(requestsAt).filter((it) => /^[A-Z]+ \/v1\//.test(it));
+// A WebSocket's URL starts with the origin.
+const found = nodes
+  .flatMap(requestsAt)
+  .map((it) => it.replace(" */", " /"))
+  .filter((it) => /^[A-Z]+ \/v1\//.test(it));
 export const requests = [...new Set(found.map((it) => it.split("?")[0]))];

@@ -45,6 +45,7 @@ export const cloneVm = (vm: Vm) =>
         onProgress(undefined, t("Keep this tab open."));
         const volumes = await Promise.all((vm.volumes ?? []).map((it) => get<Volume>(`/v1/volumes/${it.id}`)));
         volumes.sort((a, b) => Number(b.boots) - Number(a.boots));
+        if (!volumes[0]?.boots) throw new Error(t("A VM with an ephemeral disk cannot be cloned."));
         const body = { vm: await likeness(vm, name), disks: volumes.map(({ size_mib }) => ({ size_mib })) };
         if (!snapshot) await send("POST", "/v1/vm-imports", { ...body, dry_run: true } satisfies Api["VmImport"]);
         snapshot ??= await send<Api["VmSnapshot"]>("POST", `/v1/vms/${vm.id}/snapshots`, order);

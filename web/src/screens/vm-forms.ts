@@ -272,7 +272,7 @@ export function vmActions(vm: Vm) {
     !isOff && force(vm, t("Force a restart"), "hard_reboot", "vm reboot --hard"),
     vm.paused && release(vm, t("Resume"), "unpause"),
     vm.locked && release(vm, t("Unlock"), "unlock"),
-    vm.has_boot_volume && cloneVm(vm),
+    !!vm.volumes?.length && cloneVm(vm),
     may.operate() && vm.phase === "running" && (cancelMigration(vm) || migrate(vm)),
     changeHardware(vm),
     changeCd(vm),

@@ -583,4 +583,9 @@ export const texts = {
     "Posiciones de los bloques sustituidos",
     "Θέσεις των μπλοκ που μηδενίστηκαν",
   ],
+  "A VM with an ephemeral disk cannot be cloned.": [
+    "Não é possível clonar uma VM com disco efémero.",
+    "No se puede clonar una VM con disco efímero.",
+    "Μια VM με εφήμερο δίσκο δεν κλωνοποιείται.",
+  ],
 } satisfies Texts;

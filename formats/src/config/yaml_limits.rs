@@ -13,7 +13,7 @@ const EXPANDED_BYTES_MAX: usize = 4 << 20;
 /// What a value takes in memory beside its text.
 const VALUE_BYTES: usize = 64;
 
-pub(super) fn check(text: &str) -> Result<(), String> {
+pub(crate) fn check(text: &str) -> Result<(), String> {
     if text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count() > BRACKETS_MAX {
         return Err(format!("has more than {BRACKETS_MAX} opening brackets"));
     }

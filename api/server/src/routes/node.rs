@@ -119,7 +119,7 @@ pub(crate) async fn drain(
 ) -> Answer {
     let node = find(&call, &node)?;
     call.may(Action::NodeManage, Scope::City)?;
-    let keeps_data = query.keep_data && call.state.level >= scp_model::Level::FOURTH;
+    let keeps_data = query.keep_data && call.state.level >= Level::FOURTH;
     call.commit(Command::DrainNode(DrainNode { node, keeps_data })).await?;
     shown(&call, node)
 }

@@ -132,13 +132,17 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
                     vms(&node)
                 );
                 terminal::confirm(&question, *yes)?;
+            } else if node.down.is_some() {
+                app.out.talk("It is down, so its removal loses any mail that is still in its queue.");
+                // Scripts for release 0.3 pass no --yes here.
+                if terminal::is_there() {
+                    terminal::confirm(&format!("Remove {} for good?", node.name), *yes)?;
+                }
             }
             client.remove_node(&node.id, *force).await?;
             app.out.talk(format!("{} is no longer a member.", node.name));
             if *force {
                 app.out.talk("Its disk has the key of the city's CA. Unless you erase it: scpctl encryption replace-keys");
-            } else if node.down.is_some() {
-                app.out.talk("It was down, so any mail that is still in its queue will not be delivered.");
             }
             Ok(())
         }

@@ -106,6 +106,7 @@ function RemovalPreview({ node }: { node: Node }) {
           ? t("The server leaves the city for good. Data that only this server has is lost.")
           : t("The server leaves the city for good. Start its maintenance first.")}
       </p>
+      {node.phase === "down" && <p>{t("Any mail that is still in its queue is lost.")}</p>}
       <Loaded from={preview}>
         {({ only_copies = [], disks_lost = [] }) => (
           <>

@@ -2,12 +2,17 @@
 
 use data_encoding::{BASE64, BASE64URL, HEXLOWER};
 use ring::hmac::{self, HMAC_SHA1_FOR_LEGACY_USE_ONLY, HMAC_SHA256, Key};
-use scp_model::directory::{Credential, Entry, EntryKind};
+use scp_model::{
+    Timestamp,
+    directory::{Credential, Entry, EntryKind},
+};
 use scp_server::{
     Action, Claims, Scope,
+    routes::api_token::OIDC_LIFETIME_S_MAX,
     token_scope::{Scoped, TokenScope},
 };
 use serde::Deserialize;
+use uuid::Uuid;
 
 use super::tokens;
 use crate::{Envelope, Fault, Os, Reply, Result, ok};
@@ -61,21 +66,33 @@ impl Signed {
     }
 }
 
+/// The expiry of an OpenID user's credential. Only its id records the time of its creation. None: the id has no time.
+fn oidc_expiry(id: &str) -> Option<Timestamp> {
+    let (created_s, _) = Uuid::parse_str(id).ok()?.get_timestamp()?.to_unix();
+    Some(Timestamp(created_s.saturating_add(OIDC_LIFETIME_S_MAX).saturating_mul(1000)))
+}
+
 /// Returns the signer's user, project and roles in the form of a token. It issues no token.
 pub(super) async fn validate(os: Os, body: Envelope) -> Reply {
     os.may(Action::UserRead, Scope::City)?;
     let signed: Signed = body.open("credentials")?;
     let (state, now) = (&*os.state, os.cluster().now());
-    let view = state.entries(EntryKind::Credential).find_map(|(_, entry)| {
+    let view = state.entries(EntryKind::Credential).find_map(|(id, entry)| {
         let Entry::Credential(credential) = &super::directory::opened(&os, entry) else { return None };
         signed.verify(&keys(credential).filter(|keys| keys.access == signed.access)?.secret)?;
         let user = state.tenancy.users.get(&credential.user_id).filter(|user| user.enabled)?;
+        let mut expires_at = now.plus_ms(tokens::LIFETIME_MS);
+        if state.provider_of(user).is_some_and(|it| it.issuer().is_some()) {
+            expires_at = expires_at.min(oidc_expiry(id).filter(|end| now < *end)?);
+        }
         let scope = TokenScope::Project(credential.project_id?);
         let scoped = Scoped { methods: tokens::EC2, scope, api_token: None };
-        let claims = Claims::new(os.cluster(), state, user, now.plus_ms(tokens::LIFETIME_MS));
+        let claims = Claims::new(os.cluster(), state, user, expires_at);
         Some(tokens::view(state, &claims, scoped, &scoped.identity(user, state, now).ok()?, None))
     });
     ok(&view.ok_or_else(|| {
-        Fault::unauthorized("The signature is wrong, or its user has no access to the project.")
+        Fault::unauthorized(
+            "The signature is wrong, its key has expired, or its user has no access to the project.",
+        )
     })?)
 }

@@ -21,8 +21,8 @@ use crate::{
     view,
 };
 
-/// An OpenID provider does not report leavers, so the tokens of its users expire.
-const OIDC_LIFETIME_S_MAX: u64 = 30 * 86_400;
+/// An OpenID provider does not report leavers, so the tokens and S3 keys of its users expire.
+pub const OIDC_LIFETIME_S_MAX: u64 = 30 * 86_400;
 
 /// Users see their own, admins and auditors all.
 fn is_visible(call: &Call, token: &ApiToken) -> bool {

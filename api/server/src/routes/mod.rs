@@ -2,7 +2,7 @@
 
 pub mod access;
 mod annotation;
-mod api_token;
+pub mod api_token;
 mod approval;
 mod audit;
 pub(crate) mod authority;

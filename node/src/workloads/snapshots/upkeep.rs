@@ -5,8 +5,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use scp_model::{
-    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Unit, backoff::Backoff, command::FillImage,
-    image::Pending, volume_snapshot::SnapshotReport,
+    Actor, Command, ImageId, Level, NodeId, Report, ResourceId, Unit,
+    backoff::Backoff,
+    command::FillImage,
+    image::Pending,
+    volume_snapshot::{SnapshotOwner, SnapshotReport, VolumeSnapshot},
 };
 use scp_state::State;
 use scp_volume::snapshots::{SnapshotState, WantedSnapshot};
@@ -144,6 +147,19 @@ fn start(snapshots: Arc<Snapshots>, live: LiveNodes, task: Task) -> Running {
     Running { error, _stop: stop.drop_guard() }
 }
 
+/// Whether an entry records a failed snapshot of a release, and is no longer needed. A rollback selects the application's newest
+/// entry, or the newest of one release, so a failure stays while it keeps a rollback from selecting older data.
+fn is_obsolete_failure(snapshots: &[VolumeSnapshot], index: usize) -> bool {
+    let SnapshotOwner::Release { app, live, .. } = snapshots[index].owner else { return false };
+    let release_of = |it: &VolumeSnapshot| {
+        let SnapshotOwner::Release { app: owner, live: release, .. } = it.owner else { return None };
+        (owner == app).then_some(release)
+    };
+    let hides_older = snapshots[..index].iter().any(|it| it.is_taken && release_of(it) == Some(live));
+    !snapshots[index].is_taken
+        && snapshots[index + 1..].iter().filter_map(release_of).any(|later| later == live || !hides_older)
+}
+
 impl Snapshots {
     /// The state must be older than the replica's list, or a new snapshot would be reported as lost.
     async fn reconcile_replica(&self, state: &State, volume: ResourceId) -> Result<()> {
@@ -153,7 +169,7 @@ impl Snapshots {
             return Ok(());
         };
         let (mut wanted, mut reports) = (Vec::new(), Vec::new());
-        for snapshot in &status.snapshots {
+        for (index, snapshot) in status.snapshots.iter().enumerate() {
             let (id, mut sources) = (snapshot.id, state.snapshot_sources(status, snapshot));
             // A replica that is not in sync would store all of the snapshot's data.
             sources.retain(|node| *node != me && status.is_current(me));
@@ -167,7 +183,9 @@ impl Snapshots {
             {
                 reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Sized { saved_mib } });
             }
-            if snapshot.has_expired(self.proposer.clock.now()) && !state.is_revert_source(volume, id) {
+            let is_obsolete = snapshot.has_expired(self.proposer.clock.now())
+                || is_obsolete_failure(&status.snapshots, index);
+            if is_obsolete && !state.is_revert_source(volume, id) {
                 reports.push(Report::Snapshot { volume, id, report: SnapshotReport::Discard });
             } else if snapshot.is_taken && is_held != snapshot.holders.contains(&me) {
                 let report = SnapshotReport::Held { replica: replica.epoch, is_held };
@@ -195,5 +213,30 @@ impl Snapshots {
             checksums: None,
         };
         Ok(self.proposer.command(Actor::Node(me), Command::FillImage(Box::new(fill))).await?.result?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use scp_model::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_stays_only_while_it_hides_older_data() {
+        let history = [(1, true), (1, false), (1, false), (4, false), (5, false)];
+        let snapshots = history.map(|(live, is_taken)| VolumeSnapshot {
+            id: ImageId::from_u128(1),
+            owner: SnapshotOwner::Release { app: ResourceId::from_u128(1), live, next: 6 },
+            at: Timestamp(0),
+            is_taken,
+            holders: BTreeSet::new(),
+            is_leaving: false,
+            saved_mib: 0,
+        });
+        let obsolete: Vec<_> = (0..5).filter(|index| is_obsolete_failure(&snapshots, *index)).collect();
+        assert_eq!(obsolete, [1, 3]);
     }
 }

@@ -7,6 +7,11 @@ export const texts = {
     "Un servidor necesita atención",
     "Ένας διακομιστής χρειάζεται προσοχή",
   ],
+  "Any mail that is still in its queue is lost.": [
+    "O correio que ainda estiver na sua fila perde-se.",
+    "El correo que siga en su cola se pierde.",
+    "Όσα μηνύματα είναι ακόμη στην ουρά του χάνονται.",
+  ],
   "Backups need attention": [
     "As cópias de segurança precisam de atenção",
     "Las copias de seguridad necesitan atención",

@@ -12,12 +12,15 @@ use crate::v1::CodedMessage;
 /// With `STEPS_MAX`, it bounds the depth and the time of a search: sentences quote what users typed.
 const SENTENCE_BYTES_MAX: usize = 1000;
 const STEPS_MAX: usize = 20_000;
-const FILES: [&str; 6] = [
+const FILES: [&str; 9] = [
     include_str!("templates/joins.txt"),
     include_str!("templates/warnings.txt"),
     include_str!("templates/events.txt"),
     include_str!("templates/advisor.txt"),
     include_str!("templates/errors.txt"),
+    include_str!("templates/forms.txt"),
+    include_str!("templates/packages.txt"),
+    include_str!("templates/placement.txt"),
     include_str!("templates/terms.txt"),
 ];
 /// The catalogue does not mark phrases. Its parameters with these names are phrases.

@@ -29,8 +29,9 @@ const SENTENCES_MAX: usize = 500;
 /// The members whose strings are sentences.
 #[rustfmt::skip]
 const PROSE_FIELDS: &[&str] = &[
-    "advice", "compute_reason", "detail", "error", "fault", "in_use", "message", "notes", "only_copies", "protection", "reason",
-    "reasons", "refusal", "refused", "remedy", "staying_apps", "title", "unknown", "waits_for", "warnings", "why", "write_error",
+    "advice", "build_failure", "changes", "compute_reason", "detail", "disk_fault", "error", "failure", "fault", "in_use",
+    "message", "notes", "only_copies", "protection", "reason", "reasons", "refusal", "refused", "remedy", "staying_apps",
+    "steps", "summary", "title", "unknown", "waits_for", "warnings", "why", "write_error",
 ];
 
 pub(crate) async fn add_codes(request: Request, next: Next) -> Response {

@@ -54,7 +54,22 @@ pub fn bytes(path: &Path, limit: usize) -> Result<Vec<u8>> {
 
 /// The text in a file, whichever program saved it.
 pub fn text(path: &Path, limit: usize) -> Result<String> {
-    text::decode(&bytes(path, limit)?).map_err(|error| {
+    decode(path, &bytes(path, limit)?)
+}
+
+/// The certificates in a file, as PEM. Windows exports a CA as DER by default.
+pub fn certificates(path: &Path, limit: usize) -> Result<String> {
+    let content = bytes(path, limit)?;
+    // Two nested sequences with long lengths. Keys, PFX and PKCS #7 start differently.
+    if !matches!(content.as_slice(), [0x30, 0x82, _, _, 0x30, 0x81 | 0x82, ..]) {
+        return decode(path, &content);
+    }
+    let lines: Vec<String> = content.chunks(48).map(|it| data_encoding::BASE64.encode(it)).collect();
+    Ok(format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n")))
+}
+
+fn decode(path: &Path, content: &[u8]) -> Result<String> {
+    text::decode(content).map_err(|error| {
         let name = shown(path);
         let why = match &error {
             TextError::Binary => error.to_string(),

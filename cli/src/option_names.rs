@@ -9,7 +9,7 @@ use crate::{args::Cli, error::CliError, output, problem};
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
-const OTHER_NAMES: [(&str, &str); 14] = [
+const OTHER_NAMES: [(&str, &str); 16] = [
     ("background-mib", "background-rate"),
     ("maintenance", "for"),
     ("folder", "to"),
@@ -24,6 +24,8 @@ const OTHER_NAMES: [(&str, &str); 14] = [
     ("members", "replicas"),
     ("chain", "certificate"),
     ("add-members", "member"),
+    ("exceptions", "except"),
+    ("trusted-proxies", "trusted-proxy"),
 ];
 
 /// The command that was typed, with its options.

@@ -123,7 +123,7 @@ fn request(it: &Settings, app: &App) -> Result<v1::DirectorySettings> {
     };
     Ok(v1::DirectorySettings {
         urls: it.url.clone(),
-        ca: it.ca.as_deref().map(|path| files::text(path, CA_FILE_BYTES_MAX)).transpose()?,
+        ca: it.ca.as_deref().map(|path| files::certificates(path, CA_FILE_BYTES_MAX)).transpose()?,
         account: it.account.clone(),
         secret: needs_secret.then(secret).transpose()?,
         base: it.base.clone(),

@@ -69,9 +69,9 @@ pub enum Mail {
     Queue,
 }
 
-/// The content of a PEM file. An empty path removes the setting.
+/// A CA's file, as PEM. An empty path removes the setting.
 pub(crate) fn pem(path: &str) -> Result<String> {
-    if path.is_empty() { Ok(String::new()) } else { files::text(Path::new(path), PEM_BYTES_MAX) }
+    if path.is_empty() { Ok(String::new()) } else { files::certificates(Path::new(path), PEM_BYTES_MAX) }
 }
 
 fn change_of(values: &Values, app: &App) -> Result<OutboundProxyChange> {

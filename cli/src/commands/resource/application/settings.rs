@@ -107,10 +107,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         mail_oauth: mail_oauth(args)?,
         acme_directory: args.acme_directory.clone(),
         acme_contact: args.acme_contact.clone(),
-        acme_root: match args.acme_root.as_deref() {
-            None | Some("") => args.acme_root.clone(),
-            Some(file) => Some(read(file)?),
-        },
+        acme_root: args.acme_root.as_deref().map(crate::commands::outbound::pem).transpose()?,
         acme_eab_id: args.acme_eab_id.clone(),
         acme_eab_key: args.acme_eab_key.as_deref().map(read).transpose()?,
         acme_dns_server: args.acme_dns_server.clone(),

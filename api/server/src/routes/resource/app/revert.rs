@@ -95,10 +95,15 @@ impl Plan {
         let find = || {
             let share = app.spec.template.persistence.as_ref()?.share;
             let status = state.storage.volumes.get(&share)?;
-            let (snapshot, release) = status.snapshots.iter().rev().find_map(|it| {
-                let SnapshotOwner::Release { app, live, .. } = it.owner else { return None };
-                (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live))
+            let (snapshot, release, pushed) = status.snapshots.iter().rev().find_map(|it| {
+                let SnapshotOwner::Release { app, live, next } = it.owner else { return None };
+                (app == id && wanted.is_none_or(|it| it == live)).then_some((it, live, next))
             })?;
+            // A push leaves no record on a volume that is at its limit of snapshots. An earlier push's data is no substitute.
+            let package = |number: u64| app.status.releases.get(&number).map(|it| it.template.package);
+            if wanted.is_none() && ![release, pushed].map(package).contains(&package(app.status.live?)) {
+                return None;
+            }
             let bindings = app.status.releases.get(&release)?.template.databases.values();
             let databases = bindings.map(|it| (it.database, ResourceId(uuid::Uuid::now_v7()))).collect();
             let (live, next, at) = (app.status.live?, next_number(app), snapshot.at);

@@ -48,7 +48,7 @@ impl Served for Volume {
                 checked: replica.storage.checked,
             }
         });
-        let snapshots = status.into_iter().flat_map(|it| &it.snapshots);
+        let snapshots = status.into_iter().flat_map(|it| &it.snapshots).filter(|it| !it.holders.is_empty());
         // A flattened volume outlives its image.
         let image = self.image.and_then(|id| state.compute.images.get(&id));
         let flattened = self.flattening == Flattening::Done || image.is_some_and(|it| it.is_in_replicas());

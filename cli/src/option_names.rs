@@ -48,7 +48,8 @@ fn option(command: &Command, field: &str) -> String {
     if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
         return format!("--{list}");
     }
-    let last = field.rsplit('.').next().unwrap_or(field);
+    let path = field.replace("staff_only.", "staff_");
+    let last = path.rsplit('.').next().unwrap_or(field);
     let word = last.split('[').next().unwrap_or(last);
     let word = UNITS.iter().find_map(|unit| word.strip_suffix(unit)).unwrap_or(word).replace('_', "-");
     let single = word.strip_suffix('s').unwrap_or(&word).to_owned();

@@ -303,6 +303,8 @@ pub(super) fn change_access(site: &mut Site, change: Option<&v1::StaffOnly>, inv
     let Some(v1::StaffOnly { groups, networks }) = change else { return };
     if let Some(groups) = groups {
         site.access.groups = groups.iter().map(|it| it.trim().to_owned()).collect();
+        let has_dn = site.access.groups.iter().any(|it| it.to_lowercase().starts_with("cn="));
+        invalid.check(!has_dn, "staff_only.groups", "give the group's name instead of its DN");
     }
     if let Some(networks) = networks {
         site.access.networks = ranges("staff_only.networks", networks, invalid);

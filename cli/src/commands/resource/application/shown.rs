@@ -1,6 +1,7 @@
 //! How an application is shown.
 
 use scp_client::v1;
+use scp_model::app::service::ARGUMENT_PREFIX;
 use scp_workflow::wait::rollout::{healthy, instance};
 
 use super::super::{Shown, name, names, yes_no};
@@ -9,6 +10,12 @@ use crate::output::{mib, table};
 fn database(it: &v1::AppDatabase) -> String {
     let login = if it.any_login { ", any login" } else { "" };
     format!("{} ({}, database {}, user {}{login})", it.database.name, it.engine, it.schema, it.user)
+}
+
+/// Omits the variables that store the arguments of services' commands.
+fn variables(all: &[String]) -> String {
+    let marker = format!("/{ARGUMENT_PREFIX}");
+    all.iter().map(String::as_str).filter(|it| !it.contains(&marker)).collect::<Vec<_>>().join(", ")
 }
 
 fn service(it: &v1::AppServiceStatus) -> String {
@@ -98,7 +105,7 @@ impl Shown for v1::App {
                     .map_or("disposable".into(), |it| format!("persistent, on share {it}")),
             ),
             ("shared", lines(self.mounts.iter().map(mount))),
-            ("env", self.env.join(", ")),
+            ("env", variables(&self.env)),
             ("cron", lines(self.cron.iter().map(job))),
             ("network", name(self.network.as_ref())),
             ("security groups", names(&self.security_groups)),

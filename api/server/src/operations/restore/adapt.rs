@@ -243,7 +243,10 @@ impl Adapter<'_> {
             self.say(format!(
                 "warning: app {name} stays stopped: it has no bound database, so it may write to its original's. Check its settings, then: scpctl app start {name}"
             ));
-        } else if !originals.is_empty() && !app.template.databases.is_empty() {
+        } else if !originals.is_empty()
+            && !app.template.databases.is_empty()
+            && !app.template.program.is_composed()
+        {
             self.say(format!("App {name} reaches its databases at localhost. The addresses of the original databases are blocked."));
         }
         let project = self.loaded.records.get(&Subject::Project(self.request.project));

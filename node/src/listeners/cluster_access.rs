@@ -63,6 +63,8 @@ use crate::{
 
 /// Another node answers a question about a VM of its own within this, or is taken for unreachable.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than the minute for which a node waits for a task's sandbox: an abandoned request would use up its one connection.
+const TERMINAL_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// This node, as its API sees it.
 pub struct ClusterAccess {
@@ -478,7 +480,7 @@ impl Connections for ClusterAccess {
             return Ok(Box::new(opened.map_err(|error| ClusterError::NotFound { why: error.to_string() })?));
         }
         let opening = wire::pack(&Opening::Terminal { instance }).map_err(internal)?;
-        let opened = self.proposer.transport.open(node, opening, ASK_TIMEOUT).await;
+        let opened = self.proposer.transport.open(node, opening, TERMINAL_TIMEOUT).await;
         Ok(Box::new(opened.map_err(|error| unreachable(node, error))?))
     }
 }

@@ -40,8 +40,8 @@ use crate::{
 
 /// Longer than the timers of the freeze, the holds and two commits together.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
-/// A head that starts, ends or is held for a backup is waited for.
-const RETRY_FOR: Duration = Duration::from_secs(10);
+/// A head that starts, ends or is held for a backup is waited for. An attempt that timed out on a lost server is repeated.
+const RETRY_FOR: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Half of the time for which the router holds an application's requests.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);

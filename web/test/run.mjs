@@ -39,7 +39,9 @@ async function checkCommands() {
     LIMIT: "5",
   };
   const filled = (command) => command.replace(/\b[A-Z]+\b/g, (word) => examples[word] ?? word);
-  await shell([...findings.commands].map((command) => `${filled(command)} --help >/dev/null`).join("\n"));
+  // After `--`, the option would be an argument, and the command would run.
+  const withHelp = (command) => filled(command).replace(/ -- |$/, " --help$&");
+  await shell([...findings.commands].map((command) => `${withHelp(command)} >/dev/null`).join("\n"));
   log(`scpctl accepts the ${findings.commands.size} commands that forms showed`);
 }
 

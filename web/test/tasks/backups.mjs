@@ -20,7 +20,7 @@ async function addNas(admin) {
   await serve("sftp");
   await addTarget(admin, "nas", { "Host name": HOST, Path: "/city", "User name": "backup", Password: PASSWORD });
   await awaitRun();
-  assert.match(await shell("find services/sftp/n7/nas -name snapshots"), /snapshots/);
+  assert.match(await shell("find services/sftp/n1/nas -name snapshots"), /snapshots/);
 }
 
 /** These targets take no project, so that their runs are short. */

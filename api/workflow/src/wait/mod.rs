@@ -47,9 +47,14 @@ pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::
     if client.get_resource::<v1::Database>(id, None).await.is_ok_and(|it| it.spec.awaited_runtime.is_some()) {
         host.extend_wait(SLOW_WORK_S);
     }
+    let started = Instant::now();
     let database = until(host, "the database", &format!("scpctl db show {id}"), || async {
         let database = client.get_resource::<v1::Database>(id, None).await?;
         let phases = database.spec.members.iter().map(|it| {
+            // The driver reports a replica that starts before its primary as failing.
+            if it.message.as_deref().is_some_and(|text| text.contains("it waits for the primary to answer")) {
+                return format!("{} waits for the primary to answer", it.node.name);
+            }
             let message = it.message.as_ref().map(|message| format!(": {message}")).unwrap_or_default();
             format!("{} is {}{message}", it.node.name, it.phase)
         });
@@ -67,7 +72,7 @@ pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::
         }
         Ok(probe::problem(host, client, "databases", id)
             .await?
-            .map_or(Ok(database), |found| Err(found.reason)))
+            .map_or(Ok(database), |found| Err(probe::progress(host, started, found))))
     })
     .await?;
     match refusal(&database.spec) {

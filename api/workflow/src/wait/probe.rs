@@ -6,6 +6,7 @@ use scp_client::{
     client::{Client, ClientError},
     v1::{ProbeResult, Resource, ResourceKind, ServiceState},
 };
+use tokio::time::Instant;
 
 use crate::{Error, Exit, Host, Result};
 
@@ -14,6 +15,14 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// Routers and proxies follow a change within moments, so a failed probe is repeated quickly for this long.
 const QUICK_RETRY_FOR: Duration = Duration::from_millis(300);
 const QUICK_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A service that has just been started is expected to fail its probes for this long.
+const STARTUP_TIME: Duration = Duration::from_secs(15);
+
+/// The progress text for a failed probe. The reason appears once the wait is long, and always before its time-out.
+pub(super) fn progress(host: &dyn Host, started: Instant, found: ProbeResult) -> String {
+    let is_early = started.elapsed() < STARTUP_TIME.min(host.wait_limit() / 2);
+    if is_early { "waiting for it to answer".into() } else { found.reason }
+}
 
 /// The probe's result, unless the object works, is stopped, or is on a server of a release without probes.
 pub(super) async fn problem(
@@ -39,11 +48,12 @@ pub async fn vm_obstacle(host: &dyn Host, client: &Client, id: &str) -> Result<O
 
 /// Waits until an application, a share or an exported volume answers.
 pub async fn works<T: ResourceKind>(host: &dyn Host, client: &Client, resource: &Resource<T>) -> Result<()> {
+    let started = Instant::now();
     super::until(host, &resource.name, "see what does not work: scpctl status", || async {
-        let quick_until = tokio::time::Instant::now() + QUICK_RETRY_FOR;
+        let quick_until = Instant::now() + QUICK_RETRY_FOR;
         while let Some(found) = problem(host, client, T::PATH, &resource.id).await? {
-            if tokio::time::Instant::now() >= quick_until {
-                return Ok(Err(found.reason));
+            if Instant::now() >= quick_until {
+                return Ok(Err(progress(host, started, found)));
             }
             tokio::time::sleep(QUICK_RETRY_DELAY).await;
         }

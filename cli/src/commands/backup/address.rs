@@ -29,7 +29,7 @@ pub struct TargetLogin {
     /// S3: a file with the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=… (- for stdin)
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
-    /// S3: the certificate of a private CA, in PEM
+    /// S3: the certificate of a private CA, in PEM or DER
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// S3: the bucket's region [default: from the host name, or us-east-1]
@@ -56,7 +56,7 @@ impl TargetLogin {
             host_keys: host_keys.map(str::to_owned).collect(),
             password: password.transpose()?,
             ssh_key: text(self.ssh_key.as_deref())?,
-            ca: text(self.ca.as_deref())?,
+            ca: self.ca.as_deref().map(|it| files::certificates(it, FILE_BYTES_MAX)).transpose()?,
             region: self.region.clone(),
             access_key: keys.as_deref().map(|it| variable(it, ACCESS_KEY)).transpose()?,
             secret_key: keys.as_deref().map(|it| variable(it, SECRET_KEY)).transpose()?,

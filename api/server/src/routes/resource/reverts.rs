@@ -18,7 +18,7 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), Problem> {
     let started = Instant::now();
     loop {
-        volumes.iter().try_for_each(|it| has_not_failed(&call.state, *it))?;
+        have_not_failed(&call.state, volumes)?;
         let is_long = started.elapsed() >= WAIT_MAX;
         if volumes.iter().filter_map(|it| call.state.revert_of(*it)).all(|it| is_long && it.is_checked) {
             return Ok(());
@@ -28,11 +28,16 @@ pub(crate) async fn wait(call: &mut Call, volumes: &[ResourceId]) -> Result<(), 
     }
 }
 
-pub(crate) fn has_not_failed(state: &State, volume: ResourceId) -> Result<(), Problem> {
-    let Some(fault) = state.storage.volumes.get(&volume).and_then(|it| it.revert_fault) else {
+pub(crate) fn have_not_failed(state: &State, volumes: &[ResourceId]) -> Result<(), Problem> {
+    let fault_of = |id: ResourceId| state.storage.volumes.get(&id).and_then(|it| it.revert_fault);
+    let Some((volume, fault)) = volumes.iter().find_map(|id| fault_of(*id).map(|fault| (*id, fault))) else {
         return Ok(());
     };
-    let name = state.name_of(Unit::Replica(volume).subject()).map(ToString::to_string).unwrap_or_default();
+    // A failed check marks all volumes of the revert, and the state does not record which one caused it.
+    let failed = volumes.iter().copied().filter(|id| fault_of(*id).is_some());
+    let names: Vec<String> =
+        failed.filter_map(|id| state.name_of(Unit::Replica(id).subject()).map(ToString::to_string)).collect();
+    let noun = if names.len() > 1 { "volumes" } else { "volume" };
     let outcome = if state.is_reverting(volume) {
         "is incomplete, and continues when it can"
     } else {
@@ -45,7 +50,7 @@ pub(crate) fn has_not_failed(state: &State, volume: ResourceId) -> Result<(), Pr
         ),
         RevertFault::Unreachable => ("a snapshot or a replica cannot be reached", "See why: scpctl status"),
     };
-    Err(Problem::new(Code::WrongState, format!("the revert of volume {name} {outcome}"))
+    Err(Problem::new(Code::WrongState, format!("the revert of {noun} {} {outcome}", names.join(", ")))
         .reason(why)
         .remedy(remedy))
 }

@@ -13,7 +13,7 @@ use scp_model::{
 };
 use scp_package::{
     Instances, Prepared, Request, RuntimeChoice, Settings, SharedDirectory, Topic,
-    push::{Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
+    push::{CertificateSource, Mode, NEEDS_PERSISTENCE, Owner, Plan, RESETTABLE, check_runtime},
 };
 use scp_workflow::{
     dump::Dump,
@@ -271,7 +271,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let pushed =
         submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app).await?;
     let pushed = if args.no_wait { pushed } else { rollout::follow(pushed, app).await? };
-    report(&pushed, app)
+    report(&pushed, app).await
 }
 
 /// Decides by what the city supports, and prints which files will last.
@@ -364,17 +364,20 @@ pub async fn upload(file: &Path, about: &v1::PackageUpload, app: &App) -> Result
     Ok(package)
 }
 
-pub fn report(pushed: &Application, app: &App) -> Result<()> {
+pub async fn report(pushed: &Application, app: &App) -> Result<()> {
     let (name, it) = (&pushed.name, &pushed.spec);
     it.warnings.iter().for_each(|warning| app.out.talk(format!("warning: {warning}")));
     app.out.talk(match (it.next_release, it.release) {
         (Some(next), _) => format!("Release {next} is being rolled out. See how far: scpctl app show {name}"),
         (None, live) => format!("Release {} of {name} is live.", live.unwrap_or_default()),
     });
-    if let Some(host) = it.routes.first().and_then(|route| route.split('/').next()) {
+    let host = it.routes.first().and_then(|route| route.split('/').next());
+    if let Some(host) = host {
         app.out.talk(format!("{host} must resolve to {}.", it.router_addresses.join(" or ")));
-        app.out
-            .talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca --browsers");
+        let city = app.client().await?.app_settings().await;
+        if !city.is_ok_and(|city| CertificateSource::of(host, None, &city) == CertificateSource::Wildcard) {
+            app.out.talk("Unless it has a certificate of its own, clients must trust the city's CA: scpctl app ca --browsers");
+        }
     } else if !it.default_route {
         app.out.talk(format!("It has no route. To give it one: scpctl app set {name} --default-route"));
     }

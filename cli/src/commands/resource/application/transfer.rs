@@ -310,7 +310,8 @@ impl Target {
         let changed =
             push::submit(AppPush { databases, shares, share_size_mib, ..AppPush::new(owner, change) }, app)
                 .await?;
-        push::report(&rollout::follow(changed, app).await?, app)
+        let pushed = rollout::follow(changed, app).await?;
+        push::report(&pushed, app).await
     }
 }
 

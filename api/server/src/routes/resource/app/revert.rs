@@ -283,7 +283,7 @@ pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
         let stop = plan.change(run, Power::Stopped, None)?;
         run.commit(stop).await?;
         plan.revert_files(run, &work.name).await?;
-        if let Err(problem) = super::super::reverts::has_not_failed(&run.call.state, plan.share) {
+        if let Err(problem) = super::super::reverts::have_not_failed(&run.call.state, &[plan.share]) {
             // The files are unchanged, so the live release continues.
             let start = plan.change(run, Power::Running, None)?;
             run.commit(start).await?;

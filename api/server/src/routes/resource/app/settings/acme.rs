@@ -60,11 +60,15 @@ pub(super) fn set(call: &Call, settings: &mut AppSettings, body: &AppSettingsCha
     }
 
     let order = Some(WildcardOrder { pending_since: Some(call.cluster().now()), failure: None });
+    let is_issued = settings.wildcard.is_some() && before.wildcard == Some(WildcardOrder::default());
+    let is_same_order = is_same_ca && settings.domain == call.state.app_settings().domain;
     let wildcard = match body.acme_wildcard {
+        // CAs limit the number of duplicate certificates.
+        Some(true) if is_issued && is_same_order && body.wildcard.is_none() => before.wildcard,
         Some(true) => order,
         Some(false) => None,
         None if body.wildcard.is_some() => None,
-        None if settings.domain != call.state.app_settings().domain => before.wildcard.and(order),
+        None if !is_same_order => before.wildcard.and(order),
         None => before.wildcard,
     };
     let has_server = dns.is_some() || body.acme_dns_server.as_ref().is_some_and(|it| !it.is_empty());

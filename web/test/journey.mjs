@@ -221,7 +221,7 @@ export async function loseQuorum(admin, lost) {
     await admin.main.getByText(/You see the last known state, from .* old/).waitFor();
     await admin.inspect("overview-no-quorum");
     await admin.page.reload();
-    await admin.main.getByText("The city has no quorum").waitFor();
+    await admin.main.locator(".outdated").getByText("The city has no quorum").waitFor();
     await admin.go("#/vms");
     await admin.main.getByRole("link", { name: "counter" }).waitFor();
     await admin.inspect("vms-no-quorum");

@@ -30,7 +30,9 @@ const mentions = (text: string, name: string) => text.split(/[\s,:;()]+/).includ
 export const subjectOf = (warning: Warning) => warning.id?.split(":")[1] ?? "";
 const targetOf = (warning: Warning) => warning.messages?.[0]?.parameters.target;
 const serversOf = (status: Api["Status"], warnings: Warning[]) =>
-  status.nodes.filter(({ name }) => warnings.some((it) => mentions(it.message, name)));
+  status.nodes
+    .filter(({ name }) => warnings.some((it) => mentions(it.message, name)))
+    .sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
 
 function nodeOf({ details }: Api["Event"]): string | undefined {
   const node = details.node as string | Api["Reference"] | undefined;

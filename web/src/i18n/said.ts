@@ -23,6 +23,12 @@ function withCommands(text: string, kind?: "english"): Part[] {
   return pieces.map((piece, at) => ({ text: piece, kind: at % 2 === 1 ? "code" : kind }));
 }
 
+const localTime = (text: string) => (TIME.test(text) && !Number.isNaN(Date.parse(text)) ? dateTime(text) : text);
+
+/** Only after "at": a time in a command has to stay as it is. */
+const withLocalTimes = (part: Part): Part =>
+  part.kind === "code" ? part : { ...part, text: part.text.replace(/(?<= at )\S+Z\b/g, localTime) };
+
 function parameter(name: string, value: string): Part[] {
   if (TIME.test(value) && !Number.isNaN(Date.parse(value))) return [{ text: dateTime(value) }];
   if (isEnglish() || isTranslated(value)) return partsOf(value);
@@ -37,7 +43,9 @@ export const isTranslated = (text: string) => templateOf(text) !== undefined;
 export function partsOf(text: string): Part[] {
   const template = templateOf(text);
   if (template === undefined)
-    return COMMAND.test(text) ? [{ text, kind: "code" }] : withCommands(text, PROSE.test(text) ? "english" : undefined);
+    return COMMAND.test(text)
+      ? [{ text, kind: "code" }]
+      : withCommands(text, PROSE.test(text) ? "english" : undefined).map(withLocalTimes);
   const value = (name: string) => codeOf(text)?.parameters[name] ?? "";
   return withCommands(/^[A-Z][a-z]* /.test(text) ? capitalised(template) : template).flatMap((part) =>
     part.kind === "code"

@@ -40,7 +40,7 @@ import {
   type Staged,
 } from "./app/compose";
 import { chooseImage, registryVariables, type Source, sourceOf } from "./app/source";
-import { filesKept } from "./app-forms";
+import { filesKept, runtimeName } from "./app-forms";
 import { ENGINES } from "./database-forms";
 
 const PATHS: Record<Api["AdvicePath"], Label> = {
@@ -264,11 +264,11 @@ function Advice({ staged }: { staged: Staged }) {
       <Facts
         of={[
           [t("Package"), `${staged.source.title} (${bytes(staged.unpacked_bytes)})`],
-          [t("Runtime"), settings?.program.runtime ?? advice.runtime],
+          [t("Runtime"), runtimeName(settings?.program.runtime ?? advice.runtime)],
           isCompose(staged) && [t("Services"), <Codes of={Object.keys(settings?.program.services ?? {})} />],
           [t("Database"), advice.database?.product],
           [t("Files that it writes"), filesKept(!!settings?.persistent)],
-          [t("Shared directories"), <Codes of={sharedOf(staged)} />],
+          sharedOf(staged).length > 0 && [t("Shared directories"), <Codes of={sharedOf(staged)} />],
           [t("Effort"), t(LEVELS[advice.effort])],
           [t("Risk"), t(LEVELS[advice.risk])],
         ]}

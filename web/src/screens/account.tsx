@@ -173,10 +173,12 @@ export const tokens = screenOf<Token>({
     [t("Last used"), (it) => <Ago time={it.used_at} />],
     [t("Expires"), (it) => <Ago time={it.expires_at} />],
   ],
+  essentials: (it) => [
+    [t("Limits"), limits(it)],
+    [t("Expires"), <Ago time={it.expires_at} />],
+  ],
   facts: (it) => [
     [t("User"), it.user.name],
-    [t("Limits"), limits(it)],
     [t("Last used"), <Ago time={it.used_at} />],
-    [t("Expires"), <Ago time={it.expires_at} />],
   ],
 });

@@ -14,6 +14,9 @@ export const APPS: Place = { path: "apps", noun: "app" };
 
 export const changeApp = (app: App, body: Api["AppChange"]) => send("PATCH", pathOf(APPS, app), body);
 
+const RUNTIMES: Record<string, string> = { php: "PHP", python: "Python", node: "Node.js", java: "Java" };
+export const runtimeName = (id?: string | null) => (id === "oci" ? t("Container") : (RUNTIMES[id ?? ""] ?? id));
+
 export const filesKept = (isPersistent: boolean) =>
   isPersistent ? t("All are kept (persistent)") : t("Kept only in shared directories");
 

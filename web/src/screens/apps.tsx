@@ -28,6 +28,7 @@ import {
   restrict,
   rollBack,
   rollBackWithData,
+  runtimeName,
   setVariable,
 } from "./app-forms";
 import { backupFact, backupsTab } from "./backup";
@@ -207,7 +208,7 @@ const Pages = screenOf<App>({
   actions: appActions,
   columns: () => [
     [t("Address"), (it) => <WebLink url={it.url} />],
-    [t("Runtime"), (it) => it.runtime],
+    [t("Runtime"), (it) => runtimeName(it.runtime)],
     [t("Instances"), instances],
   ],
   Notice,
@@ -219,7 +220,7 @@ const Pages = screenOf<App>({
   facts: (it) => [
     !!it.staff_only?.groups?.length && [t("Directory groups"), <Codes of={it.staff_only.groups} />],
     !!it.staff_only?.networks?.length && [t("Office networks"), <Codes of={it.staff_only.networks} />],
-    [t("Runtime"), it.runtime],
+    [t("Runtime"), runtimeName(it.runtime)],
     [t("Release"), it.release],
     [t("Instances"), `${instances(it)} · ${it.vcpus} vCPU · ${mib(it.memory_mib)}`],
     [t("Databases"), <Links to="databases" items={it.databases.map((bound) => bound.database)} />],

@@ -184,12 +184,14 @@ export const cities = screenOf<Treaty>({
     [t("May be queried"), topics],
     [t("Expires"), (it) => <Time time={it.until} />],
   ],
+  essentials: (it) => [
+    [t("Most sensitive data"), word(it.data)],
+    [t("Expires"), <Time time={it.until} />],
+  ],
   facts: (it) => [
     [t("Country"), country(it.country)],
     [t("Data controller"), it.controller],
     [t("May be queried"), topics(it)],
-    [t("Most sensitive data"), word(it.data)],
-    [t("Expires"), <Time time={it.until} />],
     [t("Fingerprint"), <Codes of={[it.key]} />],
   ],
   Summary: Abroad,

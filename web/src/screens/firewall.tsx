@@ -145,11 +145,11 @@ export const floatingIps = screenOf<FloatingIp>({
     [t("Address"), (it) => <code>{it.address}</code>],
     [t("VM"), (it) => <Link to="vms" item={it.vm} />],
   ],
-  facts: (it) => [
+  essentials: (it) => [
     [t("Address"), <code>{it.address}</code>],
     [t("VM"), <Link to="vms" item={it.vm} />],
-    [t("External network"), <Link to="external-networks" item={it.external_network} />],
   ],
+  facts: (it) => [[t("External network"), <Link to="external-networks" item={it.external_network} />]],
 });
 
 const createExternalNetwork = () =>
@@ -206,9 +206,9 @@ export const externalNetworks = screenOf<Api["ExternalNetworkResource"]>({
     [t("Address range"), (it) => <code>{it.range}</code>],
     [t("Floating IPs"), (it) => it.given],
   ],
-  facts: (it) => [
+  essentials: (it) => [
     [t("Address range"), <code>{it.range}</code>],
     [t("Gateway"), <Codes of={[it.gateway]} />],
-    [t("Floating IPs"), it.given],
   ],
+  facts: (it) => [[t("Floating IPs"), it.given]],
 });

@@ -328,8 +328,8 @@ export const networks = screenOf<Network>({
     [t("External network"), (it) => it.external_network?.name],
     [t("Ports"), (it) => it.ports],
   ],
+  essentials: (it) => [[t("Address range"), <Codes of={it.ranges} />]],
   facts: (it) => [
-    [t("Address range"), <Codes of={it.ranges} />],
     [t("Router"), it.router?.name],
     [t("Ports"), it.ports],
   ],

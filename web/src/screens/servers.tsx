@@ -178,10 +178,12 @@ const Pages = screenOf<Node>({
     ) : (
       item.draining && <DrainProgress node={item} />
     ),
+  essentials: (it) => [
+    [t("Address"), <code>{it.api_address}</code>],
+    [t("Location"), `${it.zone}, ${country(it.country)}`],
+  ],
   facts: (it) => [
     [t("Role"), word(it.role)],
-    [t("Location"), `${it.zone}, ${country(it.country)}`],
-    [t("Address"), <code>{it.api_address}</code>],
     [t("Hardware"), `${it.capacity.vcpus} CPU · ${mib(it.capacity.memory_mib)} · ${mib(it.capacity.disk_mib)}`],
     [
       t("Virtualisation"),

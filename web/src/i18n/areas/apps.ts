@@ -517,4 +517,5 @@ export const texts = {
     "{name} se ha restaurado tal como estaba el {time}.",
     "Το {name} επαναφέρθηκε όπως ήταν στις {time}.",
   ],
+  Container: ["Contentor", "Contenedor", "Κοντέινερ"],
 } satisfies Texts;

@@ -105,8 +105,8 @@ function CronJobs({ app, onStart }: { app: App; onStart(task: Task): void }) {
         empty={t("A cron job runs a command of the application on a schedule.")}
         columns={[
           [t("Name"), (it) => it.name],
-          [t("Command"), (it) => <Codes of={[it.command]} />],
-          [t("Schedule"), (it) => <Codes of={[it.schedule]} />],
+          [t("Command"), (it) => <code class="breaks">{it.command}</code>],
+          [t("Schedule"), (it) => <code class="unbroken">{it.schedule}</code>],
           [t("Time zone"), (it) => it.zone],
           [
             t("Last run"),

@@ -80,7 +80,14 @@ export function Services({ app }: { app: App }) {
               </>
             ),
           ],
-          [t("Image"), (it) => <Codes of={[it.image?.replace(/(@sha256:\w{12})\w+/, "$1…")]} />],
+          [
+            t("Image"),
+            (it) => (
+              <span title={it.image ?? undefined}>
+                <Codes of={[it.image?.replace(/@sha256:\w+/, "")]} />
+              </span>
+            ),
+          ],
           [t("Memory"), memory],
           [t("Restarts"), (it) => it.restarts],
           may.change(app) && ["", (it) => <Actions of={actions(it)} look="small" />],

@@ -83,6 +83,7 @@ pub fn back_up_and_lose(cluster: &TestCluster, volume: &str) {
         .insert(RepositoryTask::Index, state.time);
     let id = state.find_resource(Kind::Volume, Some(DEFAULT), volume).expect("it exists").id;
     state.storage.volumes.get_mut(&id).expect("it exists").contents = Contents::Equal;
+    state.derived.volumes_to_adjust.remove(&id);
     cluster.reset(state);
 }
 

@@ -63,7 +63,10 @@ impl Run {
     fn new(started: &TestCluster) -> Self {
         let (cluster, (sender, proposals)) = (Arc::new(started.fork()), mpsc::channel(8));
         cluster.interceptor.set(sender).expect("the cluster is new");
-        cluster.seen_as.get_or_init(|| with_working_services);
+        // The rollback of an application applies a command to the state that it reads, so that state must be consistent.
+        if cluster.snapshot().apps.statuses.is_empty() {
+            cluster.seen_as.get_or_init(|| with_working_services);
+        }
         let mut run = Self {
             cluster,
             jobs: FakeJobs::new(1),

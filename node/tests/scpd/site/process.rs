@@ -61,7 +61,7 @@ impl Scpd {
 }
 
 /// `scpd` belongs to the package `scp-daemon`. Cargo puts it above the directory of the tests.
-pub fn program() -> std::path::PathBuf {
+pub fn program() -> PathBuf {
     let test = std::env::current_exe().expect("the test has a path");
     let path = test.ancestors().nth(2).expect("the test is in deps/").join("scpd");
     assert!(path.exists(), "scpd is not built: cargo nextest run --workspace --test scpd");

@@ -58,7 +58,7 @@ fn wrong(text: &str) -> Option<String> {
             let (name, value) =
                 option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
             let found = command.get_arguments().find(|arg| match name.strip_prefix('-') {
-                Some(long) => arg.get_long() == Some(long),
+                Some(long) => arg.get_long_and_visible_aliases().is_some_and(|names| names.contains(&long)),
                 None => arg.get_short() == name.chars().next(),
             });
             let Some(found) = found else {

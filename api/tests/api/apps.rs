@@ -248,6 +248,7 @@ async fn the_refusal_to_delete_a_mounted_share_has_the_command_that_unmounts_it(
 #[tokio::test]
 async fn services_are_validated_and_keep_their_limits_but_not_removed_variables() {
     let city = City::risen().await;
+    report(&city, Report::AppSupport(AppSupport { serves_shares: true, ..AppSupport::default() }));
     city.post("member", "/v1/volumes", json!({ "name": "files", "size_mib": 64, "share": true })).await.ok();
     push(&city, "member", "shop", json!({ "persistent_share": "files" })).await.ok();
     let change = async |body: Value| patch(&city, "member", "/v1/apps/shop", body).await;

@@ -53,7 +53,7 @@ pub struct Values {
     /// PEM of the CA of a proxy that inspects TLS
     #[arg(long, value_name = "FILE")]
     ca: Option<String>,
-    /// Domains, beside the public registries, whose names the proxy resolves for builds
+    /// Domains, such as those of package registries, whose names the proxy resolves for builds
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     build_domains: Option<Vec<String>>,
 }

@@ -4,10 +4,6 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The domains of public package and image registries. No tenant controls the addresses of names below them.
-const REGISTRIES: &str = "pypi.org pythonhosted.org npmjs.org yarnpkg.com nodejs.org packagist.org rubygems.org \
-    github.com githubusercontent.com gitlab.com ghcr.io quay.io docker.io docker.com r2.cloudflarestorage.com";
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboundProxy {
     /// `http://HOST:PORT`, without a login.
@@ -18,7 +14,7 @@ pub struct OutboundProxy {
     pub exceptions: Vec<String>,
     /// PEM of the CAs of a proxy that inspects TLS.
     pub authority: Option<String>,
-    /// Domains, beside those of the public registries, whose names the proxy resolves for builds. `*` stands for all.
+    /// Domains whose names the proxy resolves for builds. `*` stands for all.
     pub build_domains: Vec<String>,
 }
 
@@ -26,8 +22,7 @@ impl OutboundProxy {
     /// Whether a build's request may reach the proxy with this name. The owner of any other name could give the proxy
     /// another address than the one that was checked.
     pub fn resolves_for_builds(&self, name: &str) -> bool {
-        let mut domains = self.build_domains.iter().map(String::as_str).chain(REGISTRIES.split_whitespace());
-        domains.any(|domain| domain == "*" || covers(domain, name))
+        self.build_domains.iter().any(|domain| domain == "*" || covers(domain, name))
     }
 
     /// Whether connections to a host use the proxy. Those to loopback never do.

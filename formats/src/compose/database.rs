@@ -267,7 +267,7 @@ impl Project {
         let ((repository, tag), schema) = (service.image(), service.schema(engine));
         if !["/library/postgres", "/library/mariadb", "/postgis/postgis"]
             .iter()
-            .any(|it| repository.ends_with(it))
+            .any(|it| format!("/{repository}").ends_with(it))
         {
             return Some("its image is not the stock PostgreSQL, PostGIS or MariaDB".to_owned());
         }

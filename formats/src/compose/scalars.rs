@@ -1,10 +1,10 @@
 //! Compose's notations for images, durations, sizes and commands.
 
-/// The full reference: `redis` is `docker.io/library/redis:latest`. It may have both a tag and a digest.
+/// The full reference: `redis` is `library/redis:latest`, in skopeo's default registry. It may have both a tag and a digest.
 pub(super) fn image(text: &str) -> Option<String> {
     let (registry, rest) = match text.split_once('/') {
-        Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (host, rest),
-        _ => ("docker.io", text),
+        Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => (format!("{host}/"), rest),
+        _ => (String::new(), text),
     };
     let repository = rest.split([':', '@']).next()?;
     let is_part = |part: &str| {
@@ -14,9 +14,9 @@ pub(super) fn image(text: &str) -> Option<String> {
     let is_valid = text.split(['/', ':', '@']).all(is_part)
         && !registry.contains('@')
         && !repository.contains(|c: char| c.is_ascii_uppercase());
-    let library = if registry == "docker.io" && !repository.contains('/') { "library/" } else { "" };
+    let library = if registry.is_empty() && !repository.contains('/') { "library/" } else { "" };
     let tag = if repository == rest { ":latest" } else { "" };
-    is_valid.then(|| format!("{registry}/{library}{rest}{tag}"))
+    is_valid.then(|| format!("{registry}{library}{rest}{tag}"))
 }
 
 /// A full reference up to its tag, and the tag, which may be empty.

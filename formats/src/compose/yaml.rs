@@ -197,7 +197,7 @@ impl Node {
                         Value::List(vec![Self::new(node.place.clone(), text)])
                     }
                     ("extra_hosts", Value::Map(hosts)) => {
-                        Value::List(hosts.into_iter().flat_map(Self::host_items).collect())
+                        Value::List(hosts.into_iter().flat_map(|it| Self::host_items(&it.0, it.1)).collect())
                     }
                     ("environment" | "depends_on" | "networks", Value::List(items))
                         if items.iter().all(|it| it.text().is_some()) =>
@@ -211,7 +211,7 @@ impl Node {
     }
 
     /// The items `NAME=ADDRESS` for an entry of `extra_hosts`.
-    fn host_items((name, addresses): (String, Self)) -> Vec<Self> {
+    fn host_items(name: &str, addresses: Self) -> Vec<Self> {
         let item = |it: &Self| {
             Self::new(it.place.clone(), Value::Text(format!("{name}={}", it.text().unwrap_or_default())))
         };

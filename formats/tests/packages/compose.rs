@@ -52,7 +52,7 @@ fn last_push(scripts: &str) -> String {
 #[test]
 fn every_key_is_obeyed_or_reported_with_its_line() {
     let rows = [
-        ("web", "docker.io/library/w:latest & http_port:80 & files: ;"),
+        ("web", "image:library/w:latest & http_port:80 & files: ;"),
         ("web 'labels: [a]'", "compose.yaml:5: labels: ignored"),
         (
             r"web '# é\n  privileged: true\n  imgae: x'",

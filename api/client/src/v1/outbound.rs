@@ -26,7 +26,7 @@ pub struct OutboundProxyChange {
     pub ca: Option<String>,
     /// Reached directly: domains with their subdomains, addresses and CIDR blocks.
     pub exceptions: Option<Vec<String>>,
-    /// Domains, beside the public registries, whose names the proxy resolves for builds; `*` for all.
+    /// Domains whose names the proxy resolves for builds; `*` for all.
     pub build_domains: Option<Vec<String>>,
 }
 

@@ -22,7 +22,7 @@ pub struct Options {
     /// An image that the city pulls, in place of a package
     #[arg(long, value_name = "REGISTRY/NAME:TAG", value_parser = reference, conflicts_with_all = ["path", "manifest"])]
     image: Option<Reference>,
-    /// With a Compose file: the registry that gets the login, such as docker.io
+    /// With a Compose file: the registry that gets the login
     #[arg(long, value_name = "HOST", requires = "registry_user", conflicts_with = "image")]
     registry: Option<String>,
     /// The login at that registry, whose password is asked for; later pushes keep it

@@ -181,8 +181,10 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
             0 => "",
             _ => " Databases with a replica there run without it meanwhile.",
         };
+        let has_only_copy = client.preview_drain(name).await.is_ok_and(|it| !it.only_copies.is_empty());
         let next = match restart::is_needed_to_agree(&all(app, client).await?, &node.id) {
             true => "is empty, but while it is off the city has no quorum",
+            false if has_only_copy => "runs nothing, but still has data that no other server has",
             false => "can be switched off",
         };
         app.out.talk(format!("{} {next}.{left} After the maintenance: scpctl node uncordon {0}", node.name));

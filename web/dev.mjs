@@ -12,7 +12,7 @@ import { bundle } from "./build.mjs";
 let node;
 let bundling;
 const directory = join(tmpdir(), `scp-console-${process.pid}`);
-const TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml" };
+const TYPES = { ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", ".png": "image/png" };
 
 function forward(incoming) {
   const headers = { ...incoming.headers, host: node.host, ...(incoming.headers.origin && { origin: node.origin }) };

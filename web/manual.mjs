@@ -1,6 +1,7 @@
 // Converts ../docs into the module `scp:manual`, which src/manual/pages.d.ts describes.
-import { readdirSync, readFileSync } from "node:fs";
-import { posix } from "node:path";
+import { createHash } from "node:crypto";
+import { existsSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
+import { join, posix } from "node:path";
 import { Marked } from "marked";
 
 const docs = new URL("../docs/", import.meta.url);
@@ -18,10 +19,25 @@ const anchorOf = (title) =>
     .replace(/[^\p{L}\p{N} _-]/gu, "")
     .replaceAll(" ", "-");
 
+/** The bytes of the pages' pictures, by their names below /assets/. A browser loads one only when it shows it. */
+const pictures = new Map();
+
+/** Only a PNG file of docs/ is shown. Its size is stated, so that the text below it does not move while it loads. */
+function picture(page, { href, text }) {
+  const path = posix.join(posix.dirname(page), href);
+  const file = new URL(path, docs);
+  if (!/^\w[\w/-]*\.png$/.test(path) || !existsSync(file)) return escaped(text);
+  const bytes = readFileSync(file);
+  const name = `${posix.basename(path, ".png")}-${createHash("sha256").update(bytes).digest("hex").slice(0, 8)}.png`;
+  pictures.set(name, bytes);
+  const size = `width="${bytes.readUInt32BE(16)}" height="${bytes.readUInt32BE(20)}"`;
+  return `<img src="/assets/${name}" alt="${escaped(text)}" ${size} loading="lazy">`;
+}
+
 /** Raw HTML becomes text. A link to a file that is not served, such as source code, keeps only its text. */
 const rendererFor = (page, pages) => ({
   html: ({ text }) => (text.startsWith("<!--") ? "" : escaped(text)),
-  image: ({ text }) => escaped(text),
+  image: (token) => picture(page, token),
   code: ({ text }) => `<pre tabindex="0"><code>${escaped(text)}</code></pre>\n`,
   link({ href, tokens }) {
     const text = this.parser.parseInline(tokens);
@@ -66,5 +82,9 @@ export const manual = {
     build.onLoad({ filter: /./, namespace: "manual" }, () => ({
       contents: `export const pages = new Map(${JSON.stringify(Object.entries(readManual()))});`,
     }));
+    build.onEnd(({ errors }) => {
+      if (errors.length > 0) return;
+      for (const [name, bytes] of pictures) writeFileSync(join(build.initialOptions.outdir, name), bytes);
+    });
   },
 };

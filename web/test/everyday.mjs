@@ -125,9 +125,8 @@ function code(secret, ahead) {
   return String((digest.readUInt32BE(digest[19] & 15) & 0x7fffffff) % 1e6).padStart(6, "0");
 }
 
-export async function secondFactor(user) {
-  await user.logIn("ana", PASSWORD);
-  await user.go("#/account");
+/** On the page Account. Returns the secret. */
+export async function enrol(user) {
   await user.press("Turn on two-factor login");
   await user.dialog.getByRole("img", { name: "QR code" }).waitFor();
   const secret = await user.dialog.locator(".command code").first().textContent();
@@ -137,6 +136,13 @@ export async function secondFactor(user) {
   await user.dialog.getByText("Recovery codes").waitFor();
   await user.page.keyboard.press("Escape");
   await user.main.getByRole("button", { name: "Turn off two-factor login" }).waitFor();
+  return secret;
+}
+
+export async function secondFactor(user) {
+  await user.logIn("ana", PASSWORD);
+  await user.go("#/account");
+  const secret = await enrol(user);
   user.expected = ["401"];
   await user.page.getByRole("button", { name: "Log out" }).click();
   await user.typeLogin("ana", PASSWORD);

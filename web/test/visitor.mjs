@@ -183,6 +183,15 @@ export class Visitor {
     await this.page.screenshot({ path: join(settings.screenshots, this.name, `${screen}.png`), fullPage });
   }
 
+  /** Saves the window as a picture for the manual. With REWRITE=1 it replaces the one in docs/images. */
+  async illustrate(name) {
+    await this.settle();
+    await this.page.evaluate(() => document.activeElement?.blur());
+    await this.page.mouse.move(0, 0);
+    const directory = process.env.REWRITE ? "../docs/images" : join(settings.screenshots, "manual");
+    await this.page.screenshot({ path: join(directory, `${name}.png`), animations: "disabled" });
+  }
+
   /** Runs a step. After a failure it leaves a picture. */
   async step(what, run) {
     try {

@@ -1,4 +1,5 @@
 // What the tasks for applications, databases and backups share.
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { PASSWORD, scpctl, shell, until } from "./city.mjs";
@@ -41,4 +42,10 @@ export async function patiently(words, check) {
     await new Promise((resolve) => setTimeout(resolve, 2000));
   }
   throw new Error(`timed out: ${words}: ${check}`);
+}
+
+/** The run of the backup target `nas`. */
+export async function awaitRun() {
+  const { run } = await patiently("backup target show nas", (it) => it.run.requested === 0);
+  assert.deepEqual(run.failures, []);
 }

@@ -128,6 +128,13 @@ export async function send<T = unknown>(
   return text ? parse(text) : (undefined as T);
 }
 
+/** For work that ends with the tab: meanwhile the browser asks before it closes or reloads the page. */
+export function needsTab<T>(work: Promise<T>): Promise<T> {
+  const ask = (event: Event) => event.preventDefault();
+  addEventListener("beforeunload", ask);
+  return work.finally(() => removeEventListener("beforeunload", ask));
+}
+
 /** Only XMLHttpRequest reports the progress of an upload in all browsers. */
 function sendBytes<T>(method: Method, path: string, id: string, bytes: Blob, onSent: (bytes: number) => void) {
   return new Promise<T>((resolve, reject) => {
@@ -174,7 +181,7 @@ export function upload<T>(method: Method, path: string, file: Blob, onProgress: 
       return sendFrom("PATCH", `/v1/uploads/${id}?offset=${received}`, received);
     }
   };
-  return sendFrom(method, path, 0);
+  return needsTab(sendFrom(method, path, 0));
 }
 
 export function saveFile(name: string, content: string | Blob): void {

@@ -1,5 +1,5 @@
 // Actions on several objects. Each submits the objects' own forms in turn, with their default values.
-import { asApiError, isUncertain } from "../api/client";
+import { asApiError, isUncertain, needsTab } from "../api/client";
 import type { Named } from "../api/types";
 import { type Label, t } from "../i18n";
 import type { Offered } from "../ui/Actions";
@@ -96,6 +96,7 @@ function formOf(label: string, items: Named[], steps: Step[]): Form {
       )}
     </div>
   );
+  const run = runner(steps);
   return {
     title: `${label} (${steps.length})`,
     verb: label,
@@ -104,7 +105,7 @@ function formOf(label: string, items: Named[], steps: Step[]): Form {
     loses: isDestructive ? losses : undefined,
     confirm: () => isDestructive && String(steps.length),
     command: () => false,
-    run: runner(steps),
+    run: (values, context) => needsTab(run(values, context)),
   };
 }
 

@@ -20,6 +20,7 @@ import {
   thenOpen,
   type Values,
 } from "../forms/model";
+import { operate } from "../forms/operation";
 import { base64, secretField, textField } from "../forms/settings";
 import { t } from "../i18n";
 import { dateTime, mib } from "../i18n/format";
@@ -299,7 +300,8 @@ export const takeSnapshot = (vm: Vm) =>
     title: `${t("Take a snapshot")}: ${vm.name}`,
     fields: { name: nameField(snapshotName()) },
     command: ({ name }) => on("vm snapshot", vm, name),
-    run: ({ name }) => send("POST", `${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"]),
+    run: ({ name }, context) =>
+      operate(`${pathOf(VMS, vm)}/snapshots`, { name } satisfies Api["VmSnapshotCreate"], context),
   }));
 
 /** A snapshot consists of its images. An earlier attempt may have deleted some. */

@@ -37,6 +37,9 @@ async function deploy(admin, name, values) {
 async function deployShop(admin) {
   await admin.go("#/apps/deploy");
   await choose(admin, await shopArchive(1));
+  await admin.press("Deploy");
+  await admin.illustrate("deploy");
+  await admin.dialog.getByRole("button", { name: "Cancel" }).click();
   await deploy(admin, "shop", {});
   await serves("shop", "", "Umbrella");
   await shell("scpctl app run shop -- test ! -e shop.sql");

@@ -3,17 +3,12 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { PASSWORD, scpctl, settings, shell, until } from "../city.mjs";
 import { openObject } from "../journey.mjs";
-import { closeResult, downloaded, fetchPage, HOST, openTab, patiently, serve, shows } from "../workloads.mjs";
+import { awaitRun, closeResult, downloaded, fetchPage, HOST, openTab, serve, shows } from "../workloads.mjs";
 
 async function addTarget(admin, name, values) {
   await admin.go("#/backups");
   await admin.submit("Add a backup target", { Name: name, ...values });
   assert.equal(await admin.result(), (await scpctl(`backup target password ${name}`)).password);
-}
-
-async function awaitRun() {
-  const { run } = await patiently("backup target show nas", (it) => it.run.requested === 0);
-  assert.deepEqual(run.failures, []);
 }
 
 async function addNas(admin) {

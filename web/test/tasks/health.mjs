@@ -1,8 +1,10 @@
 // The checklist, and a server's failure in Portuguese.
 import assert from "node:assert/strict";
-import { power, scpctl, shell, until } from "../city.mjs";
+import { PASSWORD, power, scpctl, shell, until } from "../city.mjs";
+import { enrol } from "../everyday.mjs";
 import { untranslated } from "../untranslated.mjs";
-import { findings, PHONE, Visitor } from "../visitor.mjs";
+import { findings, PHONE, Visitor, visit } from "../visitor.mjs";
+import { awaitRun, openTab } from "../workloads.mjs";
 
 const OTHER_CODE = "AAAQE-AYEAU-DAOCA-JBIFQ-YDIOB-4IBCE-QT6XQ-SRAFM";
 const FIELD = "The city's recovery code";
@@ -13,6 +15,7 @@ async function confirmRecoveryCode(admin) {
   const { recovery_code } = await scpctl("encryption replace-code --yes");
   await step(admin, "Three servers", "Done");
   await step(admin, "Recovery code", "To do");
+  await admin.illustrate("checklist");
   await assert.rejects(admin.submit("Confirm the code", { [FIELD]: OTHER_CODE }), /different recovery code/);
   await admin.dialog.getByRole("button", { name: "Cancel" }).click();
   await admin.submit("Confirm the code", { [FIELD]: recovery_code.toLowerCase() });
@@ -32,6 +35,37 @@ async function replaceRecoveryCode(admin) {
   await admin.dialog.getByRole("button", { name: "Close" }).click();
   await step(admin, "Recovery code", "Done");
   await shell(`echo ${code} | scpctl encryption check-code --recovery-code-file -`);
+}
+
+/** The last two steps, as an administrator whose second factor does not affect the other tasks. */
+async function finishSteps(admin) {
+  await admin.logIn("admin", PASSWORD);
+  await admin.main.getByRole("link", { name: "Set up alerts" }).click();
+  await admin.submit("Add an alert address", { Name: "office", "Mail address or webhook URL": "it@town.example" });
+  await admin.go("#/");
+  await admin.main.getByText("5 of 6 done").waitFor();
+  await admin.main.getByRole("link", { name: "Protect your login" }).click();
+  await enrol(admin);
+  await openTab(admin, "apps", "shop", "Backups");
+  await admin.submit("Test the restore");
+  await admin.page.keyboard.press("Escape");
+  await admin.main.getByText("Time to restore").waitFor();
+  await admin.illustrate("backups");
+  await admin.go("#/");
+  await admin.main.locator(".hero.good").waitFor();
+  assert.equal(await admin.main.locator(".checklist").count(), 0);
+  await admin.illustrate("overview");
+}
+
+async function finishChecklist(_, browser) {
+  await shell(`echo '${PASSWORD}' | scpctl user create admin --city admin --password-file -`);
+  try {
+    await shell("scpctl backup target run nas");
+    await awaitRun();
+    await visit(browser, "second-administrator", "finished the checklist", finishSteps);
+  } finally {
+    await shell("scpctl alert delete office || true; scpctl user delete admin");
+  }
 }
 
 /** Collects the names of the objects in the responses that a page gets. */
@@ -98,5 +132,10 @@ async function followFailure(_, browser) {
 export const tasks = [
   { name: "confirm-recovery-code", stage: "empty", run: confirmRecoveryCode },
   { name: "replace-recovery-code", stage: "empty", run: replaceRecoveryCode },
+  {
+    name: "finish-checklist",
+    needs: ["confirm-recovery-code", "create-vm", "create-database", "deploy-shop", "add-sftp-target"],
+    run: finishChecklist,
+  },
   { name: "follow-failure-in-portuguese", stage: "failures", needs: ["create-vm", "deploy-zip"], run: followFailure },
 ];

@@ -18,84 +18,93 @@ use crate::{
     output::Format,
 };
 
-/// The subcommands by what one wants to do; `tests::every_command_is_in_the_overview` keeps it whole.
+/// The first help page, with the commands grouped by task. A test checks that each command is in exactly one group.
 const TEMPLATE: &str = "\
 {about}
 
 {usage-heading} {usage}
 
-Servers (as root, on the server itself):
-  init         Create a city on this server
-  join         Make this server a node of a city
-  recover      Restore the quorum after most servers were lost permanently
-  leave        Take this server out of its city
-  backup       The city's users, VMs and networks in a file, for new servers
+Log in:
+  login             Log in to a city, and save it as a context
+  logout            End the login, and forget its token
+  context           Switch between the cities that scpctl knows
 
-The city:
-  status       The city's health, in one sentence and then in detail
-  node         Servers: list, cordon, drain, remove
-  shutdown     Shut the whole city down, for example when a UPS runs low
-  token        API tokens for programs; join tokens for further servers
-  storage      Disks of servers that hold volumes
-  restore      Restore applications, VMs, databases and files from a backup target
-  encryption   Encryption at rest, and the recovery code
-  overcommit   Overcommit ratios for processors, memory and disk
-  proxy        The outbound HTTP proxy
-  mail         The queue of applications' mail
-  settings     Delays before failover, the rate of background work, and the shutdown timeout
-  maintenance  Suspend VM failover and rebuilds during planned work
-  alert        Alerts by mail or webhook
-  events       What happened, or is happening
-  operation    Snapshots, restores and copies that run on the servers
-  explain      Why a VM or an application is where it is, or waits
-  audit        The audit log: who did what, from where, with which result
-  approval     The two-person rule: approvers, requests, emergency access
-  federate     Treaties with other cities
-  where        Where data is, by which law, and since when
-  processing   The record of processing activities, and the controller
-  verify       Verify the signature of a report or audit export
+Run applications and databases:
+  app               Push a package, and get a service at an HTTPS address
+  db                Replicated PostgreSQL and MariaDB databases
+  share             File systems that applications and VMs share
+  certificate       TLS certificates of host names
+  mail              The queue of applications' mail
 
-Applications:
-  app          Push a package, and get a service at an HTTPS address
-  share        File systems that applications and VMs share
-  lb           Load balancers for VMs
-  certificate  Certificates of host names
+Run virtual machines:
+  vm                Virtual machines
+  image             Disks that VMs start from
+  flavor            Sizes of VMs
+  keypair           SSH keys for VMs
+  volume            Replicated disks
+  iscsi-export      Volumes that physical machines use over iSCSI
+  server-group      Keep VMs on one server, or on different servers
+  annotate          Descriptions and metadata of VMs and other objects
 
-Machines:
-  vm           Virtual machines
-  image        Disks that VMs start from
-  flavor       Sizes of VMs
-  keypair      SSH keys put into VMs
-  server-group Keeps VMs on one server, or on different servers
-  volume       Disks that survive their servers
-  iscsi-export Volumes that physical machines use over iSCSI
-  db           Databases that survive their servers
-  trash        Deleted applications, VMs, volumes and databases: list, restore, purge
-  annotate     Descriptions and metadata of VMs and other objects
-
-Networks:
-  network           What connects the VMs of a project
+Connect them:
+  network           Networks of a project
+  subnet            Address ranges of a network
+  port              Network cards of VMs
+  router            Routers between networks, and to the outside
   security-group    Firewall rules for VMs
   floating-ip       Public addresses for VMs
-  external-network  Where floating IPs come from
-  port              VMs' network cards
-  subnet            Ranges of a network's addresses
-  router            Joins networks to each other and to the outside
+  external-network  The ranges that floating IPs come from
+  lb                Load balancers for VMs
 
-People:
-  department   Parts of the city's administration
-  project      What owns resources, and their quotas
-  user         Users, passwords and roles
-  directory    Logins through Active Directory, LDAP or OpenID Connect
+Back up and restore:
+  backup            Back up the whole city, single volumes, or the city's state
+  restore           Restore applications, VMs, databases and files from a backup target
+  trash             Restore or purge deleted applications, VMs, volumes and databases
 
-This program:
-  openstack    A configuration for OpenStack's clients, and Keystone's directory
-  login        Get a token and remember the city
-  logout       End the login, and forget its token
-  context      Cities that scpctl knows
-  completions  Completions for your shell
-  manual       Manual pages of all commands
-  help         Help on a command
+Monitor and troubleshoot:
+  status            The city's health, in one sentence and then in detail
+  events            What happened, or is happening
+  operation         Pushes, imports, restores and other long work
+  explain           Why a VM or an application is where it is, or waits
+  alert             Alerts by mail or webhook
+  support-bundle    Collect the facts that diagnose a city into one archive
+
+Set up a server (as root, on that server):
+  init              Create a city on this server
+  join              Make this server a node of a city
+  leave             Take this server out of its city
+  recover           Restore the quorum after most servers were lost permanently
+
+Maintain the city:
+  node              Servers: list, drain, restart, remove
+  storage           Disks of servers that hold volumes
+  maintenance       Suspend VM failover and rebuilds during planned work
+  shutdown          Shut the whole city down, for example when a UPS runs low
+  settings          Failover delays, background work, the second factor, the update window
+  overcommit        Overcommit ratios for processors, memory and disk
+  proxy             The outbound HTTP proxy
+  federate          Treaties with other cities
+
+Manage people and access:
+  user              Users, passwords and roles
+  project           Projects, which own resources, and their quotas
+  department        Parts of the city's administration
+  directory         Logins through Active Directory, LDAP or OpenID Connect
+  token             API tokens for programs; join tokens for further servers
+  approval          The two-person rule: approvers, requests, emergency access
+
+Protect and account for data:
+  encryption        Encryption at rest, and the recovery code
+  audit             The audit log: who did what, from where, with which result
+  where             Where data is, by which law, and since when
+  processing        The record of processing activities, and the controller
+  verify            Verify the signature of a report or audit export
+
+Tools and help:
+  openstack         A configuration for OpenStack's clients, and Keystone's directory
+  completions       Completions for your shell
+  manual            Manual pages of all commands
+  help              Help on a command
 
 Options:
 {options}{after-help}";
@@ -185,6 +194,7 @@ pub enum Command {
     #[command(subcommand)]
     Restore(crate::commands::restore::Command),
     Status(status::Args),
+    SupportBundle(crate::commands::support_bundle::Args),
     Shutdown(crate::commands::shutdown::Args),
     #[command(subcommand, visible_alias = "nodes", alias = "host")]
     Node(node::Command),
@@ -229,7 +239,7 @@ pub enum Command {
     Lb(load_balancer::Command),
     #[command(subcommand, visible_alias = "certificates", alias = "cert")]
     Certificate(certificate::Command),
-    #[command(subcommand, visible_aliases = ["vms", "server"], alias = "instance")]
+    #[command(subcommand, visible_alias = "vms", aliases = ["server", "instance"])]
     Vm(vm::Command),
     #[command(subcommand, visible_alias = "images")]
     Image(image::Command),
@@ -297,10 +307,48 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_in_the_overview() {
-        for command in Cli::command().get_subcommands() {
-            let name = command.get_name();
-            assert!(TEMPLATE.contains(&format!("\n  {name} ")), "{name} is missing in the overview");
+    fn every_command_is_in_exactly_one_group_of_the_help_page() {
+        let mut listed: Vec<&str> =
+            TEMPLATE.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+        let mut root = Cli::command();
+        root.build();
+        let mut commands: Vec<&str> = root.get_subcommands().map(clap::Command::get_name).collect();
+        listed.sort_unstable();
+        commands.sort_unstable();
+        assert_eq!(listed, commands);
+    }
+
+    #[test]
+    fn the_verb_that_edits_is_set() {
+        fn check(command: &clap::Command) {
+            for verb in command.get_subcommands() {
+                let mut shown = verb.get_name_and_visible_aliases();
+                shown.retain(|name| ["change", "edit", "modify"].contains(name));
+                assert!(shown.is_empty(), "{} shows {shown:?}", command.get_name());
+                check(verb);
+            }
+        }
+        check(&Cli::command());
+    }
+
+    #[test]
+    fn former_spellings_give_the_same_command() {
+        let parse = |line: &str| {
+            format!("{:?}", Cli::try_parse_from(["scpctl"].into_iter().chain(line.split(' '))).unwrap())
+        };
+        for (former, current) in [
+            ("network change a --enabled false", "network set a --enabled false"),
+            ("subnet change a --dhcp false", "subnet set a --dhcp false"),
+            ("port change a", "port set a"),
+            ("router change a", "router set a"),
+            ("external-network change a --exclude b", "external-network set a --exclude b"),
+            ("backup target change a --pause", "backup target set a --pause"),
+            ("backup delete a", "backup unschedule a"),
+            ("backup rm a", "backup unschedule a"),
+            ("backup remove a", "backup unschedule a"),
+            ("security-group deny a icmp", "security-group revoke a icmp"),
+        ] {
+            assert_eq!(parse(former), parse(current));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The flags with which systemd starts `scpd`, and the command that changes some of them.
 
-const FILE: &str = "/etc/default/scpd";
+pub const FILE: &str = "/etc/default/scpd";
 
 /// What to type for `scpd` to run with these options and values. Its other flags stay: without its `--data-dir` it would
 /// have no city.

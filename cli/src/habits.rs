@@ -17,7 +17,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("console log", "scpctl vm log VM"),
     ("vm add volume", "scpctl volume attach VOLUME VM"),
     ("vm add floating", "scpctl floating-ip attach ADDRESS VM"),
-    ("vm set|edit", "scpctl vm resize VM --flavor FLAVOR; scpctl vm rename VM NAME"),
+    ("vm set|change|edit", "scpctl vm resize VM --flavor FLAVOR; scpctl vm rename VM NAME"),
     ("vm image", "its disk is a volume of the same name: scpctl volume snapshot VM NAME"),
     ("snapshot", "scpctl vm snapshot VM NAME; of one disk: scpctl volume snapshot VOLUME NAME"),
     ("volume snapshot list|ls", "snapshots are images: scpctl image list"),
@@ -36,6 +36,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("project switch|use", "export SCP_PROJECT=NAME, or give --project NAME"),
     ("cluster|hypervisor", "scpctl node list"),
     ("whoami|config|remote", "scpctl context show"),
+    ("support|report|sosreport", "scpctl support-bundle"),
     ("version", "scpctl --version"),
 ];
 const RULES: &str = "scpctl security-group allow GROUP tcp:22; scpctl security-group show GROUP";
@@ -75,7 +76,9 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
         return Some(line(&[noun.get_name()], &rest[1..]));
     }
     let (noun, verb, rest) = match (root.find_subcommand(first), root.find_subcommand(second)) {
-        (Some(noun), _) if second == "describe" => (noun, second, &rest[1..]),
+        (Some(noun), _) if is_among(second, "describe|change|edit|modify|update") => {
+            (noun, second, &rest[1..])
+        }
         (Some(_), _) => return None,
         (None, Some(noun)) => (noun, *first, &rest[1..]),
         (None, None) => {
@@ -86,6 +89,7 @@ fn in_our_order(root: &Command, words: &[&str]) -> Option<String> {
     let verb = match verb {
         "get" | "show" if rest.first().is_none_or(|word| word.starts_with('-')) => "list",
         "get" | "describe" => "show",
+        "change" | "edit" | "modify" | "update" => "set",
         verb => verb,
     };
     Some(line(&[noun.get_name(), noun.find_subcommand(verb)?.get_name()], rest))

@@ -49,6 +49,7 @@ pub mod shutdown;
 pub mod ssh;
 pub mod status;
 pub mod storage;
+pub mod support_bundle;
 pub mod theft;
 pub mod token;
 pub mod totp;

@@ -38,7 +38,7 @@ pub enum Unavailable {
     Locked(#[from] Locked),
     #[error(
         "the key of the backup folder was lost with the city's recovery code. Delete the schedule, and create it again with the \
-         folder's passphrase: scpctl backup delete {0}"
+         folder's passphrase: scpctl backup unschedule {0}"
     )]
     Lost(scp_model::Name),
 }

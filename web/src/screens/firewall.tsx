@@ -185,7 +185,7 @@ const exclude = (network: Api["ExternalNetworkResource"]) =>
     command: (it) =>
       !!it.excluded &&
       on(
-        "external-network change",
+        "external-network set",
         network,
         splitList(it.excluded).map((one) => option("--exclude", one)),
       ),

@@ -24,7 +24,7 @@ const subnetActions = (subnet: Subnet) => [
     },
     command: (it) =>
       on(
-        "subnet change",
+        "subnet set",
         subnet,
         `--dns=${splitList(it.dns)}`,
         `--pools=${splitList(it.pools)}`,

@@ -113,7 +113,7 @@ function addressPairs(network: Network) {
     },
     command: (it) => [
       "port",
-      "change",
+      "set",
       it.port,
       `--address-pairs=${splitList(it.pairs).join(",")}`,
       inProject(project),

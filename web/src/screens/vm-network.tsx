@@ -77,7 +77,7 @@ const cardActions = (card: Card) => [
           card.security_groups.map((it) => it.name),
         ),
       },
-      command: (it) => readGroups(it.groups).length > 0 && on("port protect", card, readGroups(it.groups)),
+      command: (it) => on("port set", card, `--security-groups=${readGroups(it.groups).join(",")}`),
       run: (it) => setGroups(card, readGroups(it.groups)),
     })),
   removal(card.name, t("The VM loses this card, its addresses and its connections."), on("port delete", card), () =>

@@ -330,7 +330,7 @@ pub(super) fn warn(state: &State, now: Timestamp, names: Names, out: &mut Warnin
     let targets = &state.backups.targets;
     if let Some(target) = &state.backups.lineage.recovery {
         let remedy = format!(
-            "Restore what is lost: scpctl restore city. To go on without it: scpctl backup target change {target} --end-recovery"
+            "Restore what is lost: scpctl restore city. To go on without it: scpctl backup target set {target} --end-recovery"
         );
         out.add_coded("recovery_pending", &message::recovery_pending(target), &remedy);
     }

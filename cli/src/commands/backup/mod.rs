@@ -36,7 +36,7 @@ use crate::{
 ///   scpctl backup target add nas sftp://backup@nas/city --keep 30d
 ///   scpctl backup schedule web --to /mnt/backup        every day, the last 7 stay
 ///   scpctl backup restore web --to yesterday --as web-yesterday
-///   scpctl backup city /media/usb/agueda.backup        from which a city begins again on new servers
+///   scpctl backup city /media/usb/agueda.backup        only the state: users, projects, VMs, networks
 #[derive(Debug, clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {
@@ -62,16 +62,16 @@ pub enum Command {
         /// Its name or id
         name: String,
     },
-    /// Make backups now
+    /// Run a schedule now
     Run {
         /// Name or id of the schedule
         name: String,
     },
-    /// Make an image or a volume of a backup
+    /// Make an image or a volume of a schedule's backup; `scpctl restore` restores from a target
     Restore(volumes::Restore),
     /// End schedules; the backups stay in their folder
-    #[command(visible_aliases = ["rm", "remove", "unschedule"])]
-    Delete {
+    #[command(aliases = ["delete", "rm", "remove"])]
+    Unschedule {
         /// Their names or ids
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
@@ -110,7 +110,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Run { name } => volumes::run(name, app).await,
         Command::Restore(order) => volumes::restore(order, app).await,
-        Command::Delete { names } => {
+        Command::Unschedule { names } => {
             let delete = Verb::Delete {
                 names: names.clone(),
                 options: crate::commands::deletion::Options { yes: true, purge: false },

@@ -48,7 +48,8 @@ pub enum Command {
         name: String,
     },
     /// Change a target's settings, credentials or address
-    Change(Change),
+    #[command(alias = "change")]
+    Set(Change),
     /// Back up everything now
     Run {
         /// The target
@@ -146,7 +147,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&list, rows)
         }
         Command::Show { name } => app.out.data(&client.get_backup_target(name).await?, show),
-        Command::Change(order) => change(order, app).await,
+        Command::Set(order) => change(order, app).await,
         Command::Run { name, undelete } => {
             let target = if *undelete {
                 client.undelete_backups(name).await?

@@ -38,8 +38,9 @@ pub enum Command {
         #[arg(long)]
         reaches_servers: bool,
     },
-    /// Change the given values
-    Change {
+    /// Change the excluded addresses, or whether VMs reach the servers' network
+    #[command(alias = "change")]
+    Set {
         /// Its name or id
         name: String,
         /// All addresses and ranges that are never given to VMs
@@ -91,7 +92,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             super::create::<ExternalNetwork>(app, &order).await
         }
-        Command::Change { name, exclude, reaches_servers } => {
+        Command::Set { name, exclude, reaches_servers } => {
             let change =
                 ExternalNetworkChange { excluded: exclude.clone(), reaches_servers: *reaches_servers };
             super::change::<ExternalNetwork>(app, name, &change).await

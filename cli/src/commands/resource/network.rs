@@ -26,7 +26,8 @@ pub enum Command {
     #[command(visible_alias = "add")]
     Create(Create),
     /// Disable or enable a network, or set its default for port security
-    Change {
+    #[command(alias = "change")]
+    Set {
         /// Name or id of the network
         name: String,
         #[command(flatten)]
@@ -138,7 +139,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             app.out.data(&app.client().await?.network_trace(&query).await?, judged)
         }
         Command::Create(wanted) => create(app, wanted).await,
-        Command::Change { name, options } => {
+        Command::Set { name, options } => {
             super::change::<Network>(app, name, &NetworkChange { settings: options.settings() }).await
         }
         Command::Allow(it) => change_egress(app, EgressChange { allow: it.rules(), revoke: vec![] }).await,

@@ -2,7 +2,11 @@
 
 use scp_client::v1::{Port, PortChange, PortCreate};
 
-use super::{Shown, Verb, name as name_of, names, network_settings::PortOptions, run as run_verb, taken_up};
+use super::{
+    Shown, Verb, name as name_of, names,
+    network_settings::{PortOptions, list},
+    run as run_verb, taken_up,
+};
 use crate::{app::App, error::Result};
 
 /// Ports: the network cards of VMs, with their addresses
@@ -37,10 +41,14 @@ pub enum Command {
         #[command(flatten)]
         options: PortOptions,
     },
-    /// Change a port's addresses, address pairs or port security, or disable it
-    Change {
+    /// Change a port's addresses, address pairs, security groups or port security, or disable it
+    #[command(alias = "change")]
+    Set {
         /// Name or id of the port
         name: String,
+        /// The complete list of its security groups, with commas
+        #[arg(long, value_name = "GROUP", value_delimiter = ',')]
+        security_groups: Option<Vec<String>>,
         #[command(flatten)]
         options: PortOptions,
     },
@@ -56,7 +64,8 @@ pub enum Command {
         /// Name or id of the port
         port: String,
     },
-    /// Replace a port's security groups
+    /// Replace a port's security groups; the former spelling of `port set --security-groups`
+    #[command(hide = true)]
     Protect {
         /// Name or id of the port
         port: String,
@@ -113,9 +122,10 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             super::create::<Port>(app, &order).await?;
             taken_up(app, vm.as_deref()).await
         }
-        Command::Change { name, options } => {
+        Command::Set { name, security_groups, options } => {
             let settings = options.settings();
-            let security_groups = (settings.port_security == Some(false)).then(Vec::new);
+            let security_groups =
+                list(security_groups.as_ref()).or((settings.port_security == Some(false)).then(Vec::new));
             super::change::<Port>(app, name, &PortChange { vm: None, security_groups, settings }).await
         }
         Command::Attach { port, vm } => belong(port, vm).await,

@@ -28,7 +28,8 @@ pub enum Command {
         no_way_out: bool,
     },
     /// Set static routes, or disable or enable a router
-    Change {
+    #[command(alias = "change")]
+    Set {
         /// Name or id of the router
         name: String,
         #[command(flatten)]
@@ -81,7 +82,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             super::create::<Router>(app, &order).await
         }
-        Command::Change { name, options } => {
+        Command::Set { name, options } => {
             let change = RouterChange { settings: options.settings(), ..RouterChange::default() };
             super::change::<Router>(app, name, &change).await
         }

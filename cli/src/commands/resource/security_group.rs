@@ -37,7 +37,7 @@ pub enum Command {
     /// Add a rule; it applies immediately to every VM with the group
     Allow(Rules),
     /// Remove a rule; connections that remain allowed are not cut
-    #[command(visible_alias = "deny")]
+    #[command(alias = "deny")]
     Revoke(Rules),
 }
 

@@ -32,7 +32,8 @@ pub enum Command {
         options: SubnetOptions,
     },
     /// Change DHCP, DNS servers, pools or routes; VMs see the change when they renew their lease
-    Change {
+    #[command(alias = "change")]
+    Set {
         /// Name or id of the subnet
         name: String,
         /// Address of the router in it; possible while the subnet is unused
@@ -76,7 +77,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             };
             super::create::<Subnet>(app, &order).await
         }
-        Command::Change { name, gateway, options } => {
+        Command::Set { name, gateway, options } => {
             let change = SubnetChange { gateway: gateway.clone(), settings: options.settings() };
             super::change::<Subnet>(app, name, &change).await
         }

@@ -235,7 +235,7 @@ const edit = (target: Target) =>
       target.name,
     command: (it) =>
       scpctl(
-        "change",
+        "set",
         target.name,
         it.url !== target.url && option("--url", it.url),
         loginOptions(it),
@@ -296,7 +296,7 @@ export function targetActions(target: Target) {
       target,
       paused ? t("Resume") : t("Suspend"),
       t("A suspended target is only read: no backups are made or deleted."),
-      ["change", paused ? "--resume" : "--pause"],
+      ["set", paused ? "--resume" : "--pause"],
       () => send("PATCH", pathOf(name), { paused: !paused }),
     ),
     simple(target, t("Show the password"), t("The audit log records this."), ["password"], async () =>

@@ -69,7 +69,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     if let Some(url) = known_url.filter(|it| intent == Intent::Add && *it != setup.access.location.url()) {
         return Err(Problem::new(Code::NameTaken, format!("the backup target {name} exists, at {url}"))
             .remedy(format!(
-                "Choose another name. If it has moved: scpctl backup target change {name} --url URL"
+                "Choose another name. If it has moved: scpctl backup target set {name} --url URL"
             )));
     }
     call.state.accepts_target(&name, &setup)?;

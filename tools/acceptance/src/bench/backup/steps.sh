@@ -45,7 +45,7 @@ observed() {
 
 # The target is prepared while it is paused. Its first run is due already, so `run --wait` could add a second one.
 first_backup() {
-    scpctl backup target change nas --resume
+    scpctl backup target set nas --resume
     local end=$((SECONDS + PATIENCE_S + MIB))
     until json backup target show nas >target && grep -q '"city_saved_at": "' target && grep -q '"pending": 0' target; do
         ((SECONDS < end)) && grep -q '"failed": 0' target || { cat target && return 1; }

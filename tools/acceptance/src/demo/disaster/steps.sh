@@ -166,7 +166,7 @@ undelete() {
 attack() {
     [ "$TARGET" = s3 ] || return 0
     sleep 2
-    scpctl backup target change nas --keep 1d
+    scpctl backup target set nas --keep 1d
     scpctl app delete wordpress --purge --yes --wait
     scpctl vm delete web --purge --yes --wait
     scpctl db delete wordpress ledger --purge --yes --wait

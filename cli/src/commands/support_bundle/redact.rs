@@ -1,0 +1,240 @@
+//! Removes secrets and tenants' data from the free text of a support bundle.
+//!
+//! The platform does not log secrets, but its errors quote other programs: a database engine repeats the rows of a failed
+//! statement, and an HTTP client repeats a URL. When in doubt, these functions drop the rest of the text.
+
+use serde_json::Value;
+
+pub const MARK: &str = "[redacted]";
+
+/// Ends of the names of fields whose value is a secret or identifies a person, as in `password=…` or `"token": …`.
+const PRIVATE_FIELDS: &[&str] = &[
+    "password",
+    "passwd",
+    "pwd",
+    "passphrase",
+    "secret",
+    "token",
+    "key",
+    "credentials",
+    "authorization",
+    "cookie",
+    "user",
+    "account",
+    "client",
+    "login",
+    "who",
+    "actor",
+    "record",
+];
+/// A secret follows these texts.
+const SECRET_STARTS: &[&str] = &["bearer ", "-----begin", "identified by", "password '", "scp-sealed-"];
+/// A message with one of these words can go on to quote a tenant's software.
+const TENANT_WORDS: &[&str] = &[
+    "app",
+    "application",
+    "instance",
+    "task",
+    "job",
+    "database",
+    "import",
+    "restore",
+    "mail",
+    "share",
+    "operation",
+];
+/// Shorter runs of letters and digits are names rather than keys.
+const KEY_LENGTH_MIN: usize = 24;
+
+/// Removes credentials, keys, mail addresses, the paths of URLs, and all lines but the first.
+pub fn secrets(text: &str) -> String {
+    cut(text, None)
+}
+
+/// Keeps only the platform's own words, which precede the first colon or quotation.
+pub fn headline(text: &str) -> String {
+    cut(text, quotation(text, 0))
+}
+
+/// As [`secrets`]. A message about a tenant's software also ends at the next colon or quotation.
+pub fn message(text: &str) -> String {
+    cut(text, tenant_word(text).and_then(|at| quotation(text, at)))
+}
+
+/// The log of `scpd`, in text or JSON form. Debug records are dropped, and so are the further lines of a redacted record.
+pub fn log(text: &str) -> String {
+    let text = anstream::adapter::strip_str(text).to_string();
+    let mut kept = String::new();
+    // The log may start in the middle of a record.
+    let mut keeps_next_line = false;
+    for line in text.lines() {
+        let line = from_json(line).unwrap_or_else(|| line.to_owned());
+        let is_crash = ["thread '", "Error: ", "error: "].iter().any(|start| line.starts_with(start));
+        let (header, body) = split_record(&line).unwrap_or(("", &line));
+        if header.contains(" DEBUG ") || header.contains(" TRACE ") {
+            keeps_next_line = false;
+        } else if !header.is_empty() || is_crash || keeps_next_line {
+            let is_of_tenant = tenant_word(header).is_some();
+            let redacted = if is_of_tenant { headline(body) } else { message(body) };
+            keeps_next_line = !is_of_tenant && tenant_word(body).is_none() && !redacted.ends_with(MARK);
+            kept.extend([header, &redacted, "\n"]);
+        }
+    }
+    kept
+}
+
+/// Splits `TIME LEVEL [SPAN: ]TARGET: message` before the message.
+fn split_record(line: &str) -> Option<(&str, &str)> {
+    let mut words = line.split_whitespace();
+    words.next()?.parse::<jiff::Timestamp>().ok()?;
+    words.next().filter(|level| ["ERROR", "WARN", "INFO", "DEBUG", "TRACE"].contains(level))?;
+    let (end, _) = line.match_indices(": ").find(|(at, _)| !line[..*at].ends_with('}'))?;
+    Some(line.split_at(end + 2))
+}
+
+/// A record of `scpd --log-json` in text form.
+fn from_json(line: &str) -> Option<String> {
+    let record: Value = serde_json::from_str(line).ok()?;
+    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let fields = record.get("fields")?.as_object()?;
+    let mut text = format!("{} {} ", plain(&record["timestamp"]), plain(&record["level"]));
+    if let Some(id) = record["span"]["request_id"].as_str() {
+        text += &format!("request{{request_id={id}}}: ");
+    }
+    text +=
+        &format!("{}: {}", plain(&record["target"]), fields.get("message").map(plain).unwrap_or_default());
+    // The fields that name the subject must precede those that quote an error.
+    let mut fields: Vec<_> = fields.iter().filter(|(name, _)| *name != "message").collect();
+    fields.sort_by_key(|(name, _)| ["error", "why", "cause", "detail", "reason"].contains(&name.as_str()));
+    text.extend(fields.into_iter().map(|(name, value)| format!(" {name}={}", plain(value))));
+    Some(text)
+}
+
+/// Ends the text at `end` or at its first secret, and masks single words in the rest.
+fn cut(text: &str, end: Option<usize>) -> String {
+    let end = [end, secret_start(text), text.find('\n')].into_iter().flatten().min();
+    let kept: Vec<String> = text[..end.unwrap_or(text.len())].split(' ').map(mask).collect();
+    kept.join(" ") + if end.is_some() { MARK } else { "" }
+}
+
+fn secret_start(text: &str) -> Option<usize> {
+    let lower = text.to_ascii_lowercase();
+    let values = lower.match_indices(['=', ':']).filter_map(|(at, _)| {
+        let name = lower[..at].trim_end_matches(['"', '\\', ' ']);
+        PRIVATE_FIELDS.iter().any(|field| name.ends_with(field)).then_some(at + 1)
+    });
+    let start = SECRET_STARTS.iter().filter_map(|start| lower.find(start)).chain(values).min()?;
+    // A cut inside `https://user:password@host` would hide the `@` from `mask`.
+    let word = lower[..start].rfind(' ').map_or(0, |space| space + 1);
+    Some(lower[word..start].find("://").map_or(start, |scheme| word + scheme + 3))
+}
+
+fn tenant_word(text: &str) -> Option<usize> {
+    let mut at = 0;
+    for word in text.split_inclusive(|c: char| !c.is_ascii_alphabetic()) {
+        let letters = word.trim_end_matches(|c: char| !c.is_ascii_alphabetic()).to_ascii_lowercase();
+        if TENANT_WORDS.contains(&letters.strip_suffix('s').unwrap_or(&letters)) {
+            return Some(at);
+        }
+        at += word.len();
+    }
+    None
+}
+
+/// Where quoted text can start, from `from` on: after a colon, or at an opening quotation mark.
+fn quotation(text: &str, from: usize) -> Option<usize> {
+    let rest = &text[from..];
+    let starts = [(": ", 2), (" '", 1), (" \"", 1), (" `", 1), ("('", 1), ("(\"", 1)];
+    let found = starts.iter().filter_map(|(start, kept)| Some(from + rest.find(start)? + kept)).min();
+    if rest.starts_with(['\'', '"', '`']) { Some(from) } else { found }
+}
+
+fn mask(word: &str) -> String {
+    if let Some((scheme, rest)) = word.split_once("://") {
+        // The path of a webhook is its secret.
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let host = if path.contains('@') { "" } else { authority.rsplit('@').next().unwrap_or_default() };
+        let path = if path.len() > 1 { format!("/{MARK}") } else { path.to_owned() };
+        return format!("{}://{host}{path}", mask(scheme));
+    }
+    if word.contains('@') {
+        return MARK.to_owned();
+    }
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !"+_-".contains(c);
+    let runs = word.split_inclusive(is_separator).map(|piece| {
+        let run = piece.trim_end_matches(is_separator);
+        if is_key(run) { format!("{MARK}{}", &piece[run.len()..]) } else { piece.to_owned() }
+    });
+    runs.collect()
+}
+
+/// Ids are UUIDs in lower case or 16 hexadecimal digits, so they do not count.
+fn is_key(run: &str) -> bool {
+    let has_capital = run.contains(|c: char| c.is_ascii_uppercase());
+    let has_long_part = run.split(['-', '_']).any(|part| part.len() >= KEY_LENGTH_MIN);
+    run.len() >= KEY_LENGTH_MIN
+        && run.contains(|c: char| c.is_ascii_digit())
+        && (has_capital || has_long_part)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_removed_from_a_message() {
+        for text in [
+            "cannot reach https://ana:hunter2@proxy:3128/x",
+            "cannot reach https://hunter2:token:x@proxy",
+            "cannot reach smtp://ana:hunter2/x@relay",
+            "error sending request for url (https://hooks.example/T0/hunter2)",
+            "failed with PGPASSWORD=hunter2 set",
+            r#"body {"client_secret": "a hunter2"}"#,
+            "sent Bearer hunter2",
+            "refused scp_Zm9vYmFyhunter2Zm9vYmFyZm9v.",
+            "no route to hunter2@example.org",
+            "bad file -----BEGIN PRIVATE KEY----- hunter2",
+            "first line\nhunter2",
+            "database shop is down: Key (name)=(hunter2) exists",
+            "the import failed near 'hunter2'",
+        ] {
+            let redacted = message(text);
+            assert!(!redacted.contains("hunter2"), "{redacted}");
+        }
+    }
+
+    #[test]
+    fn the_facts_of_a_message_stay() {
+        for text in [
+            "Degraded: n2 is down (for 12 s), a member's disk is full",
+            "not carried out op=ensure vm 019b7a3c-5f10-7c2e-9d41-0a1b2c3d4e5f error=/dev/sdb: No space left (é)",
+            "cannot reach https://10.0.0.2:8443",
+        ] {
+            assert_eq!(message(text), text);
+        }
+    }
+
+    #[test]
+    fn a_log_keeps_its_records_and_crashes_without_quoted_rows() {
+        let text = "\
+the end of a record with hunter2
+\x1b[2m2026-01-01T10:00:00.1Z\x1b[0m  INFO request{request_id=7}: scp_api: answered status=503
+2026-01-01T10:00:01.1Z  WARN scp_database::member: a member fails error=ERROR 1062: Duplicate entry hunter2
+INSERT hunter2
+2026-01-01T10:00:02.1Z DEBUG openraft: entry hunter2
+2026-01-01T10:00:03.1Z  INFO scp_api::staff: a staff login user=hunter2
+{\"timestamp\":\"2026-01-01T10:00:04.1Z\",\"level\":\"WARN\",\"target\":\"scp_node\",\"fields\":{\"error\":\"exit: hunter2\",\"message\":\"failed\",\"op\":\"ensure app\"}}
+thread 'main' panicked at raft/src/core.rs:1:1:
+the log has a gap
+";
+        let expected = "\
+2026-01-01T10:00:00.1Z  INFO request{request_id=7}: scp_api: answered status=503
+2026-01-01T10:00:01.1Z  WARN scp_database::member: a member fails error=ERROR 1062: [redacted]
+2026-01-01T10:00:03.1Z  INFO scp_api::staff: a staff login user=[redacted]
+2026-01-01T10:00:04.1Z WARN scp_node: failed op=ensure app error=exit: [redacted]
+thread 'main' panicked at raft/src/core.rs:1:1:
+the log has a gap
+";
+        assert_eq!(log(text), expected);
+    }
+}

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     Bundle, Code, Door, Options, Server, Shared, Translation, assets, cities, countersign, frame, openapi,
-    operations, problem, routes,
+    operations, problem, routes, session,
     staff::StaffLogins,
     upload,
     v1::{BODY_BYTES_MAX, Problem},
@@ -32,6 +32,7 @@ pub struct Api<T> {
 impl<T: Translation + Default> Api<T> {
     pub fn new(cluster: Arc<dyn Cluster>, options: Options) -> Self {
         let shared = Arc::new(Shared::new(cluster, options, Box::new(T::default())));
+        session::resume_logouts(&Server { shared: shared.clone(), door: Door::Local });
         Self { shared, console: None, translation: PhantomData }
     }
 

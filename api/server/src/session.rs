@@ -8,12 +8,14 @@
 //! exclude tenants' applications on a server's address. The origin checks do, and the router removes the cookie.
 //!
 //! A logout is a command. Until that is committed, [`Logouts`] refuses the session on the node that received the logout.
-//!
-//! # Caveats
-//! A logout that is not committed is lost when its node restarts.
+//! If the first attempt fails, the node stores the logout in a file, and resumes it after a restart.
 
 use std::{
     collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -25,7 +27,10 @@ use scp_model::{
     Actor, Command, Proposal, RequestId, SessionId, command::EndSession, routing::SESSION_COOKIE,
 };
 use sha2::{Digest, Sha256};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 use uuid::Uuid;
 
 use super::{
@@ -145,15 +150,72 @@ pub async fn log_out(server: &Server, actor: Actor, end: EndSession) -> Result<O
     // A task, so that a browser that is closed meanwhile does not cancel the logout.
     tokio::spawn(async move {
         let request = RequestId(Uuid::now_v7());
-        let mut outcome = commit(&server, request, actor, &end).await;
-        let _ = report.send(outcome.clone());
-        while outcome.is_err() && server.shared.cluster.now() < end.expires_at {
-            sleep(RETRY_PAUSE).await;
-            outcome = commit(&server, request, actor, &end).await;
+        let Err(mut reason) = commit(&server, request, actor, &end).await else {
+            server.shared.logouts.pending().remove(&end.session);
+            let _ = report.send(None);
+            return;
+        };
+        if let Err(error) = store(&server, actor, end.clone()).await {
+            reason = format!("{reason}; a restart of this node would undo the logout: {error}");
         }
-        server.shared.logouts.pending().remove(&end.session);
+        let _ = report.send(Some(reason));
+        retry(server, request, actor, end).await;
     });
-    Ok(first_attempt.await.unwrap_or_else(|_| Err("the node is stopping".into())).err())
+    Ok(first_attempt.await.unwrap_or_else(|_| Some("the node is stopping".into())))
+}
+
+/// Refuses the sessions whose logouts were pending when this node stopped, and commits those logouts.
+pub(crate) fn resume_logouts(server: &Server) {
+    let entries = server.shared.options.logouts_dir.iter().flat_map(fs::read_dir).flatten().flatten();
+    for path in entries.map(|entry| entry.path()) {
+        match read_logout(&path) {
+            Ok((actor, end)) => {
+                server.shared.logouts.pending().insert(end.session);
+                tokio::spawn(retry(server.clone(), RequestId(Uuid::now_v7()), actor, end));
+            }
+            Err(error) => tracing::warn!(path = %path.display(), %error, "a pending logout cannot be read"),
+        }
+    }
+}
+
+fn read_logout(path: &Path) -> io::Result<(Actor, EndSession)> {
+    Ok(serde_json::from_slice(&fs::read(path)?)?)
+}
+
+fn logout_file(server: &Server, end: &EndSession) -> Option<PathBuf> {
+    Some(server.shared.options.logouts_dir.as_ref()?.join(end.session.to_string()))
+}
+
+/// Writes a pending logout durably.
+async fn store(server: &Server, actor: Actor, end: EndSession) -> io::Result<()> {
+    let Some((dir, path)) = server.shared.options.logouts_dir.clone().zip(logout_file(server, &end)) else {
+        return Ok(());
+    };
+    spawn_blocking(move || {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let mut file = tempfile::NamedTempFile::new_in(&dir)?;
+        file.write_all(&serde_json::to_vec(&(actor, end))?)?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        // The directory may be new too.
+        dir.ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+    })
+    .await?
+}
+
+/// Repeats a pending logout until it is committed or its session has expired.
+async fn retry(server: Server, request: RequestId, actor: Actor, end: EndSession) {
+    while server.shared.cluster.now() < end.expires_at {
+        sleep(RETRY_PAUSE).await;
+        if commit(&server, request, actor, &end).await.is_ok() {
+            break;
+        }
+    }
+    server.shared.logouts.pending().remove(&end.session);
+    if let Some(path) = logout_file(&server, &end) {
+        // A file that remains only repeats the logout after the next restart.
+        let _ = tokio::fs::remove_file(path).await;
+    }
 }
 
 /// Succeeds when this node has applied the logout. The only rejection is that the user is gone, which ends the session too.

@@ -43,6 +43,8 @@ pub struct Options {
     pub open_metrics: bool,
     /// Raw packages are kept and unpacked here, in files without names.
     pub staging_dir: PathBuf,
+    /// Stores the logouts that wait for a quorum. None: a restart forgets them.
+    pub logouts_dir: Option<PathBuf>,
     /// Starts the process that reads tenants' files. None: a thread of this process reads them.
     pub reader: Option<reader::Program>,
     /// None: this node runs no imports and exports of dumps.
@@ -65,6 +67,7 @@ impl Default for Options {
             idle_timeout: Duration::from_secs(60),
             open_metrics: false,
             staging_dir: std::env::temp_dir(),
+            logouts_dir: None,
             reader: None,
             jobs: None,
             restores: None,

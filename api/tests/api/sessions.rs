@@ -191,6 +191,31 @@ async fn without_a_quorum_a_logout_holds_here_and_reaches_the_other_nodes_later(
     assert!(!browser.is_logged_in(&city).await && !browser.is_logged_in(&there).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_logout_without_a_quorum_survives_a_restart_of_its_node() {
+    let (city, dir) = (City::risen().await, tempfile::tempdir().unwrap());
+    let (before, after) = (dir.path().join("before"), dir.path().join("after"));
+    let start = |dir: &std::path::Path| {
+        let options = Options { logouts_dir: Some(dir.to_owned()), ..Options::default() };
+        city.with_api(Api::new(city.cluster.clone(), options))
+    };
+    let (browser, other) = (Browser::log_in(&city).await, Browser::log_in(&city).await);
+    city.cluster.set_quorum(false);
+    assert_eq!(browser.log_out(&start(&before)).send().await.status, StatusCode::ACCEPTED);
+
+    // The first API's task keeps running here, and must not be the one that removes the file.
+    std::fs::rename(&before, &after).unwrap();
+    let restarted = start(&after);
+    assert!(!browser.is_logged_in(&restarted).await && other.is_logged_in(&restarted).await);
+    sleep(4 * LIMIT).await;
+    assert_eq!(after.read_dir().unwrap().count(), 1);
+
+    city.cluster.set_quorum(true);
+    sleep(2 * LIMIT).await;
+    assert!(!browser.is_logged_in(&city).await);
+    assert_eq!(after.read_dir().unwrap().count(), 0);
+}
+
 #[tokio::test]
 async fn the_record_of_logouts_is_bounded_and_revives_no_session() {
     let city = City::risen().await;

@@ -127,12 +127,11 @@ impl Member {
             .with_console(proposer.published.clone(), proposer.keyring());
         let backups = start_backups(&start, &core, &cluster, &cities, audit.clone());
         let options = Options {
-            staging_dir: start.config.data_dir.clone(),
             reader: start.config.reader,
             http_client: Some(scp_host::outbound::http_client),
             jobs: start_jobs(&start, &core, &backups).await,
             restores: Some(Arc::new(crate::backups::reader::NodeRestores(backups.clone()))),
-            ..Options::default()
+            ..directories(&start.config.data_dir)
         };
         let api = with_console(Api::new(cluster.clone(), options), &start.config);
         core.open_to_clients(Native::new(cluster.clone()));
@@ -387,6 +386,14 @@ fn start_workload_services(server: &Server, core: &Core, issuer: &Arc<Issuer>, a
         core.start_service(SnapshotUpkeep::new(proposer, &server.engines, fresh.clone(), core.live.clone()));
         let (published, fresh) = (published.clone(), fresh.clone());
         core.start_service(VolumeProcesses { volumes, published, fresh, replaced_at: Instant::now() });
+    }
+}
+
+fn directories(data_dir: &Path) -> Options {
+    Options {
+        staging_dir: data_dir.to_owned(),
+        logouts_dir: Some(data_dir.join("logouts")),
+        ..Options::default()
     }
 }
 

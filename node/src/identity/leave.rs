@@ -8,13 +8,16 @@
 //! waits for another voter. The disconnection may lose the reply to the removal; the node then
 //! counts as removed once the leader no longer knows it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, anyhow};
 use scp_model::{
-    Actor, Command, Proposal, RequestId,
+    Actor, Command, NodeId, Proposal, Rejection, RequestId, Subject, Timestamp, Unit,
     command::{DrainNode, RemoveNode, SetNodeSchedulable},
+    holding::Holding,
+    outside::CopyContent,
 };
+use scp_state::State;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -49,6 +52,7 @@ pub(crate) async fn leave_unless_mail_waits(
     if state.nodes.len() <= 1 {
         return remove(proposer).await;
     }
+    check_backups(&state, node)?;
     let before = state.nodes.get(&node).map(|node| (node.draining, node.schedulable));
     change(proposer, Command::DrainNode(DrainNode { node, keeps_data: false })).await?;
     let gone = async {
@@ -56,6 +60,7 @@ pub(crate) async fn leave_unless_mail_waits(
         dispensable(proposer, issuer).await?;
         // Instances may have accepted mail during the drain.
         check_mail_queue(apps).await?;
+        check_backups(&proposer.published.state(), node)?;
         remove(proposer).await
     };
     let gone = gone.await;
@@ -72,6 +77,43 @@ async fn check_mail_queue(apps: Option<&Applications>) -> Result<(), LifeError> 
     let Some(apps) = apps else { return Ok(()) };
     let (total, _) = apps.mail_queue().await.context("cannot read the mail queue")?;
     if total == 0 { Ok(()) } else { Err(LifeError::QueuedMail(total)) }
+}
+
+/// The city cannot read the backups on a server that has left, and `--erase` deletes them.
+fn check_backups(state: &State, node: NodeId) -> Result<(), LifeError> {
+    let servers = || state.nodes.values().filter(|it| it.id != node);
+    let up: BTreeSet<NodeId> = servers().filter(|it| it.is_up()).map(|it| it.id).collect();
+    let down: Vec<_> =
+        servers().filter(|it| !it.is_up()).map(|it| (it.id, it.profile.name.as_str())).collect();
+    for (id, status) in &state.storage.databases {
+        if !status.backup.holders.contains(&node) || status.backup.full_at == Timestamp(0) {
+            continue;
+        }
+        let content = CopyContent::Holding(Holding::Backup(*id));
+        let left_behind = state.outside_copies().filter(|(_, copy)| copy.content == content);
+        let former = left_behind.filter_map(|(_, copy)| Some(copy.place.server()?.0)).collect();
+        if let Some(why) = backup_obstacle(&status.backup.holders, &former, &up, &down) {
+            let name = state.name_of(Unit::Member(*id).subject()).map_or(id.to_string(), ToString::to_string);
+            let state = format!("needed for its backups of database {name}: {why}");
+            return Err(LifeError::Leave(Rejection::WrongState { subject: Subject::Node(node), state }));
+        }
+    }
+    Ok(())
+}
+
+/// Why the other servers, which are `up` or `down`, may lack backups. The successor of a holder that is down may still be syncing.
+fn backup_obstacle(
+    holders: &BTreeSet<NodeId>,
+    former_holders: &BTreeSet<NodeId>,
+    up: &BTreeSet<NodeId>,
+    down: &[(NodeId, &str)],
+) -> Option<String> {
+    match down.iter().find(|(id, _)| holders.contains(id) || former_holders.contains(id)) {
+        Some((_, name)) => {
+            Some(format!("their other holder, {name}, is down; bring it back or remove it first"))
+        }
+        None => holders.is_disjoint(up).then(|| "no other server has them yet".into()),
+    }
 }
 
 async fn change(proposer: &Proposer, command: Command) -> Result<(), LifeError> {
@@ -131,5 +173,23 @@ async fn remove(proposer: &Proposer) -> Result<(), LifeError> {
             return Err(anyhow!("the city does not confirm the removal: {why}").into());
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_holder_of_backups_leaves_only_while_another_holder_is_up() {
+        let nodes = |ids: &[u128]| ids.iter().copied().map(NodeId::from_u128).collect::<BTreeSet<_>>();
+        // n1 leaves, n2 is up, and n3 is down. n4 was removed.
+        let obstacle = |holders: &[u128], former: &[u128]| {
+            backup_obstacle(&nodes(holders), &nodes(former), &nodes(&[2]), &[(NodeId::from_u128(3), "n3")])
+        };
+        assert_eq!(obstacle(&[1, 2], &[4]), None);
+        assert!(obstacle(&[1, 3], &[]).unwrap().contains("n3, is down"));
+        assert!(obstacle(&[1, 2], &[3]).unwrap().contains("n3, is down"));
+        assert!(obstacle(&[1, 4], &[]).unwrap().contains("no other server"));
     }
 }

@@ -2,7 +2,7 @@
 
 use scp_cluster::{Agreement, LiveNode};
 use scp_model::{
-    Resources, Subject,
+    NodeId, Resources, Subject,
     database::DatabaseStatus,
     node::{Compute, Liveness, Node},
     tenancy::{Applicant, JoinToken},
@@ -154,14 +154,33 @@ pub(crate) fn applicant(applicant: &Applicant) -> v1::JoinApplicant {
 }
 
 /// A drain waits for them. It does not wait for the trash, which has no clients.
-fn primaries(state: &State, node: scp_model::NodeId) -> u64 {
+fn primaries(state: &State, node: NodeId) -> u64 {
     let in_use =
         state.resources_of(scp_model::Kind::Database).filter_map(|it| state.storage.databases.get(&it.id));
-    let is_here = |it: &&DatabaseStatus| it.primary.or(it.former.filter(|_| it.is_planned)) == Some(node);
-    in_use.filter(is_here).count() as u64
+    in_use.filter(|it| writer(it, |id| state.nodes.get(&id).is_some_and(Node::is_up)) == Some(node)).count()
+        as u64
 }
 
-fn instances(state: &State, node: scp_model::NodeId) -> u64 {
+/// The primary. During an election it is the former one, which can be elected again unless it is down.
+fn writer(status: &DatabaseStatus, is_up: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    let is_candidate = |node: &NodeId| status.is_planned || is_up(*node);
+    status.primary.or(status.former.filter(is_candidate))
+}
+
+fn instances(state: &State, node: NodeId) -> u64 {
     let units = state.units_on(node).chain(state.evictions_on(node).map(|eviction| eviction.unit));
     units.filter(|unit| matches!(unit, scp_model::Unit::Instance(_))).count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_waits_for_an_election_that_its_server_can_win() {
+        let node = Some(NodeId::from_u128(1));
+        let overdue_switchover = DatabaseStatus { former: node, ..DatabaseStatus::default() };
+        assert_eq!(writer(&overdue_switchover, |_| true), node);
+        assert_eq!(writer(&overdue_switchover, |_| false), None);
+    }
 }

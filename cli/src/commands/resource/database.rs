@@ -21,7 +21,7 @@ use super::{Shown, Verb, run as run_verb};
 use crate::{
     app::App,
     commands::explain,
-    error::{CliError, Result},
+    error::{CliError, Exit, Result},
     moment::moment,
     output::fields,
     quantity, wait,
@@ -251,7 +251,20 @@ async fn logs(name: &str, server: Option<&str>, app: &App) -> Result<()> {
 }
 
 async fn switch_over(name: &str, app: &App) -> Result<()> {
-    let (client, database) = (app.client().await?, find(name, app).await?);
+    let (client, id) = (app.client().await?, find(name, app).await?.id);
+    // The commits of a new primary may be waiting for a replica, and a switchover would close their sessions.
+    let database = wait::until(app, "the switchover", &format!("scpctl db show {id}"), async || {
+        let database = client.get_resource::<Database>(&id, None).await?;
+        let starting =
+            database.spec.members.iter().find(|it| it.confirmed && it.up && it.phase == "starting");
+        let awaited = starting.map(|it| format!("the replica on {} does not follow yet", it.node.name));
+        Ok(awaited.map_or(Ok(database), Err))
+    })
+    .await
+    .map_err(|error| match error.exit {
+        Exit::Timeout => CliError { why: vec!["the switchover was not started".into()], ..error },
+        _ => error,
+    })?;
     client.switch_over(&database.id).await?;
     if app.global.wait {
         let primary = wait::database(app, client, &database.id).await?.spec.primary;

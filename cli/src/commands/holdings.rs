@@ -19,6 +19,9 @@ use crate::{
 /// A signed answer has one entry for each copy of everything: half a kilobyte each.
 const SIGNED_BYTES_MAX: usize = 64 << 20;
 const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
+/// Data that the city's state does not record.
+const NOT_LISTED: &str = "Not listed: queued mail (scpctl mail queue), the logs of load balancers, packages that wait in the \
+    console, and what leaves through a VM, an application, a share or iSCSI.";
 
 /// Where data is, by which law, and since when
 ///
@@ -174,6 +177,7 @@ fn told(app: &App, said: &v1::Where) -> Result<()> {
     let countries: BTreeSet<&str> = said.holdings.iter().map(country).collect();
     let countries = countries.into_iter().collect::<Vec<_>>().join(", ");
     app.out.talk(format!("{} in {countries}.", count(said.holdings.len(), "holding")));
+    app.out.talk(NOT_LISTED);
     let outside = said.holdings.iter().filter(|it| it.outside.is_some() && it.until.is_none()).count();
     if outside > 0 {
         app.out.talk(format!(

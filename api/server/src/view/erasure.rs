@@ -35,7 +35,7 @@ const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
 const LIMITS: [&str; 5] = [
     "Files are removed, and their blocks are not overwritten. Unencrypted data may be recoverable from a disk until they are reused.",
-    "Each server removes the logs and unpacked packages of applications without a confirmation. The system's journal and libvirt's logs stay.",
+    "Each server removes the logs and unpacked packages of applications without a confirmation. Queued mail and the logs of load balancers are not listed. The system's journal and libvirt's logs stay.",
     "The city does not know what users, guests and applications copied elsewhere, or what other projects copied from its shared images or backups.",
     "The city does not know disks that were taken out of a server, or copies of servers and backup folders made with other tools.",
     "Backups of the city's state that an administrator saved hold the project's settings and its wrapped key until they are deleted.",

@@ -109,6 +109,15 @@ pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> 
         // An earlier request has decided where one that is being deleted goes, so nothing is promised.
         let has_lasting_data = vm.phase != v1::VmPhase::Deleting && has_lasting_disk(client, vm).await?;
         let (id, name, project, is_protected) = (&vm.id, &vm.name, &vm.project, vm.protected);
+        if vm.phase == v1::VmPhase::Running
+            && vm.volumes.len() > usize::from(has_lasting_data)
+            && !is_protected
+        {
+            app.out.note(&format!(
+                "warning: deleting {name} powers it off, so its attached volumes lack what its guest has not written yet. \
+                 A guest writes everything when it shuts down: scpctl vm stop {id} --wait"
+            ));
+        }
         targets.push(Target { id, name, project, has_lasting_data, is_protected });
     }
     let is_repeated = !options.purge && vms.iter().all(|vm| vm.phase == v1::VmPhase::Deleting);

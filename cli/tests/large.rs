@@ -8,9 +8,15 @@ mod table;
 use scp_servers::Options;
 
 const SIZE_MIB_DEFAULT: u64 = 2048;
+/// The members, backups, restores and dumps of a database take at least this multiple of its size.
+const SPACE_FACTOR: u64 = 20;
 
 fn play(engine_table: &str) {
     let size_mib = std::env::var("SCP_LARGE_MIB").map_or(SIZE_MIB_DEFAULT, |text| text.parse().unwrap());
+    // Without the space, a restore would wait for it until its row times out.
+    let disk = scp_servers::runs_dir().ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()).unwrap();
+    let (free_mib, needed_mib) = ((disk.f_bavail * disk.f_frsize) >> 20, SPACE_FACTOR * size_mib);
+    assert!(free_mib >= needed_mib, "{needed_mib} MiB must be free, and {free_mib} are: lower SCP_LARGE_MIB");
     table::play_with_data(&Options { count: 3, libvirt: true }, &[engine_table, "large"], size_mib);
 }
 

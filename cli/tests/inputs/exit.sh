@@ -6,6 +6,7 @@ in_library() { scpctl --project library "$@"; }
 # town_shop URL_PATH OPTIONS…: the shop of this server's city.
 town_shop() { ROUTER=10.77.0.1${HOSTNAME#n} TRUST=$HOSTNAME-ca.pem visit "https://${SHOP:-shop}.apps.internal/$1" "${@:2}"; }
 shop_data() { town_shop '?orders' && town_shop uploads/photo.bin | sha256sum; }
+shop_sql() { in_library app run shop -- "php -r '\$r = (new mysqli(\"localhost\", \"root\", \"\", \"town_shop\"))->query(\"$1\"); if (\$r !== true) echo \$r->fetch_column();'"; }
 
 # killed_at_first_disk COMMAND…: the command dies when it converts a disk, as in a power cut.
 killed_at_first_disk() {

@@ -12,6 +12,7 @@ use tokio::{net::TcpListener, runtime::Handle};
 
 use super::{
     exact,
+    load::{SETTING_COMMENT, postgres_settings},
     programs::{self, Target},
 };
 use crate::{Error, Result};
@@ -44,7 +45,9 @@ fn stdio(file: &File) -> Result<Stdio> {
     file.try_clone().map(Stdio::from).map_err(io_failed)
 }
 
-fn export_mariadb(target: &Target, output: &File) -> Result<()> {
+fn export_mariadb(target: &Target, mut output: &File) -> Result<()> {
+    let collation = target.query("SELECT @@collation_database")?;
+    writeln!(output, "{SETTING_COMMENT}COLLATE {collation}").map_err(io_failed)?;
     let runtime = Handle::current();
     let listener = runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).map_err(io_failed)?;
     let port = listener.local_addr().map_err(io_failed)?.port();
@@ -92,6 +95,7 @@ fn export_postgres(target: &Target, output: &File) -> Result<()> {
 /// The owner can lift the force within a savepoint, which no other session ever sees. The rows go between `pg_dump`'s
 /// sections, all from one snapshot, so this dump is plain SQL.
 fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result<()> {
+    let definition = database_definition(target, output)?;
     let mut session = Session::open(target)?;
     session.query(&format!("{DUMP_SETTINGS}; BEGIN ISOLATION LEVEL REPEATABLE READ"))?;
     let snapshot = session.query("SELECT pg_export_snapshot()")?;
@@ -104,6 +108,10 @@ fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result
     };
     // The outer header and ending let an import detect a cut between the sections.
     writeln!(output, "-- PostgreSQL database dump").map_err(io_failed)?;
+    // A carriage return would end the comment.
+    for setting in postgres_settings(&definition).filter_map(|it| it.split('\r').next()) {
+        writeln!(output, "{SETTING_COMMENT}{setting}").map_err(io_failed)?;
+    }
     dump(&["--section=pre-data", "--section=data"])?;
     for (columns, name) in &tables {
         writeln!(output, "COPY {columns} FROM stdin;").map_err(io_failed)?;
@@ -116,6 +124,17 @@ fn export_with_forced_row_security(target: &Target, mut output: &File) -> Result
     }
     dump(&["--section=post-data"])?;
     writeln!(output, "-- PostgreSQL database dump complete").map_err(io_failed)
+}
+
+/// SQL that creates the database with its settings, and without its tables.
+fn database_definition(target: &Target, output: &File) -> Result<String> {
+    let mut command = pg_dump(target, output)?;
+    command.args(["--encoding=UTF8", "--create", "--schema-only", "--exclude-schema=*"]);
+    let dumped = target.spawn(command.stdout(Stdio::piped()))?.wait_with_output().map_err(io_failed)?;
+    match dumped.status.success() {
+        true => Ok(String::from_utf8_lossy(&dumped.stdout).into_owned()),
+        false => Err(Error::failed("pg_dump cannot read the database's settings")),
+    }
 }
 
 /// A running psql. Dropping it rolls its transaction back.

@@ -10,7 +10,7 @@
 //! It first ends the sessions of earlier attempts, which outlive a server that has lost power.
 
 use std::{
-    io::{self, Read},
+    io::{self, BufRead, BufReader, Read},
     process::Stdio,
 };
 
@@ -35,6 +35,10 @@ const DONE: &str = "done";
 const ENDS_WITH_CLIENT: &str = "SET client_connection_check_interval = '2s'";
 /// The start of the custom format of `pg_dump`.
 const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
+/// Precedes each setting of the database in the first comments of an exported SQL dump.
+pub(super) const SETTING_COMMENT: &str = "-- Setting of the database: ";
+/// Bounds the memory for those comments.
+const COMMENTS_BYTES_MAX: u64 = 1 << 20;
 /// MariaDB cannot import in one transaction. This table exists meanwhile, so a part is never taken for the whole.
 const MARKER: &str = "scp_import_incomplete";
 const MARIADB_TABLES: &str =
@@ -240,13 +244,32 @@ impl Import<'_> {
     }
 }
 
-/// Applies the `ALTER DATABASE … SET` of a PostgreSQL archive, which a restore into an existing database leaves out.
+/// Applies the settings of the exported database, which a restore into an existing database leaves out.
 /// Returns the settings that the engine refused.
 fn apply_settings(target: &Target) -> Result<Vec<String>> {
-    let (mut archive, mut magic) = (target.context.input().map_err(io_failed)?, [0; ARCHIVE_MAGIC.len()]);
-    if archive.read_exact(&mut magic).is_err() || magic != *ARCHIVE_MAGIC {
+    let (mut dump, mut magic) = (target.context.input().map_err(io_failed)?, [0; ARCHIVE_MAGIC.len()]);
+    if dump.read_exact(&mut magic).is_err() {
         return Ok(Vec::new());
     }
+    let dump = io::Cursor::new(magic).chain(dump);
+    let settings = match magic == *ARCHIVE_MAGIC {
+        true => archived_settings(target, dump)?,
+        false => commented_settings(dump, target.login.engine).map_err(io_failed)?,
+    };
+    let (name, mut refused) = (&target.login.database, Vec::new());
+    for setting in settings {
+        let statement = match target.login.engine {
+            Engine::Postgres => format!("ALTER DATABASE \"{name}\" SET {setting}"),
+            Engine::MariaDb => format!("ALTER DATABASE `{name}` {setting}"),
+        };
+        if !target.attempt(&statement)? {
+            refused.push(setting.trim_end_matches(';').to_owned());
+        }
+    }
+    Ok(refused)
+}
+
+fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -> Result<Vec<String>> {
     // With an empty list it prints only the database's own properties, and stops reading after the table of contents.
     let mut restore = postgres_program("pg_restore", None);
     restore
@@ -255,17 +278,49 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
         .stdout(Stdio::piped());
     let mut child = target.spawn(&mut restore)?;
     let mut input = child.stdin.take().expect("its input is a pipe");
-    std::thread::spawn(move || io::copy(&mut magic.chain(archive), &mut input));
+    std::thread::spawn(move || io::copy(&mut archive, &mut input));
     let output = child.wait_with_output().ok().filter(|it| it.status.success());
     let output = output.ok_or_else(|| Error::failed("pg_restore cannot read the database's settings"))?;
-    let sql = String::from_utf8_lossy(&output.stdout);
-    let settings =
-        sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1));
-    let mut refused = Vec::new();
-    for setting in settings {
-        if !target.attempt(&format!("ALTER DATABASE \"{}\" SET {setting}", target.login.database))? {
-            refused.push(setting.trim_end_matches(';').to_owned());
+    Ok(postgres_settings(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned).collect())
+}
+
+/// What follows `SET` in each `ALTER DATABASE … SET`.
+pub(super) fn postgres_settings(sql: &str) -> impl Iterator<Item = &str> {
+    sql.lines().filter_map(|it| Some(it.strip_prefix("ALTER DATABASE ")?.split_once(" SET ")?.1))
+}
+
+/// Reads only the comments before the first statement: a row's text may look like one.
+fn commented_settings(dump: impl Read, engine: Engine) -> io::Result<Vec<String>> {
+    // MariaDB's client would also execute its own commands in a statement.
+    let is_collation = |it: &str| {
+        it.strip_prefix("COLLATE ")
+            .is_some_and(|name| name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
+    };
+    let mut settings = Vec::new();
+    for line in BufReader::new(dump.take(COMMENTS_BYTES_MAX)).split(b'\n') {
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        if !line.starts_with("-- ") {
+            break;
         }
+        let setting = line.strip_prefix(SETTING_COMMENT);
+        settings
+            .extend(setting.filter(|it| engine == Engine::Postgres || is_collation(it)).map(str::to_owned));
     }
-    Ok(refused)
+    Ok(settings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_come_only_from_the_first_comments_and_mariadb_gets_only_a_collation() {
+        let dump = format!(
+            "-- Header\n{SETTING_COMMENT}COLLATE latin1_bin\n{SETTING_COMMENT}work_mem TO '8MB';\n\
+             {SETTING_COMMENT}COLLATE x; SELECT 1\nCOPY t FROM stdin;\n{SETTING_COMMENT}COLLATE of_a_row\n"
+        );
+        let read = |engine| commented_settings(dump.as_bytes(), engine).unwrap();
+        assert_eq!(read(Engine::MariaDb), ["COLLATE latin1_bin"]);
+        assert_eq!(read(Engine::Postgres)[1..], ["work_mem TO '8MB';", "COLLATE x; SELECT 1"]);
+    }
 }

@@ -35,6 +35,8 @@ use crate::{
 
 /// Longer than the client waits for one silent node, so that it can still try the next one.
 const ITEM_DEADLINE: Duration = Duration::from_secs(15);
+/// The error code for a caller without a context. On a server it means that the socket of `scpd` is absent too.
+const NO_CONTEXT: &str = "no_context";
 const EXTENSION: &str = ".tar.zst";
 
 /// Collect the facts that diagnose a city into one archive, without secrets or tenants' data
@@ -114,7 +116,9 @@ async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
         match city::connect(app, deadline).await {
             Ok(client) => Ok(city::collect(&client, deadline).await),
             Err(error) if is_server && !is_callers_mistake(&error) => {
-                Ok((vec![Item::missing("city/", reason(&error))], "not available".to_owned()))
+                let why =
+                    if &*error.code == NO_CONTEXT { "scpd is not running".into() } else { reason(&error) };
+                Ok((vec![Item::missing("city/", why)], "not available".to_owned()))
             }
             Err(error) => Err(error),
         }
@@ -130,9 +134,8 @@ async fn collect(app: &App) -> Result<(Vec<Item>, String)> {
     Ok((items, state))
 }
 
-/// A server that has not joined a city has no context, and its facts are still worth a bundle.
 fn is_callers_mistake(error: &CliError) -> bool {
-    matches!(error.exit, Exit::Denied | Exit::Usage | Exit::NotFound) && &*error.code != "no_context"
+    matches!(error.exit, Exit::Denied | Exit::Usage | Exit::NotFound) && &*error.code != NO_CONTEXT
 }
 
 fn reason(error: &CliError) -> String {

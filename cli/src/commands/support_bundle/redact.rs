@@ -37,6 +37,8 @@ const TENANT_WORDS: &[&str] = &[
     "task",
     "job",
     "database",
+    "postgres",
+    "mysql",
     "import",
     "restore",
     "mail",
@@ -61,7 +63,8 @@ pub fn message(text: &str) -> String {
     cut(text, tenant_word(text).and_then(|at| quotation(text, at)))
 }
 
-/// The log of `scpd`, in text or JSON form. Debug records are dropped, and so are the further lines of a redacted record.
+/// The log of `scpd`, in text or JSON form. It omits debug records, successful reads through the API, and the further
+/// lines of a redacted record.
 pub fn log(text: &str) -> String {
     let text = anstream::adapter::strip_str(text).to_string();
     let mut kept = String::new();
@@ -71,7 +74,8 @@ pub fn log(text: &str) -> String {
         let line = from_json(line).unwrap_or_else(|| line.to_owned());
         let is_crash = ["thread '", "Error: ", "error: "].iter().any(|start| line.starts_with(start));
         let (header, body) = split_record(&line).unwrap_or(("", &line));
-        if header.contains(" DEBUG ") || header.contains(" TRACE ") {
+        let is_read = header.contains(" method=GET ") && body.starts_with("answered status=2");
+        if is_read || header.contains(" DEBUG ") || header.contains(" TRACE ") {
             keeps_next_line = false;
         } else if !header.is_empty() || is_crash || keeps_next_line {
             let is_of_tenant = tenant_word(header).is_some();
@@ -133,7 +137,7 @@ fn tenant_word(text: &str) -> Option<usize> {
     let mut at = 0;
     for word in text.split_inclusive(|c: char| !c.is_ascii_alphabetic()) {
         let letters = word.trim_end_matches(|c: char| !c.is_ascii_alphabetic()).to_ascii_lowercase();
-        if TENANT_WORDS.contains(&letters.strip_suffix('s').unwrap_or(&letters)) {
+        if TENANT_WORDS.iter().any(|it| matches!(letters.strip_prefix(*it), Some("" | "s"))) {
             return Some(at);
         }
         at += word.len();
@@ -141,12 +145,18 @@ fn tenant_word(text: &str) -> Option<usize> {
     None
 }
 
-/// Where quoted text can start, from `from` on: after a colon, or at an opening quotation mark.
+/// Where quoted text can start, from `from` on: at an opening quotation mark, or after a colon. The colon of a logged
+/// command's field, as in `node: NodeId(7)`, does not count.
 fn quotation(text: &str, from: usize) -> Option<usize> {
     let rest = &text[from..];
-    let starts = [(": ", 2), (" '", 1), (" \"", 1), (" `", 1), ("('", 1), ("(\"", 1)];
-    let found = starts.iter().filter_map(|(start, kept)| Some(from + rest.find(start)? + kept)).min();
-    if rest.starts_with(['\'', '"', '`']) { Some(from) } else { found }
+    let is_id = |at: &usize| rest[*at..].split(' ').next().is_some_and(|word| word.contains("Id("));
+    let colon = rest.match_indices(": ").map(|(at, _)| at + 2).find(|at| !is_id(at));
+    let quotes = [" '", " \"", " `", "('", "(\""].into_iter().filter_map(|start| Some(rest.find(start)? + 1));
+    if rest.starts_with(['\'', '"', '`']) {
+        Some(from)
+    } else {
+        quotes.chain(colon).min().map(|at| from + at)
+    }
 }
 
 fn mask(word: &str) -> String {
@@ -209,6 +219,7 @@ mod tests {
             "Degraded: n2 is down (for 12 s), a member's disk is full",
             "not carried out op=ensure vm 019b7a3c-5f10-7c2e-9d41-0a1b2c3d4e5f error=/dev/sdb: No space left (é)",
             "cannot reach https://10.0.0.2:8443",
+            "planned command=AssignMember(AssignMember { database: ResourceId(1), node: NodeId(2) })",
         ] {
             assert_eq!(message(text), text);
         }
@@ -221,6 +232,7 @@ the end of a record with hunter2
 \x1b[2m2026-01-01T10:00:00.1Z\x1b[0m  INFO request{request_id=7}: scp_api: answered status=503
 2026-01-01T10:00:01.1Z  WARN scp_database::member: a member fails error=ERROR 1062: Duplicate entry hunter2
 INSERT hunter2
+2026-01-01T10:00:01.5Z  INFO request{request_id=8 method=GET route=/v1/vms}: scp_api: answered status=200
 2026-01-01T10:00:02.1Z DEBUG openraft: entry hunter2
 2026-01-01T10:00:03.1Z  INFO scp_api::staff: a staff login user=hunter2
 {\"timestamp\":\"2026-01-01T10:00:04.1Z\",\"level\":\"WARN\",\"target\":\"scp_node\",\"fields\":{\"error\":\"exit: hunter2\",\"message\":\"failed\",\"op\":\"ensure app\"}}

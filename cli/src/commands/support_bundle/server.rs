@@ -14,8 +14,8 @@ use crate::{app::App, daemon, flags};
 
 const SYSTEMD: &str = "/run/systemd/system";
 const ALWAYS: &str = "/";
-/// Some days of a normal log, and a few megabytes.
-const LOG_LINES: &str = "20000";
+/// About 10 MB, most of which are successful reads that the bundle omits.
+const LOG_LINES: &str = "50000";
 
 /// A file's name, a path without which the fact does not apply to this server, and the command.
 const FACTS: &[(&str, &str, &str)] = &[
@@ -92,7 +92,10 @@ async fn of_scpd(app: &App, deadline: Duration) -> Vec<Item> {
         false => vec!["tail", &file],
     };
     log.extend(["-n", LOG_LINES]);
-    let log = run(&log, deadline).await.map(|text| redact::log(&text));
+    let log = run(&log, deadline).await;
+    // In its own thread, so that it does not use up the deadlines of other items.
+    let log = tokio::task::spawn_blocking(move || log.map(|text| redact::log(&text))).await;
+    let log = log.unwrap_or_else(|_| Err("the log cannot be redacted".to_owned()));
     let node_fields = "city node node_name software api_address other_addresses data_dir config";
     vec![
         json_item("server/node.json".into(), node_fields, &status),

@@ -154,6 +154,16 @@ impl Spec {
         self.order.service.as_ref().filter(|_| self.order.work == Work::Web)
     }
 
+    /// Containers have distinct host names, which programs put into lock files and announce to their peers. The variable
+    /// `HOSTNAME` selects one of the service's aliases.
+    pub(crate) fn hostname(&self) -> &str {
+        let order = &self.order;
+        let own = order.service.as_ref().zip(order.own_service()).filter(|_| order.program.is_composed());
+        let Some((name, service)) = own else { return "sandbox" };
+        let stated = order.env.get(&format!("{name}/HOSTNAME")).map(String::as_str);
+        service.aliases.iter().find(|it| Some(it.as_str()) == stated).unwrap_or(name).as_str()
+    }
+
     /// Whether this supervisor starts those of services.
     pub(crate) fn is_group(&self) -> bool {
         self.order.work == Work::Web

@@ -159,6 +159,7 @@ pub(crate) fn custom(sandbox: &Custom) -> io::Result<Value> {
     mounts.extend(sandbox.binds.iter().flat_map(|it| bind(&it.from, &it.to)));
     let mut config = common(&Common { name, first_id, memory_mib, vcpus }, &sandbox.root, &mounts)?;
     config["root"]["readonly"] = false.into();
+    config["hostname"] = json!(sandbox.hostname);
     config["process"]["args"] = json!(sandbox.first_process);
     // runc is started in it: see `Sandboxes::runc_in`.
     if let Some(namespaces) = config["linux"]["namespaces"].as_array_mut() {

@@ -26,6 +26,7 @@ const ROOT_CAPABILITIES: [&str; 9] = [
 pub struct Custom {
     /// Unique on this machine: letters, digits and dashes.
     pub name: String,
+    pub hostname: String,
     /// The first of its [`crate::IDS`] user ids.
     pub first_id: u32,
     pub memory_mib: u64,

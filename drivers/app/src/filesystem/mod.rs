@@ -222,8 +222,9 @@ fn write_etc(spec: &Spec, root: &Tree, image: Option<&ImageConfig>) -> io::Resul
         resolver.extend((!card.domain.is_empty()).then(|| format!("search {}\n", card.domain)));
     }
     let switch = "passwd: files\ngroup: files\nhosts: files dns\n";
+    let hostname = format!("{}\n", spec.hostname());
     for (name, text) in
-        [("hosts", &*hosts), ("resolv.conf", &resolver), ("nsswitch.conf", switch), ("hostname", "sandbox\n")]
+        [("hosts", &*hosts), ("resolv.conf", &resolver), ("nsswitch.conf", switch), ("hostname", &hostname)]
     {
         // A kept root has them already, and its share may be full.
         let path = format!("etc/{name}");

@@ -100,6 +100,7 @@ impl Sandbox {
         let (order, paths) = (&instance.spec.order, &instance.paths);
         let custom = Custom {
             name: paths.sandbox.clone(),
+            hostname: instance.spec.hostname().to_owned(),
             first_id: instance.spec.first_id,
             memory_mib: order.memory_mib,
             vcpus: order.vcpus.max(1),

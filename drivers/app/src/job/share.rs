@@ -85,6 +85,10 @@ impl MountShare {
         let ((parent, from), (_parent, to)) = (share.entry(&temporary)?, share.entry(directory)?);
         remove_any(&from)?;
         self.copy(&self.seed, share, &temporary)?;
+        if self.keeps_owners {
+            // The share is local, so one sync serves an image's thousands of files.
+            rustix::fs::syncfs(&parent)?;
+        }
         let renamed = match renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
             // NFS has no such flag. The winner's directory has files, so a plain rename fails too.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => rustix::fs::rename(&from, &to),
@@ -121,12 +125,12 @@ impl MountShare {
     }
 
     fn finish(&self, copy: &File, original: &fs::Metadata) -> io::Result<()> {
-        if self.keeps_owners {
-            fchown(copy, Some(original.uid()), Some(original.gid()))?;
-            copy.set_permissions(original.permissions())?;
-            copy.set_modified(original.modified()?)?;
+        if !self.keeps_owners {
+            return sync(copy);
         }
-        sync(copy)
+        fchown(copy, Some(original.uid()), Some(original.gid()))?;
+        copy.set_permissions(original.permissions())?;
+        copy.set_modified(original.modified()?)
     }
 
     /// The directory itself comes last, so the next instance continues an interrupted run.

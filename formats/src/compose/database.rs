@@ -107,6 +107,12 @@ impl Service {
         Software::Engine(engine).recipes().map(|it| it.version).find(|it| numbers(it) >= wanted)
     }
 
+    /// The setting for its variable `TZ`, which decides what `NOW()` returns in the image.
+    fn time_zone(&self, engine: Engine) -> Option<(String, String)> {
+        let zone = self.variable(&["TZ"]).filter(|it| settings::is_zone_name(it))?;
+        Some((settings::find(engine, "timezone")?.name.to_owned(), zone.clone()))
+    }
+
     /// The engine's settings for its arguments. None: an argument has no equivalent.
     fn settings(&self, engine: Engine) -> Option<Vec<(String, String)>> {
         let arguments = self.spec.command.iter().flatten().map(|it| it.trim_start_matches('-'));
@@ -277,8 +283,11 @@ impl Project {
         for (variable, value) in &service.env {
             let rest =
                 ["POSTGRES_", "MARIADB_", "MYSQL_", "PG"].iter().find_map(|it| variable.strip_prefix(it));
+            // PostgreSQL reads PGOPTIONS, but not a vendor's PG_PASS.
+            let rest = rest.filter(|it| !it.starts_with('_'));
             let is_default = value.is_empty() || *value == engine.port().to_string();
-            if !is_default && (variable == "LANG" || rest.is_some_and(|it| !is_listed(PLAIN_VARIABLES, it))) {
+            let is_locale = variable == "LANG" || variable == "TZ" && service.time_zone(engine).is_none();
+            if !is_default && (is_locale || rest.is_some_and(|it| !is_listed(PLAIN_VARIABLES, it))) {
                 return Some(format!("it sets {variable}"));
             }
         }
@@ -319,6 +328,7 @@ impl Project {
 
 fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Database {
     let is_bound = before.is_some_and(|it| it.databases.iter().any(|it| it.engine == engine.word()));
+    let settings = service.time_zone(engine).into_iter().chain(service.settings(engine).unwrap_or_default());
     let stock = StockDatabase {
         // As in the image, a name counts only at the creation.
         schema: service.schema(engine).filter(|_| !is_bound).cloned(),
@@ -326,7 +336,7 @@ fn managed(service: &Service, engine: Engine, before: Option<&v1::App>) -> Datab
         extension: service.image().0.ends_with("/postgis").then(|| "postgis".to_owned()),
         // The image sorts by en_US.utf8.
         locale: (engine == Engine::Postgres).then(|| "en-US".to_owned()),
-        settings: service.settings(engine).unwrap_or_default(),
+        settings: settings.collect(),
     };
     Database { engine: Some(engine), any_login: Some(true), stock, ..Database::default() }
 }

@@ -7,9 +7,9 @@ use scp_client::v1;
 use super::{Node, Place, Project, Report, keys, report::items};
 
 /// The ports of TLS, mail, databases, queues and other protocols that the router does not speak to a service.
-const NOT_HTTP: [u16; 27] = [
+const NOT_HTTP: [u16; 28] = [
     21, 22, 25, 53, 110, 143, 162, 389, 443, 465, 514, 587, 636, 993, 995, 1025, 1433, 1883, 2222, 3306,
-    4433, 5432, 5672, 6379, 8443, 11211, 27017,
+    4433, 5432, 5672, 6379, 8443, 9443, 11211, 27017,
 ];
 /// Search engines and the consoles of mail catchers and queues often have no login, so only `--web` routes to them.
 const INTERNAL: [u16; 7] = [1080, 5555, 8025, 8123, 8983, 9200, 15672];

@@ -28,6 +28,9 @@ impl Reader<'_> {
         }
         let mut env = self.environment(&mut keys);
         env.extend(extra_hosts(keys.remove("extra_hosts"), &mut self.report));
+        if let Some(hostname) = keys.get("hostname").and_then(Node::text).filter(|it| !it.is_empty()) {
+            env.entry("HOSTNAME".into()).or_insert_with(|| hostname.to_owned());
+        }
         let mounts = self.mounts(&mut keys);
         let aliases = self.aliases(name, &mut keys);
         let report = &mut self.report;
@@ -76,6 +79,7 @@ impl Reader<'_> {
                 None => _ = unset.insert(name),
             }
         }
+        let mut files = BTreeSet::new();
         for item in items(keys.remove("env_file")) {
             let place = item.place.clone();
             let mut keys = self.report.long_form(item, "path");
@@ -85,6 +89,8 @@ impl Reader<'_> {
                 Some(true) | None => self.file(&file),
             };
             match text {
+                // As in Compose, a file that is listed again is not read again.
+                Ok(_) if !files.insert(file.clone()) => {}
                 Ok(text) => self.dotenv(&file, &text, &stated, &mut all),
                 Err(error) => {
                     self.report.refuse(&place, error.message, "Put the file beside the Compose file")

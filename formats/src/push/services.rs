@@ -115,12 +115,23 @@ impl<'a> Owner<'a> {
         }
     }
 
+    /// A rollback with data binds `NAME-r7` in place of `NAME`. The settings still state `NAME`, which has the abandoned data.
+    fn after_rollbacks(&self, stated: &str) -> String {
+        let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+        let is_restored = |name: &&str| {
+            let numbers = name.strip_prefix(stated).and_then(|rest| rest.strip_prefix("-r"));
+            numbers.is_some_and(|it| it.split("-r").all(is_number))
+        };
+        self.bound.iter().map(|it| it.database.name.as_str()).find(is_restored).unwrap_or(stated).to_owned()
+    }
+
     /// The databases that the settings state, each with a name.
     pub fn databases(&self, stated: &[crate::Database]) -> Vec<WantedDatabase> {
         let wanted = stated.iter().enumerate().map(|(at, it)| {
+            let named = it.name.as_ref().map(|name| self.after_rollbacks(name.as_str()));
             let unnamed = || it.engine.map(|engine| self.database_name(engine, at == 0));
             WantedDatabase {
-                name: it.name.as_ref().map(ToString::to_string).or_else(unnamed).unwrap_or_default(),
+                name: named.or_else(unnamed).unwrap_or_default(),
                 engine: it.engine,
                 any_login: it.any_login,
                 scheme: it.scheme.clone(),

@@ -3,8 +3,10 @@
 use axum::extract::{Path, Request};
 use data_encoding::BASE64;
 use scp_client::signed::{self, Said};
+use scp_cluster::Cluster;
 use scp_model::{
-    Actor, Command, Digest, ImageId, Kind, ProjectId, Proposal, Rejection, Report, RequestId, Subject,
+    Actor, Command, Digest, ImageId, Kind, ProjectId, Proposal, Rejection, Report, RequestId, ResourceId,
+    Subject,
     command::Access,
     fact::ReportBatch,
     tenancy::City,
@@ -157,12 +159,21 @@ pub(crate) async fn delete_export_snapshot(
 ) -> Answer {
     let (project, cluster) = (managed(&call, &project)?.0, call.cluster());
     let id: ImageId = id.parse().map_err(|_| Problem::invalid_field("id", "is not a UUID"))?;
-    let reports: Vec<Report> = call
-        .state
-        .resources_of(Kind::Volume)
-        .filter(|it| it.project == Some(project) && call.state.has_export_snapshot(it.id, id))
-        .map(|it| Report::Snapshot { volume: it.id, id, report: SnapshotReport::Discard })
-        .collect();
+    let volumes = call.state.resources_of(Kind::Volume);
+    let volumes =
+        volumes.filter(|it| it.project == Some(project) && call.state.has_export_snapshot(it.id, id));
+    let snapshots = volumes.map(|it| (it.id, id)).collect();
+    discard_snapshots(cluster, snapshots).await?;
+    call.no_content()
+}
+
+/// Removes snapshots that have no image from their volumes.
+pub(crate) async fn discard_snapshots(
+    cluster: &dyn Cluster,
+    snapshots: Vec<(ResourceId, ImageId)>,
+) -> Result<(), Problem> {
+    let discard = |(volume, id)| Report::Snapshot { volume, id, report: SnapshotReport::Discard };
+    let reports: Vec<Report> = snapshots.into_iter().map(discard).collect();
     if !reports.is_empty() {
         let (node, request) = (cluster.node(), RequestId(Uuid::new_v4()));
         let command = Command::Report(ReportBatch { node, reports });
@@ -171,7 +182,7 @@ pub(crate) async fn delete_export_snapshot(
             .await?
             .result?;
     }
-    call.no_content()
+    Ok(())
 }
 
 /// Unpack a tar archive, with its Content-Length, into a share that a project's import has created and not completed.

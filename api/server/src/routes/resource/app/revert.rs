@@ -9,9 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::{extract::Path, http::StatusCode};
 use scp_model::{
-    Command, Digest, ImageId, Kind, Name, ResourceId, Subject, Timestamp, Unit,
+    Command, Digest, ImageId, Kind, Name, ResourceId, ResourceKey, Subject, Timestamp, Unit,
     app::{App, Template},
-    command::{ChangeResource, CreateResource},
+    command::{ChangeResource, CreateResource, DeleteResource},
     database::{Database, Encryption, Restore},
     operation::{OperationUpdate, Workflow},
     resource::Spec,
@@ -32,6 +32,7 @@ use crate::{
     body::{Body, Params},
     call::{Answer, Call},
     operations::{Prefer, Run, Runner, restore::data::renew, workflow},
+    routes::project_export::discard_snapshots,
     v1::{self, Problem},
 };
 
@@ -118,6 +119,14 @@ impl Plan {
         if app.status.next.is_some() {
             return Err(refused(name, "is rolling out a release"));
         }
+        let exists = |id: ResourceId| {
+            let database = state.resources.get(&ResourceKey { kind: Kind::Database, id });
+            database.is_some_and(|it| !it.is_trashed())
+        };
+        if !plan.databases.iter().all(|it| exists(it.0)) {
+            let why = format!("had a database in release {} that is deleted", plan.release);
+            return Err(refused(name, &why).remedy("Look for it in the trash: scpctl trash list"));
+        }
         let shares_data = |it: &Template| {
             it.shares().any(|share| share == plan.share)
                 || it.databases.values().any(|it| plan.databases.iter().any(|(own, _)| *own == it.database))
@@ -163,7 +172,7 @@ impl Plan {
             encryption: if encryption == Encryption::Off { encryption } else { Encryption::FromCreation },
             ..source.clone()
         };
-        run.say(format!("Database {old} is restored as {name}. It keeps the newer data until you delete it: scpctl db delete {old}"));
+        run.say(format!("Database {old} is restored as {name}."));
         Ok(Command::CreateResource(Box::new(CreateResource {
             id,
             name,
@@ -222,8 +231,9 @@ impl Plan {
         })))
     }
 
-    async fn revert_files(&self, run: &mut Run, name: &Name) -> Result<(), Problem> {
-        let Self { app, share, live, next, .. } = *self;
+    /// Takes the snapshot of the newer files, unless an earlier attempt has. Returns its id if this attempt took it.
+    async fn save_files(&self, run: &mut Run, name: &Name) -> Result<Option<ImageId>, Problem> {
+        let Self { app, share, .. } = *self;
         let has_stopped = move |state: &State| {
             state.app(app).is_none_or(|it| it.status.instances.is_empty())
                 && !state
@@ -233,11 +243,42 @@ impl Plan {
         };
         wait(run, WAIT_S, &has_stopped, refused(name, "is stopped, but still has an instance or a task"))
             .await?;
-        let owner = SnapshotOwner::Release { app, live, next };
         let status = run.call.made(run.call.state.storage.volumes.get(&share))?;
-        if !status.snapshots.iter().any(|it| it.owner == owner && it.is_taken) {
-            run.call.cluster().take_snapshot(None, &[share], owner).await?;
+        if status.snapshots.iter().any(|it| it.owner == self.owner() && it.is_taken) {
+            return Ok(None);
         }
+        match run.call.cluster().take_snapshot(None, &[share], self.owner()).await.map_err(Problem::from) {
+            Ok(taken) => Ok(taken.map(|it| it.id)),
+            // Otherwise the operation starts again.
+            Err(problem) if problem.status < 500 => self.abandon(run, None).await.and(Err(problem)),
+            Err(problem) => Err(problem),
+        }
+    }
+
+    fn owner(&self) -> SnapshotOwner {
+        SnapshotOwner::Release { app: self.app, live: self.live, next: self.next }
+    }
+
+    /// Continues the live release while the files are unchanged. The next rollback or push would mistake a remaining snapshot
+    /// for its own, and needs the names of the restored databases.
+    async fn abandon(&self, run: &mut Run, taken: Option<ImageId>) -> Result<(), Problem> {
+        renew(run).await?;
+        let status = run.call.made(run.call.state.storage.volumes.get(&self.share))?;
+        let own = status.snapshots.iter().filter(|it| it.owner == self.owner());
+        let own = own.filter(|it| !it.is_taken || Some(it.id) == taken).map(|it| (self.share, it.id));
+        let own = own.collect();
+        discard_snapshots(run.call.cluster(), own).await?;
+        let start = self.change(run, Power::Running, None)?;
+        run.commit(start).await?;
+        for &(_, id) in &self.databases {
+            let key = ResourceKey { kind: Kind::Database, id };
+            run.commit(Command::DeleteResource(DeleteResource { key })).await?;
+        }
+        Ok(())
+    }
+
+    async fn revert_files(&self, run: &mut Run, name: &Name) -> Result<(), Problem> {
+        let share = self.share;
         let basis = run.call.find_resource(Kind::Volume, &share.to_string(), None)?.generation;
         let volume = *run.call.made(run.call.state.spec_of::<Volume>(share))?;
         let spec = Spec::Volume(Volume { image: Some(self.snapshot), ..volume });
@@ -282,12 +323,10 @@ pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
         run.update(OperationUpdate::Publish).await?;
         let stop = plan.change(run, Power::Stopped, None)?;
         run.commit(stop).await?;
+        let taken = plan.save_files(run, &work.name).await?;
         plan.revert_files(run, &work.name).await?;
         if let Err(problem) = super::super::reverts::have_not_failed(&run.call.state, &[plan.share]) {
-            // The files are unchanged, so the live release continues.
-            let start = plan.change(run, Power::Running, None)?;
-            run.commit(start).await?;
-            return Err(problem);
+            return plan.abandon(run, taken).await.and(Err(problem));
         }
         let release = plan.change(run, Power::Stopped, Some(plan.template(run)?))?;
         run.commit(release).await?;
@@ -295,6 +334,14 @@ pub(crate) async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Probl
     run.update(OperationUpdate::FilesReverted(plan.app)).await?;
     let start = plan.change(run, Power::Running, None)?;
     run.commit(start).await?;
+    for (of, _) in &plan.databases {
+        if let Ok(old) = run.call.find_resource(Kind::Database, &of.to_string(), None) {
+            let old = &old.name;
+            run.say(format!(
+                "Database {old} keeps the newer data until you delete it: scpctl db delete {old}"
+            ));
+        }
+    }
     run.say(format!("The data is as release {} left it at {}.", plan.release, v1::Time(plan.at)));
     Ok(Value::Null)
 }

@@ -44,6 +44,24 @@ async fn an_import_creates_a_vm_once_and_the_vm_does_not_keep_its_image() {
 }
 
 #[tokio::test]
+async fn a_clone_needs_one_request_and_has_the_disks_of_its_source() {
+    let city = City::risen().await;
+    city.vm("web").await;
+    city.post("member", "/v1/volumes", json!({ "name": "data", "size_mib": 10, "vm": "web" })).await.ok();
+    let vm = json!({ "name": "twin", "flavor": "small", "image": "" });
+    let clone = json!({ "vm": vm, "disks": [], "clone_of": "web" });
+    city.post("member", "/v1/vm-imports", clone.clone()).await.ok();
+    city.post("member", "/v1/vm-imports", clone).await.problem("name_taken");
+    let snapshots = city.get("member", "/v1/vms/web/snapshots").await.ok();
+    assert_eq!(snapshots["items"][1], Value::Null, "a refused clone takes no snapshot");
+    let snapshot = snapshots["items"][0]["name"].as_str().expect("a snapshot");
+    for (volume, source) in [("twin", "web"), ("twin-disk2", "data")] {
+        let volume = city.get("member", &format!("/v1/volumes/{volume}")).await.ok();
+        assert_eq!(volume["image"]["name"], format!("{snapshot}-{source}"));
+    }
+}
+
+#[tokio::test]
 async fn an_imported_vm_is_restored_from_the_trash() {
     let city = City::risen().await;
     city.image("disk").await;

@@ -283,7 +283,7 @@ fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport>
         ..Default::default()
     };
     let disks = machine.disks.iter().map(|disk| v1::ImportedDisk { size_mib: disk.size_mib, image: None });
-    Ok(v1::VmImport { vm, disks: disks.collect(), dry_run: false })
+    Ok(v1::VmImport { vm, disks: disks.collect(), clone_of: None, dry_run: false })
 }
 
 fn found<T, E: Into<CliError>>(answer: std::result::Result<T, E>) -> Result<Option<T>> {

@@ -1,8 +1,9 @@
-// Clones a VM: a snapshot of all disks, and an import of that snapshot's images.
-import { get, send, url } from "../api/client";
+// Clones a VM.
+import { url } from "../api/client";
 import { scan } from "../api/hooks";
-import type { Api, Volume } from "../api/types";
+import type { Api } from "../api/types";
 import { action, nameField, thenOpen } from "../forms/model";
+import { operate } from "../forms/operation";
 import { t } from "../i18n";
 import { localInput } from "../i18n/format";
 
@@ -29,33 +30,17 @@ async function likeness(vm: Vm, name: string): Promise<Api["VmCreate"]> {
 }
 
 export const cloneVm = (vm: Vm) =>
-  action(t("Clone"), () => {
-    const order = { name: `clone-${snapshotName()}` };
-    // A further submission of this form uses the same snapshot.
-    let snapshot: Api["VmSnapshot"] | undefined;
-    return {
-      title: `${t("Clone")}: ${vm.name}`,
-      manual: "operating/vms/cloning",
-      intro: t(
-        "The clone is made from a new snapshot of all disks. It has new addresses and no TPM keys, and stays off until you start it.",
-      ),
-      fields: { name: nameField(`${vm.name}-clone`) },
-      command: () => false,
-      async run({ name }, { onProgress }) {
-        onProgress(undefined, t("Keep this tab open."));
-        const volumes = await Promise.all((vm.volumes ?? []).map((it) => get<Volume>(`/v1/volumes/${it.id}`)));
-        volumes.sort((a, b) => Number(b.boots) - Number(a.boots));
-        if (!volumes[0]?.boots) throw new Error(t("A VM with an ephemeral disk cannot be cloned."));
-        const body = { vm: await likeness(vm, name), disks: volumes.map(({ size_mib }) => ({ size_mib })) };
-        if (!snapshot) await send("POST", "/v1/vm-imports", { ...body, dry_run: true } satisfies Api["VmImport"]);
-        snapshot ??= await send<Api["VmSnapshot"]>("POST", `/v1/vms/${vm.id}/snapshots`, order);
-        const isBoot = (it: Api["SnapshotDisk"]) => Number(it.volume.id === volumes[0]?.id);
-        // Each volume grows to the size of its image.
-        const disks = [...snapshot.disks]
-          .sort((a, b) => isBoot(b) - isBoot(a))
-          .map((it) => ({ image: it.image.id, size_mib: 1 }));
-        const made = await send<Api["VmImported"]>("POST", "/v1/vm-imports", { ...body, disks });
-        return thenOpen("vms", made.vm?.id ?? "");
-      },
-    };
-  });
+  action(t("Clone"), () => ({
+    title: `${t("Clone")}: ${vm.name}`,
+    manual: "operating/vms/cloning",
+    intro: t(
+      "The clone is made from a new snapshot of all disks. It has new addresses and no TPM keys, and stays off until you start it.",
+    ),
+    fields: { name: nameField(`${vm.name}-clone`) },
+    command: () => false,
+    async run({ name }, context) {
+      const body: Api["VmImport"] = { vm: await likeness(vm, name), disks: [], clone_of: vm.id };
+      const { response } = await operate<Api["VmImported"]>("/v1/vm-imports", body, context);
+      return thenOpen("vms", response.vm?.id ?? "");
+    },
+  }));

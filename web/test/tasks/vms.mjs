@@ -86,8 +86,13 @@ async function deleteSnapshot(admin) {
 
 async function clone(admin) {
   await open(admin, "Summary");
-  await admin.submit("Clone");
-  await admin.main.getByRole("heading", { name: "kiosk-clone", exact: true }).waitFor();
+  await admin.press("Clone");
+  const started = admin.page.waitForResponse((it) => it.url().endsWith("/v1/vm-imports"));
+  await admin.dialog.locator("[type=submit]").click();
+  assert.equal((await started).status(), 202);
+  // The operation outlives the page that has started it.
+  await admin.page.reload();
+  await openObject(admin, "vms", "kiosk-clone");
   assert.equal((await scpctl("volume show kiosk-clone-disk2")).size_mib, 256);
   await admin.submit("Start");
   await admin.badge("Running");

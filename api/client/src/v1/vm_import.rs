@@ -100,6 +100,9 @@ pub struct VmImport {
     pub vm: VmCreate,
     /// The boot disk is first. They become the volumes `NAME`, `NAME-disk2` and so on, which are deleted with the VM.
     pub disks: Vec<ImportedDisk>,
+    /// Id or name of a VM of the project. The operation takes a snapshot of that VM, which supplies the disks. `disks` is then empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clone_of: Option<String>,
     /// Check the request, and create nothing. Images that are not uploaded yet are left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,

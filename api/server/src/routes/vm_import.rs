@@ -4,16 +4,20 @@
 //! request:    dry run ─▶ a second replica of each image ─▶ start
 //! operation:  a volume for each disk ─▶ VM, which publishes ─▶ flatten the encrypted volumes, and delete their images
 //! ```
+//! A clone first waits for a snapshot of its source, which is an operation of its own, and then imports that snapshot's images.
+//!
 //! Images are not encrypted, and a VM keeps the image that it was created from, so an imported VM names none. The ids of the
 //! operation, the VM and its volumes follow from the Idempotency-Key.
 
 use data_encoding::BASE64;
 use scp_cluster::Consistency;
 use scp_model::{
-    Command, ImageId, Kind, Level, Name, ProjectId, Rejection, ResourceId, ResourceKey, Subject, VmId,
+    Command, ImageId, Kind, Level, Name, OperationId, ProjectId, Rejection, ResourceId, ResourceKey, Subject,
+    VmId,
     command::DeleteImage,
     image::Image,
-    operation::Workflow,
+    operation::{SnapshotVm, Work, Workflow},
+    vm::Vm,
     volume::{Flattening, Volume},
 };
 use scp_package::ovf::{IMPORT_SOURCE_LABEL, descriptor};
@@ -21,7 +25,7 @@ use scp_state::apply::root_volume_id;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{image::action_for, resource, vm};
+use super::{image::action_for, resource, vm, vm_snapshot::may_snapshot};
 use crate::{
     Code,
     authorize::{Action, Scope},
@@ -74,13 +78,14 @@ pub(crate) async fn import_vm(mut call: Call, prefer: Prefer, Body(mut body): Bo
         answer?;
         notes = release_images(&mut call, id).await?;
     } else if call.state.operations.get(operation).is_none() {
+        let source = plan_clone(&call, project, &mut body)?;
         let volumes = plan(&call, project, &mut body)?;
         check(&call, project, &body.vm, &volumes)?;
         if body.dry_run {
             return call.ok(&v1::VmImported::default());
         }
         let vm = v1::VmCreate { id: Some(id.to_string()), project: Some(project.to_string()), ..body.vm };
-        let import = Import { id, vm, volumes };
+        let import = Import { id, vm, volumes, source };
         if call.state.level < Level::FOURTH {
             notes = steps(&mut call, import).await?;
         } else {
@@ -125,6 +130,14 @@ struct Import {
     id: VmId,
     vm: v1::VmCreate,
     volumes: Vec<NewVolume>,
+    source: Option<CloneSource>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct CloneSource {
+    snapshot: SnapshotVm,
+    /// In the order of the clone's volumes.
+    volumes: Vec<ResourceId>,
 }
 
 /// A volume to create.
@@ -132,6 +145,56 @@ struct Import {
 struct NewVolume {
     key: ResourceKey,
     order: v1::VolumeCreate,
+}
+
+/// For a clone, sets the request's disks to blank ones with the sizes of the source's.
+fn plan_clone(
+    call: &Call,
+    project: ProjectId,
+    body: &mut v1::VmImport,
+) -> Result<Option<CloneSource>, Problem> {
+    let Some(text) = &body.clone_of else { return Ok(None) };
+    let vm = call.find::<Vm>(Action::VmRead, text, Some(&project.to_string()))?.id;
+    may_snapshot(call, project)?;
+    let mut invalid = Invalid::default();
+    invalid.check(body.disks.is_empty(), "disks", "must be empty for a clone");
+    invalid.check(
+        call.state.root_of(vm).is_some(),
+        "clone_of",
+        "has an ephemeral disk, which has no snapshots",
+    );
+    invalid.finish()?;
+    let volumes = || call.state.volumes_of(vm);
+    body.disks = volumes().map(|(_, it)| v1::ImportedDisk { size_mib: it.size_mib, image: None }).collect();
+    let name = format!("clone-{:08x}", call.made_id().as_u128() & 0xffff_ffff);
+    let name = Name::new(name).expect("letters, digits and a hyphen");
+    let snapshot = SnapshotVm { vm, project, name, backup: None };
+    Ok(Some(CloneSource { snapshot, volumes: volumes().map(|(it, _)| it.id).collect() }))
+}
+
+/// Takes the snapshot, unless an earlier attempt has, and gives each new volume its image.
+async fn use_snapshot(
+    call: &mut Call,
+    clone: VmId,
+    source: CloneSource,
+    volumes: &mut [NewVolume],
+) -> Result<(), Problem> {
+    let (mut step, operation) = (call.step(), OperationId(derived(clone.0, &[b"snapshot"])));
+    operations::perform(&mut step, operation, Work::SnapshotVm(source.snapshot.clone()), Prefer::Wait)
+        .await?;
+    call.state = step.state;
+    let parts = call.state.vm_snapshot(source.snapshot.vm, &source.snapshot.name);
+    for (volume, id) in volumes.iter_mut().zip(&source.volumes) {
+        let part = parts.iter().find(|(_, part)| part.source.id == *id);
+        let Some((image, _)) = part.filter(|_| parts.len() == source.volumes.len()) else {
+            return Err(Problem::new(Code::WrongState, "the VM's disks changed while it was cloned")
+                .remedy("Clone it again."));
+        };
+        volume.order.image = Some(image.id.to_string());
+        let least_mib = image.content.virtual_size_bytes.div_ceil(1 << 20);
+        volume.order.size_mib = volume.order.size_mib.max(Some(least_mib));
+    }
+    Ok(())
 }
 
 /// The volumes, that of the boot disk first. Sets the VM's firmware if only its image states it.
@@ -207,8 +270,11 @@ pub(crate) async fn execute(run: &Run, work: &Workflow) -> Result<Value, Problem
 }
 
 /// Skips what an earlier attempt has done. Returns the notes for the user.
-async fn steps(call: &mut Call, import: Import) -> Result<Vec<String>, Problem> {
+async fn steps(call: &mut Call, mut import: Import) -> Result<Vec<String>, Problem> {
     if call.state.name_of(Subject::Vm(import.id)).is_none() {
+        if let Some(source) = import.source {
+            Box::pin(use_snapshot(call, import.id, source, &mut import.volumes)).await?;
+        }
         create(call, import.vm, &import.volumes).await?;
     }
     release_images(call, import.id).await

@@ -30,11 +30,6 @@ export const texts = {
       "El clon se crea a partir de una nueva instantánea de todos los discos. Tiene direcciones nuevas, carece de claves TPM y queda apagado hasta que lo inicie.",
       "Ο κλώνος δημιουργείται από νέο στιγμιότυπο όλων των δίσκων. Έχει νέες διευθύνσεις, δεν έχει κλειδιά TPM και μένει σβηστός μέχρι να τον εκκινήσετε.",
     ],
-  "Keep this tab open.": [
-    "Mantenha este separador aberto.",
-    "Mantenga abierta esta pestaña.",
-    "Κρατήστε αυτή την καρτέλα ανοιχτή.",
-  ],
   "Exclude addresses": ["Excluir endereços", "Excluir direcciones", "Εξαίρεση διευθύνσεων"],
   "They are never used as floating IPs.": [
     "Nunca são usados como IP flutuantes.",
@@ -582,10 +577,5 @@ export const texts = {
     "Posições dos blocos substituídos",
     "Posiciones de los bloques sustituidos",
     "Θέσεις των μπλοκ που μηδενίστηκαν",
-  ],
-  "A VM with an ephemeral disk cannot be cloned.": [
-    "Não é possível clonar uma VM com disco efémero.",
-    "No se puede clonar una VM con disco efímero.",
-    "Μια VM με εφήμερο δίσκο δεν κλωνοποιείται.",
   ],
 } satisfies Texts;

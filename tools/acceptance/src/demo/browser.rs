@@ -113,6 +113,10 @@ pub fn play(city: &mut City, options: args::Demo) -> Result<()> {
     // For web/test/services.sh.
     packages::unpack("openssh-server", &city.share().join("openssh"))?;
     std::os::unix::fs::symlink(crate::openstack::install_minio()?, city.bin().join("minio"))?;
+    // Without KVM, the manual's pictures would otherwise show the warning about emulation.
+    if env::var_os("REWRITE").is_some() {
+        SERVERS.iter().try_for_each(|server| city.set_flags(server, "--accelerator tcg"))?;
+    }
     prepare(city)?;
     let mut figures = Figures::new(GOALS);
     let report = drive(city, "demo")?;

@@ -19,7 +19,7 @@ pub const ROOTS: [&str; 1] = ["php7.4"];
 pub fn make_root(name: &str, mirror: Option<&str>, output: &Path) -> io::Result<()> {
     let recipe =
         Recipe::named(name).ok_or_else(|| io::Error::other(format!("there is no runtime {name} to add")))?;
-    build_root(recipe, &BTreeSet::new(), mirror, output, |mut child| child.wait())
+    build_root(recipe, &BTreeSet::new(), mirror, &[], output, |mut child| child.wait())
 }
 
 /// Builds a root with mmdebstrap, which prints its progress, and writes it to `output` as a tar.zst. It blocks for minutes.
@@ -27,19 +27,27 @@ pub fn build_root(
     recipe: &Recipe,
     packages: &BTreeSet<String>,
     mirror: Option<&str>,
+    environment: &[(&str, String)],
     output: &Path,
     wait: Wait,
 ) -> io::Result<()> {
     let arguments = recipe.mmdebstrap_arguments(packages, mirror);
-    run_mmdebstrap(recipe, &arguments, output, wait).or_else(|error| {
+    run_mmdebstrap(recipe, &arguments, environment, output, wait).or_else(|error| {
         let fallback = recipe.fallback_argument().ok_or(error)?;
         eprintln!("warning: trying again with the last point release of Debian {}", recipe.suite.number());
-        run_mmdebstrap(recipe, &[&[fallback.to_owned()], &arguments[..]].concat(), output, wait)
+        run_mmdebstrap(recipe, &[&[fallback.to_owned()], &arguments[..]].concat(), environment, output, wait)
     })
 }
 
-fn run_mmdebstrap(recipe: &Recipe, arguments: &[String], output: &Path, wait: Wait) -> io::Result<()> {
+fn run_mmdebstrap(
+    recipe: &Recipe,
+    arguments: &[String],
+    environment: &[(&str, String)],
+    output: &Path,
+    wait: Wait,
+) -> io::Result<()> {
     let mut command = Command::new("mmdebstrap");
+    command.envs(environment.iter().cloned());
     let spawned = command.args(arguments).stdout(std::process::Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| {
         io::Error::other(format!("cannot run mmdebstrap (as root: apt install mmdebstrap): {error}"))

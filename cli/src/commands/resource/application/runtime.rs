@@ -7,9 +7,13 @@ use std::{
 };
 
 use scp_client::v1::{self, AppRuntime, AppRuntimeAdd, AppSettingsChange, SettingsChange};
-use scp_host::program::{Limit, blocking};
+use scp_host::{
+    outbound::{Url, url_with_login},
+    program::{Limit, blocking},
+};
 use scp_model::{
     Name,
+    outbound::OutboundProxy,
     root::{RECIPES, Recipe, is_package_name},
 };
 
@@ -98,7 +102,9 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
                 }
                 (Some(file), _) if is_compressed(file)? => file,
                 (Some(file), _) => pack_image(file, temporary.path()).map(|()| temporary.path())?,
-                (None, Some(image)) => pull_image(image, temporary.path()).map(|()| temporary.path())?,
+                (None, Some(image)) => {
+                    pull_image(image, temporary.path(), app).await.map(|()| temporary.path())?
+                }
                 (None, None) => {
                     build_root(name, build, temporary.path(), app).await.map(|()| temporary.path())?
                 }
@@ -211,9 +217,31 @@ fn wait_while_working(child: Child) -> std::io::Result<ExitStatus> {
     blocking::wait(child, Limit::PROGRESS).map(|output| output.status)
 }
 
-fn pull_image(image: &str, output: &Path) -> Result<()> {
-    let archive = push::temporary_file()?;
+/// The city's proxy, if it serves the URL's host. Only root on a server can read the setting.
+async fn city_proxy(url: &str, app: &App) -> Option<OutboundProxy> {
+    let (url, proxy) = (Url::parse(url).ok()?, app.local().ok()?.outbound_proxy().await?);
+    proxy.serves(url.host_str()?).then_some(proxy)
+}
+
+/// apt reads the names in lower case, and skopeo prefers those in upper case.
+fn proxy_variables(proxy: &OutboundProxy) -> Vec<(&'static str, String)> {
+    let used =
+        ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"].map(|name| (name, url_with_login(proxy)));
+    used.into_iter().chain(["no_proxy", "NO_PROXY"].map(|name| (name, "localhost".to_owned()))).collect()
+}
+
+async fn pull_image(image: &str, output: &Path, app: &App) -> Result<()> {
+    let (archive, trusted) = (push::temporary_file()?, push::temporary_file()?);
     let mut skopeo = Command::new("skopeo");
+    let registry = image.split(['/', ':']).next().unwrap_or_default();
+    if let Some(proxy) = city_proxy(&format!("https://{registry}"), app).await {
+        skopeo.envs(proxy_variables(&proxy));
+        if let Some(authority) = proxy.authority {
+            std::fs::write(&trusted, authority).map_err(|error| CliError::file(trusted.path(), &error))?;
+            // skopeo reads the system's directory of CAs too.
+            skopeo.env("SSL_CERT_FILE", trusted.path());
+        }
+    }
     skopeo.args(["--insecure-policy", "--override-arch=amd64", "--override-os=linux", "copy"]);
     skopeo.arg(format!("docker://{image}")).arg(format!("oci-archive:{}", archive.path().display()));
     match skopeo.stdout(std::io::stderr()).spawn().and_then(wait_while_working) {
@@ -238,11 +266,14 @@ async fn build_root(name: &Name, options: &BuildOptions, file: &Path, app: &App)
     };
     app.out.talk(format!("Building {name}, which takes some minutes."));
     let (file, BuildOptions { mirror, package }) = (file.to_owned(), options.clone());
+    let proxy = city_proxy(mirror.as_deref().unwrap_or("http://debian.org"), app).await;
+    let environment = proxy.as_ref().map(proxy_variables).unwrap_or_default();
     let build = move || {
         scp_package::build_root(
             recipe,
             &package.into_iter().collect(),
             mirror.as_deref(),
+            &environment,
             &file,
             wait_while_working,
         )

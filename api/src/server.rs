@@ -12,7 +12,7 @@ pub use scp_server::{
     staff::StaffLogins, view::device as device_view,
 };
 
-/// One node's API: a router for the network and one for the local socket, over the same bounds.
+/// One node's API: a router for the network and one for the local socket, which share the same limits.
 pub type Api = scp_server::Api<scp_openstack::OpenStack>;
 
 /// The API of a node, for its HTTPS listener.

@@ -31,16 +31,17 @@ use crate::{
     output::Out,
 };
 
-/// Port of a node's HTTPS when `--node` does not say.
+/// Default HTTPS port of a node, if `--node` gives none.
 pub const API_PORT: u16 = 8443;
-/// Port of a node's mesh when `join` is given none.
+/// Default mesh port of a node, used when `join` is given none.
 pub const MESH_PORT: u16 = 7600;
-/// A call is repeated at other nodes for this long: longer than any election, short enough for a person.
+/// How long a call is retried at other nodes: longer than any election, and short enough for a person to
+/// wait.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The same for slow requests; it leaves time to format a large hard disk.
+/// Deadline of slow requests, which leaves time to format a large hard disk.
 const SLOW_DEADLINE: Duration = Duration::from_secs(120);
 
-/// The way to a node.
+/// How the client connects to a node.
 enum Door {
     Socket(PathBuf),
     Https(Client),
@@ -49,10 +50,10 @@ enum Door {
 pub struct App {
     pub global: Global,
     pub out: Out,
-    /// Another city, to be asked through this one.
+    /// Another city, which is queried through this one.
     city: Option<String>,
     client: OnceCell<Client>,
-    /// What slow work has added to the default of `--timeout`.
+    /// Seconds that slow work has added to the default of `--timeout`.
     extra_wait_s: AtomicU64,
     /// The spinner of the current wait.
     pub waiting: std::sync::Mutex<Option<indicatif::ProgressBar>>,
@@ -71,12 +72,12 @@ impl App {
         }
     }
 
-    /// The same, for another city.
+    /// Returns a copy that addresses another city.
     pub fn of_city(&self, city: &str) -> Self {
         Self::new(self.global.clone(), Some(city.to_owned()))
     }
 
-    /// How old the last answer was.
+    /// Age of the last response's data, in milliseconds.
     pub fn age_ms(&self) -> u64 {
         self.client.get().map_or(0, Client::last_age_ms)
     }
@@ -85,7 +86,7 @@ impl App {
         Store::open(contexts::path()?)
     }
 
-    /// The client, made at first use.
+    /// The client, which is created at first use.
     pub async fn client(&self) -> Result<&Client> {
         self.client.get_or_try_init(|| self.connect()).await
     }
@@ -105,7 +106,7 @@ impl App {
         if uuid::Uuid::try_parse(name).is_ok() { None } else { self.project() }
     }
 
-    /// A list of one project's things, or of all that may be seen.
+    /// Builds the query for a list of one project's objects, or of all visible ones.
     pub fn list_query(&self, all_projects: bool) -> v1::ListQuery {
         let project = if all_projects { None } else { self.project() };
         v1::ListQuery { project, ..v1::ListQuery::default() }
@@ -139,7 +140,7 @@ impl App {
         })
     }
 
-    /// For slow requests: formatting a disk, sending a mail, opening a folder of backups.
+    /// A client for slow requests: formatting a disk, sending a mail, opening a folder of backups.
     pub async fn slow_client(&self) -> Result<Client> {
         Ok(self.with_slow_deadline(self.client().await?.clone()))
     }
@@ -153,19 +154,20 @@ impl App {
         Duration::from_secs(self.global.timeout + self.extra_wait_s.load(Ordering::Relaxed))
     }
 
-    /// For work that may rightly take so long. An explicit `--timeout` is never extended.
+    /// Extends the wait for work that may legitimately take this long. An explicit `--timeout` is never
+    /// extended.
     pub fn extend_wait(&self, seconds: u64) {
         if self.global.is_timeout_default {
             self.extra_wait_s.fetch_max(seconds, Ordering::Relaxed);
         }
     }
 
-    /// How long a call may take; whoever waits for less than that in all does not wait for it either.
+    /// How long a call may take. It never exceeds the user's total wait.
     pub fn deadline(&self) -> Duration {
         DEADLINE.min(Duration::from_secs(self.global.timeout))
     }
 
-    /// Says how old a stale answer is, once the command has given it.
+    /// Prints the age of a stale response, after the command's output.
     pub fn print_staleness(&self) {
         let Some(client) = self.client.get() else { return };
         let age = crate::output::duration_ms(client.last_age_ms());
@@ -206,7 +208,7 @@ impl App {
 
     async fn over(&self, socket: &Path) -> Result<Client> {
         self.out.detail(format!("asking scpd on {}", socket.display()));
-        // At once, and with its own remedy, rather than after every repetition that a network deserves.
+        // Fail immediately, with a specific remedy, instead of after all the retries that a network deserves.
         Local::new(socket)?.knock().await?;
         Ok(Client::unix(socket)?)
     }
@@ -236,7 +238,7 @@ impl App {
         }
     }
 
-    /// An expired token is told before it is sent.
+    /// Reports an expired token before it is sent.
     fn check_expiry(&self, name: &str, context: &Context) -> Result<()> {
         let Some(text) = &context.token_expires_at else { return Ok(()) };
         let Ok(expires) = text.parse::<v1::Time>() else { return Ok(()) };
@@ -253,7 +255,7 @@ impl App {
         .remedy(format!("scpctl login --context {name}")))
     }
 
-    /// A moving sign that something is in progress; a plain line where nobody watches.
+    /// A spinner that shows progress, or a plain line if the output is not a terminal.
     pub fn spinner(&self, text: impl Into<String>) -> indicatif::ProgressBar {
         let text = text.into();
         if !self.out.animated() {
@@ -265,7 +267,7 @@ impl App {
         spinner
     }
 
-    /// All pages of a list, by name: what people look for.
+    /// Fetches all pages of a list, and sorts it by name.
     pub async fn all<T, Answer>(
         &self,
         query: v1::ListQuery,
@@ -280,8 +282,8 @@ impl App {
         Ok(items)
     }
 
-    /// This server's context, written by `init` and `join`, becomes the current one. What was done stays
-    /// done when it cannot be written: that is a warning.
+    /// Saves this server's context, written by `init` and `join`, as the current one. A failure to write it
+    /// is only a warning, because the command has already succeeded.
     pub fn remember(&self, city: &str, context: Context) {
         let name = self.global.context.as_deref().unwrap_or(city);
         let socket = self.socket();
@@ -295,7 +297,7 @@ impl App {
         }
     }
 
-    /// After `leave`: the context that `init` or `join` made here is of no use any more.
+    /// Called after `leave`, when the context that `init` or `join` created here is useless.
     pub fn forget_local_context(&self, city: &str) -> Result<()> {
         let mut store = self.store()?;
         let mine = store.contexts.contexts.get(city).is_some_and(|it| it.socket.is_some());
@@ -303,7 +305,7 @@ impl App {
     }
 }
 
-/// What programs are given in place of a context; none where it is empty.
+/// Reads an environment variable that replaces a context; `None` if it is empty.
 fn of_environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
@@ -313,7 +315,7 @@ pub fn address(text: &str) -> String {
     address::read(text).with_port(API_PORT)
 }
 
-/// The wall clock: only to tell how long ago something was, and whether a token has expired.
+/// The wall clock, used only to show how long ago something was, and whether a token has expired.
 pub fn now_ms() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -40,10 +40,10 @@ pub struct Contexts {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// `host:port` of the HTTPS of several nodes; the first that answers is used.
+    /// HTTPS addresses (`host:port`) of several nodes. The first that responds is used.
     #[serde(default)]
     pub nodes: Vec<String>,
-    /// The server's own socket, for root on a node: no token needed.
+    /// The server's own socket, which root on a node uses without a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub socket: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +53,7 @@ pub struct Context {
     pub project: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// RFC 3339; told before the token is refused.
+    /// The token's expiry in RFC 3339, so that it can be reported before the token is refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_expires_at: Option<String>,
     /// PEM of the city's certificate authority.
@@ -61,7 +61,7 @@ pub struct Context {
     pub ca: Option<String>,
 }
 
-/// The file and what it holds.
+/// The contexts file and its contents.
 #[derive(Debug, Clone)]
 pub struct Store {
     pub path: PathBuf,
@@ -98,7 +98,7 @@ impl Store {
         Ok(Self { path, contexts })
     }
 
-    /// The named context, or the current one; none when neither is there.
+    /// The named context, or else the current one. `None` if neither exists.
     pub fn find(&self, name: Option<&str>) -> Result<Option<(&str, &Context)>> {
         let Some(wanted) = name.or(self.contexts.current.as_deref()) else { return Ok(None) };
         match self.contexts.contexts.get_key_value(wanted) {
@@ -177,7 +177,7 @@ fn parse(path: &Path, text: &str) -> Result<Contexts> {
     })
 }
 
-/// Replaces a file as a whole: written beside it, synced, renamed, and the directory synced.
+/// Replaces a file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
     let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !directory.exists() {
@@ -191,7 +191,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> std::io::Result<()> {
     ));
     let write = || {
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
-        // The umask may have taken bits away, never added any.
+        // The umask may have removed permission bits.
         file.set_permissions(std::fs::Permissions::from_mode(mode))?;
         file.write_all(content)?;
         file.sync_all()?;

@@ -30,15 +30,15 @@ use crate::{
 
 /// Where `scpd` keeps its data, unless configured otherwise.
 pub const DATA_DIR: &str = "/var/lib/scp";
-/// A node with a long log to replay needs a while before it listens, and so does a slow server that tries out its
-/// virtualisation. As long as systemd waits for a service.
+/// Timeout for `scpd` to start listening, equal to systemd's for a service. A node with a long log to replay
+/// needs a while, and so does a slow server that probes its virtualisation.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 const SEE_WHY: &str = "see why: journalctl -u scpd -n 50";
-/// How much of a dead daemon's log is worth repeating.
+/// Number of lines shown from the log of a daemon that has exited.
 const LAST_WORDS_LINES: usize = 5;
 
-/// Where and how to start it.
+/// Where and how to start the daemon.
 #[derive(Debug, Clone)]
 pub struct Daemon {
     pub socket: PathBuf,
@@ -48,12 +48,12 @@ pub struct Daemon {
     pub data_dir: Option<PathBuf>,
     /// Given to `scpd --config` when set.
     pub config: Option<PathBuf>,
-    /// Fail rather than start it.
+    /// Fail instead of starting `scpd`.
     pub no_start: bool,
 }
 
 impl Daemon {
-    /// A client of the running `scpd`, started if need be.
+    /// Returns a client of the running `scpd`, and starts it if necessary.
     pub async fn ensure(&self, out: Out) -> Result<Local> {
         let local = Local::new(&self.socket)?;
         let absent = match local.status().await {
@@ -87,7 +87,7 @@ impl Daemon {
         Ok(local)
     }
 
-    /// Whether there is one that does not listen yet: it holds on to its directory from its first moment.
+    /// Whether an `scpd` is running but not listening yet. It locks its directory as soon as it starts.
     fn is_starting(&self) -> bool {
         let lock = self.data_dir.as_deref().unwrap_or(Path::new(DATA_DIR)).join("lock");
         let Ok(inode) = std::fs::metadata(lock).map(|lock| lock.ino()) else { return false };
@@ -95,8 +95,8 @@ impl Daemon {
         held.lines().any(|line| is_lock_of(line, inode))
     }
 
-    /// Options say how `scpd` is to run. Where it runs already, or systemd has started it, they are refused unless it does
-    /// run so.
+    /// The options say how `scpd` is to run. If it is already running, or systemd has started it, they are
+    /// refused unless it runs that way.
     pub fn is_followed_by(&self, running: &LocalStatus) -> Result<()> {
         let listens = running.api_address.parse::<SocketAddr>().map(|address| address.ip()).ok();
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
@@ -151,7 +151,7 @@ impl Daemon {
         if let Some(config) = &self.config {
             command.arg("--config").arg(config);
         }
-        // Its own process group: a Ctrl-C at our terminal is not meant for it.
+        // Use a separate process group: a Ctrl-C at our terminal is not meant for the daemon.
         command.stdin(Stdio::null()).stdout(file).stderr(twin).current_dir("/").process_group(0);
         command.spawn().map_err(|error| CliError::file(program, &error))
     }
@@ -180,7 +180,7 @@ impl Daemon {
     }
 }
 
-/// `1: FLOCK  ADVISORY  WRITE 4711 08:01:1234567 0 EOF`
+/// Whether a line of `/proc/locks` is about this inode: `1: FLOCK  ADVISORY  WRITE 4711 08:01:1234567 0 EOF`.
 fn is_lock_of(line: &str, inode: u64) -> bool {
     let mut words = line.split_whitespace().skip(1);
     let is_flock = words.next() == Some("FLOCK");
@@ -188,7 +188,7 @@ fn is_lock_of(line: &str, inode: u64) -> bool {
     is_flock && file == Some(inode)
 }
 
-/// Says at which address others reach this server, and how another one is chosen.
+/// Prints the address at which other servers reach this one, and how to choose another.
 pub fn say_address(out: Out, running: &LocalStatus) {
     let address = running.api_address.parse::<SocketAddr>().map(|address| address.ip().to_string());
     let address = address.unwrap_or_else(|_| running.api_address.clone());
@@ -217,7 +217,7 @@ fn start_unit() -> Result<()> {
     }
 }
 
-/// `scpd` beside this program, else in `PATH`.
+/// Finds `scpd` next to this program, or else in `PATH`.
 fn find() -> Result<PathBuf> {
     let beside = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.join("scpd")));
     let searched = std::env::var_os("PATH").unwrap_or_default();

@@ -16,13 +16,13 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// A server that sends nothing for so long has hung.
+/// A server that sends nothing for this long counts as hung.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const LIST_BYTES_MAX: usize = 1 << 20;
-/// What Debian, Ubuntu, Fedora and their relatives publish beside their images.
+/// The checksum files that Debian, Ubuntu, Fedora and their relatives publish beside their images.
 const LISTS: [&str; 3] = ["SHA512SUMS", "SHA256SUMS", "CHECKSUM"];
 
-/// The URL that an argument is, if it is one.
+/// Parses an argument as a URL, if it is one.
 pub fn url(text: &str) -> Option<Url> {
     Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()))
 }
@@ -74,7 +74,8 @@ async fn list(client: &Client, url: &Url) -> reqwest::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// `checksum` is a digest, or the URL or file of a list. Without it, the lists beside the file are searched.
+/// Returns the file's expected digest. `checksum` is a digest, or the URL or file of a list. Without it, the
+/// lists next to the file are searched.
 async fn expected(client: &Client, file: &Url, checksum: Option<&str>, app: &App) -> Result<String> {
     let name = file_name(file);
     let missing = |what: String| {

@@ -2,7 +2,8 @@
 
 pub use scp_workflow::error::{Error as CliError, Exit, Result};
 
-/// Our own output. A reader that went away (`scpctl vm list | head -1`) is no error worth a word.
+/// Converts an error in writing to stdout. A reader that has exited (`scpctl vm list | head -1`) is not
+/// reported.
 pub fn stdout_failed(error: &std::io::Error) -> CliError {
     let mut out = CliError::failed(format!("the output cannot be written: {error}"));
     out.silent = error.kind() == std::io::ErrorKind::BrokenPipe;

@@ -15,11 +15,11 @@ use crate::{
 };
 
 tokio::task_local! {
-    /// What a command has for stdout, when it is one of several.
+    /// A command's buffered stdout, when it is one of several.
     static SAID: RefCell<Vec<u8>>;
 }
 
-/// Keeps bytes that are meant for stdout, if they belong to one answer of several.
+/// Buffers bytes meant for stdout if they belong to one of several cities' responses.
 pub fn kept(bytes: &[u8]) -> bool {
     SAID.try_with(|said| said.borrow_mut().extend_from_slice(bytes)).is_ok()
 }
@@ -27,11 +27,11 @@ pub fn kept(bytes: &[u8]) -> bool {
 struct Answer {
     city: String,
     age_ms: u64,
-    /// What the command would have written; or why there is nothing.
+    /// The command's output, or why there is none.
     said: Result<Vec<u8>>,
 }
 
-/// Asks all cities at once, and shows the answers under their names.
+/// Queries all cities concurrently, and shows the responses under their names.
 pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
     let client = app.client().await?;
     let own = client.status().await?.city;
@@ -59,7 +59,7 @@ pub async fn run(matches: &ArgMatches, app: &App) -> Result<()> {
 async fn ask(app: &App, city: String, matches: &ArgMatches) -> Answer {
     let asking = async {
         let app = app.of_city(&city);
-        // It was read once already.
+        // The command line has already been parsed once.
         let command = Cli::from_arg_matches(matches).map(|cli| cli.command);
         let done = match command {
             Ok(command) => crate::run(command, &app).await,

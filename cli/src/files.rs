@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 
 use crate::error::{CliError, Result};
 
-/// What a file is called in a message.
+/// A file's name in messages.
 pub fn shown(path: &Path) -> String {
     if is_stdin(path) { "standard input".into() } else { path.display().to_string() }
 }
@@ -32,7 +32,7 @@ pub fn is_stdin(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// All bytes of a file that has at most so many.
+/// Reads a file of at most `limit` bytes.
 pub fn bytes(path: &Path, limit: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let most = limit as u64 + 1;
@@ -52,7 +52,7 @@ pub fn bytes(path: &Path, limit: usize) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The text in a file, whichever program saved it.
+/// Reads the text in a file, in whichever encoding it was saved.
 pub fn text(path: &Path, limit: usize) -> Result<String> {
     decode(path, &bytes(path, limit)?)
 }
@@ -79,8 +79,8 @@ fn decode(path: &Path, content: &[u8]) -> Result<String> {
     })
 }
 
-/// A file to read more than once, or whose length has to be known: what comes in at standard input is kept in one until
-/// the guard goes.
+/// Returns a file that can be read more than once and has a known length. Standard input is saved to a
+/// temporary file, which exists until the guard is dropped.
 pub fn whole(path: &Path) -> Result<(PathBuf, Option<NamedTempFile>)> {
     if !is_stdin(path) {
         return Ok((path.to_owned(), None));

@@ -9,7 +9,7 @@ use clap::{
 
 use crate::args::Cli;
 
-/// How a line begins, with `|` between words for the same, and what to type instead.
+/// Commands from other tools: how the line begins, with `|` between synonyms, and what to type instead.
 const COMMANDS: &[(&str, &str)] = &[
     ("launch|run", "scpctl vm create NAME --image IMAGE"),
     ("exec|shell", "scpctl vm ssh VM -- COMMAND"),
@@ -41,7 +41,7 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 const RULES: &str = "scpctl security-group allow GROUP tcp:22; scpctl security-group show GROUP";
 
-/// How a line begins, the option that was refused, and the tip.
+/// Options from other tools: how the line begins, the rejected option, and the tip.
 const OPTIONS: &[(&str, &str, &str)] = &[
     ("", "-n|--namespace", "things are in projects: --project NAME"),
     ("", "--all-namespaces", "things are in projects: --all-projects"),
@@ -115,7 +115,7 @@ fn tip(error: &clap::Error, typed: &[String]) -> Option<String> {
     found.map(|(_, _, tip)| (*tip).to_owned())
 }
 
-/// clap's error, with what was meant where that can be told.
+/// clap's error, with a suggestion of what was meant, if that can be determined.
 pub fn explain_usage(mut error: clap::Error) -> clap::Error {
     let typed: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into()).collect();
     if error.kind() == ErrorKind::UnknownArgument {

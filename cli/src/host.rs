@@ -38,7 +38,7 @@ impl Host for App {
         }
     }
 
-    /// A spinner where somebody watches, and otherwise a line.
+    /// Shows a spinner at a terminal, and otherwise prints a line.
     fn waiting(&self, text: Option<String>) {
         let mut spinner = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         match text {
@@ -74,7 +74,7 @@ impl Host for App {
     }
 }
 
-/// The city records a connection as an export, unless it only loads a dump.
+/// The purpose of a connection. The city records it as an export, unless it only loads a dump.
 #[derive(Clone, Copy)]
 pub enum Traffic {
     Any,
@@ -131,7 +131,7 @@ impl Context for ThisMachine {
         Some(&*self.file).filter(|it| it.is_dir())
     }
 
-    /// The caller has created the file, with its mode.
+    /// Opens the output file, which the caller has created with its mode.
     fn output(&self) -> io::Result<File> {
         File::options().write(true).truncate(true).open(&self.file)
     }

@@ -66,7 +66,7 @@ pub fn command() -> clap::Command {
     Cli::command()
 }
 
-/// Runs one command line; gives the process's exit code.
+/// Runs one command line, and returns the process's exit code.
 pub fn main() -> u8 {
     // clap ends the process itself for --help, --version and wrong usage (2).
     let matches =
@@ -76,7 +76,7 @@ pub fn main() -> u8 {
     global.is_timeout_default =
         matches.value_source("timeout") == Some(clap::parser::ValueSource::DefaultValue);
     let format = global.output;
-    // An error means that one is installed already, and then it is as good.
+    // An error means that a provider is already installed, which is fine.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -88,7 +88,7 @@ pub fn main() -> u8 {
         false => runtime.block_on(run(command, &app)),
     };
     app.print_staleness();
-    // A read of stdin may still be blocked in its thread: nobody waits for it.
+    // A read of stdin may still be blocked in its thread; do not wait for it.
     runtime.shutdown_background();
     match result {
         Ok(()) => 0,
@@ -168,7 +168,7 @@ fn tell(error: &CliError, format: Format) -> u8 {
         Format::Table => error.render(),
         Format::Json => error.render_json(),
     };
-    // Nobody reads stderr: the exit code still tells.
+    // If stderr cannot be written, the exit code still reports the error.
     let _ = std::io::stderr().write_all(text.as_bytes());
     error.exit_code()
 }

@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::error::{CliError, Exit, Result};
 
-/// A socket on the same machine answers at once or not at all.
+/// Connection timeout. A local socket responds immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Local {
@@ -23,7 +23,7 @@ impl Local {
     pub fn new(socket: &Path) -> Result<Self> {
         let http = reqwest::Client::builder()
             .unix_socket(socket)
-            // It speaks no TLS, and would fail on a server that has no authorities installed.
+            // The local client uses no TLS, and would otherwise fail on a server that has no CAs installed.
             .tls_certs_only([])
             .connect_timeout(CONNECT_TIMEOUT)
             .no_proxy()
@@ -36,7 +36,8 @@ impl Local {
         self.send(self.http.get("http://localhost/local/status")).await
     }
 
-    /// With its login. None also if this machine is no server, or the user is not its root.
+    /// The outbound proxy with its login. Also `None` if this machine is not a server, or the user is not its
+    /// root.
     pub async fn outbound_proxy(&self) -> Option<scp_model::outbound::OutboundProxy> {
         let request = self.http.get("http://localhost/local/outbound-proxy").timeout(CONNECT_TIMEOUT);
         request.send().await.ok()?.json().await.ok()
@@ -58,7 +59,7 @@ impl Local {
         self.send(self.http.post("http://localhost/local/begin-again").body(order.followed_by(backup))).await
     }
 
-    /// It has no deadline: `scpd` ends a step that makes no progress.
+    /// Has no deadline, because `scpd` ends a step that makes no progress.
     pub async fn rebuild(&self, body: reqwest::Body) -> Result<LocalRebuilt> {
         self.send(self.http.post("http://localhost/local/rebuild").body(body)).await
     }
@@ -116,7 +117,7 @@ impl Local {
         if status.is_success() { Ok(body) } else { Err(crate::problem::from_body(status.as_u16(), &body)) }
     }
 
-    /// Whether anybody is there.
+    /// Checks whether the daemon is listening.
     pub async fn knock(&self) -> Result<()> {
         match tokio::net::UnixStream::connect(&self.socket).await {
             Ok(_) => Ok(()),
@@ -145,7 +146,7 @@ impl Local {
     }
 }
 
-/// The innermost cause of an error: the one that says something.
+/// The innermost cause of an error, which is the informative one.
 pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {

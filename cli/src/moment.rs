@@ -8,17 +8,17 @@ use scp_client::v1::Time;
 
 const EXAMPLES: &str = "write for example 14:29, \"yesterday 14:29\", \"2026-03-01 14:29\", \"2 hours ago\" or 2026-03-01T14:29:00Z";
 
-/// A moment to restore to.
+/// Parses a point in time to restore to.
 pub fn moment(text: &str) -> Result<Time, String> {
     past_moment(text, &Timestamp::now().to_zoned_datetime(user_zone()?))
 }
 
-/// A time of day or of the week, which may still be ahead.
+/// Parses a time of day or of the week, which may be in the future.
 pub fn recurring(text: &str) -> Result<Time, String> {
     parse(text, &Timestamp::now().to_zoned_datetime(user_zone()?)).and_then(|at| to_time(&at))
 }
 
-/// `2026-07-01 14:29:00 CEST (Europe/Madrid; 2026-07-01T12:29:00.000Z)`.
+/// Formats a time as `2026-07-01 14:29:00 CEST (Europe/Madrid; 2026-07-01T12:29:00.000Z)`.
 pub fn shown(time: Time) -> String {
     shown_in(time, &user_zone().unwrap_or(TimeZone::UTC))
 }

@@ -20,7 +20,7 @@ use scp_model::{
 
 use crate::args::Cli;
 
-/// What may follow `scpctl` in a sentence about the program itself.
+/// Words that may follow `scpctl` in a sentence about the program itself.
 const PROSE: &[&str] = &[
     "and", "is", "are", "was", "has", "knows", "cannot", "can", "with", "without", "speaks", "repeats",
     "itself", "on", "in", "as", "at", "or", "nor", "says", "needs", "to", "does", "of", "for", "command",
@@ -28,7 +28,7 @@ const PROSE: &[&str] = &[
     "WORDS", "…", "...",
 ];
 
-/// All commands. To put them together takes longer than to read a source.
+/// Returns the cached command tree. Building it takes longer than reading a source file.
 fn tree() -> &'static clap::Command {
     static TREE: LazyLock<clap::Command> = LazyLock::new(|| {
         let mut root = Cli::command();
@@ -38,7 +38,7 @@ fn tree() -> &'static clap::Command {
     &TREE
 }
 
-/// The command that a text begins with, if it is one that cannot be typed: why.
+/// Returns why the command at the start of a text is invalid, if it is.
 fn wrong(text: &str) -> Option<String> {
     let mut command = tree();
     let mut taken = 0;
@@ -50,7 +50,7 @@ fn wrong(text: &str) -> Option<String> {
         if core.is_empty() || core.starts_with('#') || word == "|" {
             return None;
         }
-        // Behind `--` is another program's command line.
+        // What follows `--` is another program's command line.
         if matches!(core, "--" | "--help" | "--version") {
             return None;
         }
@@ -70,7 +70,7 @@ fn wrong(text: &str) -> Option<String> {
         } else if let Some(sub) = command.find_subcommand(core) {
             command = sub;
         } else if command.has_subcommands() {
-            // Which noun it is, is only known when it runs: the remedies of the API are tried below.
+            // The noun is only known at run time. The API's remedies are tested below.
             let prose = command.get_name() == "scpctl"
                 && (core == "X" || word.starts_with('(') || PROSE.contains(&core));
             return (!prose).then(|| format!("{} has no command {core:?}", command.get_name()));
@@ -91,7 +91,8 @@ fn places(arg: &clap::Arg) -> usize {
     arg.get_num_args().map_or(1, |range| range.max_values())
 }
 
-/// What a command lacks that ends where its sentence does: whoever pastes it is told that an argument is missing.
+/// The argument that is missing from a command that ends with its sentence. A user who pastes it would get an
+/// error.
 fn lacking(text: &str) -> Option<String> {
     let mut typed = vec!["scpctl"];
     for word in text.split_whitespace() {
@@ -112,7 +113,8 @@ fn lacking(text: &str) -> Option<String> {
     is_lacking.then(|| error.to_string().lines().take(2).collect::<Vec<_>>().join(" "))
 }
 
-/// Every command in a remedy that lacks something. One in backticks, or "the same" as before, is only spoken of.
+/// Lists the incomplete commands in a remedy. One in backticks, or described as "the same" as before, is only
+/// a mention.
 fn lacking_in(text: &str) -> Vec<String> {
     let is_pasted = |(before, _): &(&str, &str)| !before.ends_with(['`', '"']) && !before.ends_with("same ");
     let lacking = |(_, rest): (&str, &str)| Some(format!("scpctl {}: {}", shown(rest), lacking(rest)?));
@@ -123,7 +125,7 @@ fn shown(text: &str) -> String {
     text.chars().take(60).collect()
 }
 
-/// What stands before each `scpctl ` in a text, and what follows it.
+/// The text before and after each `scpctl ` in a text.
 fn commands_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.match_indices("scpctl ").filter_map(move |(at, name)| {
         let before = &text[..at];
@@ -132,8 +134,8 @@ fn commands_in(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Whether people are told what stands in a source: tests and tools of developers tell nobody. What the state says is
-/// stored in every city, and stays.
+/// Whether the texts of a source file reach users. Those of tests and developer tools do not. The state's
+/// texts are stored in every city, and stay.
 fn is_told(path: &Path) -> bool {
     const OTHERS: [&str; 7] = ["tests", "xtask", "acceptance", "chaos", "servers", "sim", "state"];
     !path.iter().any(|part| OTHERS.iter().any(|other| part == *other))
@@ -149,7 +151,7 @@ fn wrong_in(text: &str) -> Vec<String> {
 struct Text {
     line: usize,
     value: String,
-    /// A comment: it speaks of commands, and nobody pastes them.
+    /// The text is a comment, which mentions commands that nobody pastes.
     is_doc: bool,
 }
 
@@ -173,7 +175,7 @@ fn strings(tokens: TokenStream, is_doc: bool, found: &mut Vec<Text>) {
     }
 }
 
-/// `{name}`, `{}` and `{0}` become `X`, as `format!` would put a name there.
+/// Replaces `{name}`, `{}` and `{0}` with `X`, since `format!` would put a name there.
 fn filled(text: &str) -> String {
     let mut out = String::new();
     let mut rest = text;
@@ -205,7 +207,7 @@ fn wrong_in_rust(source: &str, is_told: bool) -> Vec<String> {
     found.iter().flat_map(told).collect()
 }
 
-/// As a shell takes a line apart: what stands in double quotes is one word.
+/// Splits a line as a shell does: text in double quotes is one argument.
 fn shell_words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     for (at, part) in line.split('"').enumerate() {

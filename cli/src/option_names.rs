@@ -5,7 +5,7 @@ use scp_client::v1::{InvalidField, Problem};
 
 use crate::{args::Cli, error::CliError, output, problem};
 
-/// Ends of fields that say their unit or form, which an option's value says itself.
+/// Field suffixes that state a unit or form, which an option's value states itself.
 const UNITS: [&str; 7] = ["_mib", "_percent", "_base64", "_bytes", "_ms", "_s", "_set"];
 
 /// Fields whose option has another name, by the command that is run.
@@ -41,10 +41,10 @@ pub fn typed(matches: &ArgMatches) -> Command {
     command.clone()
 }
 
-/// The option that a field was given with; the field's own name where there is none.
+/// The option through which a field was given, or the field's own name if there is none.
 fn option(command: &Command, field: &str) -> String {
     let is_there = |long: &str| command.get_arguments().any(|argument| argument.get_long() == Some(long));
-    // Of `grants[0].project`, the list is what was typed.
+    // For `grants[0].project`, the option that was typed is the list.
     if let Some((list, _)) = field.split_once("s[").filter(|(list, _)| is_there(list)) {
         return format!("--{list}");
     }
@@ -80,7 +80,7 @@ pub fn in_error(mut error: CliError, command: &Command) -> CliError {
     error
 }
 
-/// A range is shown in the units that people type.
+/// Explains why a field is invalid. A range is shown in the units that users type.
 fn why(invalid: &InvalidField) -> String {
     let shown: fn(u64) -> String = match invalid.field.rsplit_once('_') {
         Some((_, "mib")) => |mib| output::mib(mib).replace(' ', ""),

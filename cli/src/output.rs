@@ -22,7 +22,7 @@ pub enum Format {
     Json,
 }
 
-/// Where a command puts what it has to say.
+/// A command's output destination.
 #[derive(Debug, Clone, Copy)]
 pub struct Out {
     pub format: Format,
@@ -31,7 +31,7 @@ pub struct Out {
 }
 
 impl Out {
-    /// The answer: `value` as JSON, or what `table` makes of it.
+    /// Prints the result: `value` as JSON, or as formatted by `table`.
     pub fn data<T: Serialize>(self, value: &T, table: impl FnOnce(&T) -> String) -> Result<()> {
         let text = match self.format {
             Format::Table => table(value),
@@ -45,7 +45,7 @@ impl Out {
         self.raw(text.as_bytes())
     }
 
-    /// One JSON value a line (streams), or a line for people.
+    /// Prints one JSON value per line (for streams), or a human-readable line.
     pub fn line<T: Serialize>(self, value: &T, line: impl FnOnce(&T) -> String) -> Result<()> {
         let mut text = match self.format {
             Format::Table => line(value),
@@ -56,7 +56,7 @@ impl Out {
         self.raw(text.as_bytes())
     }
 
-    /// Bytes as they are.
+    /// Writes bytes unchanged.
     pub fn raw(self, bytes: &[u8]) -> Result<()> {
         if everywhere::kept(bytes) {
             return Ok(());
@@ -65,32 +65,32 @@ impl Out {
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| stdout_failed(&error))
     }
 
-    /// A remark for people, unless `--quiet`. A closed stderr is nobody's error.
+    /// Prints a remark for the user, unless `--quiet`. A closed stderr is not an error.
     pub fn talk(self, text: impl AsRef<str>) {
         if !self.quiet {
             let _ = writeln!(std::io::stderr(), "{}", clean(text.as_ref()));
         }
     }
 
-    /// A workflow's remark. Its warnings can be about data, so they are printed with `--quiet` too.
+    /// Prints a workflow's note. Its warnings can be about data, so they are printed with `--quiet` too.
     pub fn note(self, text: &str) {
         Self { quiet: self.quiet && !text.starts_with("warning: "), ..self }.talk(text);
     }
 
-    /// Said with `-v` only.
+    /// Prints only with `-v`.
     pub fn detail(self, text: impl AsRef<str>) {
         if self.verbose > 0 {
             let _ = writeln!(std::io::stderr(), "{}", clean(text.as_ref()));
         }
     }
 
-    /// Whether bars and spinners have somebody to look at them.
+    /// Whether progress bars and spinners are shown.
     pub fn animated(self) -> bool {
         !self.quiet && std::io::stderr().is_terminal()
     }
 }
 
-/// Columns without borders, as `grep` and `awk` like them.
+/// Formats columns without borders, which suits `grep` and `awk`.
 pub fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
@@ -104,7 +104,7 @@ pub fn table<const N: usize>(headers: [&str; N], rows: impl IntoIterator<Item = 
     finish(&mut table)
 }
 
-/// One thing: a field a line. Continuation lines of a value are indented under it.
+/// Formats one object, one field per line. Continuation lines of a value are indented under it.
 pub fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);

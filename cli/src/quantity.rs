@@ -4,8 +4,8 @@ use scp_client::{input::text::plain, v1::QUOTA_MAX};
 
 use crate::output::Out;
 
-/// Mebibytes from `512`, `512MiB`, `2Gi`, `1048576K`, `1.5TiB`. Binary units, whatever they are called: nobody who types
-/// `2G` of memory means 1907 MiB.
+/// Parses mebibytes from `512`, `512MiB`, `2Gi`, `1048576K`, `1.5TiB`. All units are binary, whatever they
+/// are called: nobody who types `2G` of memory means 1907 MiB.
 pub fn mib(text: &str) -> Result<u64, String> {
     match size(text)? {
         0 => Err(format!("{text:?} is less than 1 MiB (no unit: MiB)")),
@@ -13,21 +13,21 @@ pub fn mib(text: &str) -> Result<u64, String> {
     }
 }
 
-/// `KEY=VALUE`. The value may be empty.
+/// Parses `KEY=VALUE`. The value may be empty.
 pub fn assignment(text: &str) -> Result<(String, String), &'static str> {
     let (key, value) =
         text.split_once('=').filter(|(key, _)| !key.trim().is_empty()).ok_or("write KEY=VALUE")?;
     Ok((key.trim().into(), value.into()))
 }
 
-/// A size of a disk. Who comes from OpenStack types `20` and means GiB.
+/// A disk size. Users who come from OpenStack type `20` and mean GiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Disk {
     mib: u64,
     has_unit: bool,
 }
 
-/// No system that people install fits on less.
+/// Smallest plausible disk size. No commonly installed system fits on less.
 const DISK_MIB_USUAL: u64 = 1024;
 
 pub fn disk(text: &str) -> Result<Disk, String> {
@@ -35,13 +35,13 @@ pub fn disk(text: &str) -> Result<Disk, String> {
 }
 
 impl Disk {
-    /// In MiB, after the remark.
+    /// Prints the warning, if any, and returns the size in MiB.
     pub fn mib_with_warning(self, out: Out) -> u64 {
         self.remark().into_iter().for_each(|remark| out.talk(remark));
         self.mib
     }
 
-    /// Said where a number without a unit gives a disk that hardly anybody wants.
+    /// Returns a remark if a number without a unit gives an implausibly small disk.
     fn remark(self) -> Option<String> {
         let is_odd = !self.has_unit && self.mib < DISK_MIB_USUAL;
         let mib = self.mib;
@@ -51,12 +51,12 @@ impl Disk {
     }
 }
 
-/// Mebibytes that a project may have: also none, or as many as there are.
+/// Parses a project's limit in MiB, which may also be zero or unlimited.
 pub fn mib_limit(text: &str) -> Result<u64, String> {
     if is_unlimited(text) { Ok(QUOTA_MAX) } else { size(text) }
 }
 
-/// How many a project may have: also none, or as many as there are.
+/// Parses a project's limit on a count, which may also be zero or unlimited.
 pub fn limit(text: &str) -> Result<u64, String> {
     if is_unlimited(text) {
         return Ok(QUOTA_MAX);
@@ -64,7 +64,7 @@ pub fn limit(text: &str) -> Result<u64, String> {
     plain(text).parse().map_err(|_| format!("{text:?} is not a number: write for example 20, 0 or unlimited"))
 }
 
-/// As OpenStack and others write it.
+/// Whether `text` means unlimited, as OpenStack and others write it.
 fn is_unlimited(text: &str) -> bool {
     ["-1", "unlimited", "none", "max"].contains(&plain(text).to_lowercase().as_str())
 }
@@ -81,7 +81,7 @@ fn size(text: &str) -> Result<u64, String> {
         && part.bytes().all(|digit| digit.is_ascii_digit())
         && !whole.trim_start_matches('0').is_empty()
     {
-        // A thousand times more in one country than in the next.
+        // The separator is ambiguous: the number is a thousand times larger in some countries than in others.
         let unit = &typed[number.len()..];
         return Err(format!(
             "{text:?} can be read in two ways: write {whole}{part}{unit} or {whole}.{part}0{unit}"
@@ -92,7 +92,7 @@ fn size(text: &str) -> Result<u64, String> {
     Ok(bytes >> 20)
 }
 
-/// Seconds from `90`, `90s`, `15m`, `24h`, `7d`.
+/// Parses seconds from `90`, `90s`, `15m`, `24h` or `7d`.
 pub fn seconds(text: &str) -> Result<u64, String> {
     let teach = || format!("{text:?} is not a duration: write for example 90s, 15m, 24h or 7d");
     let typed = plain(text).to_lowercase();
@@ -110,12 +110,12 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     number.checked_mul(scale).filter(|seconds| *seconds > 0).ok_or_else(teach)
 }
 
-/// Seconds to wait: a day at most.
+/// Parses a timeout in seconds, which is at most a day.
 pub fn timeout(text: &str) -> Result<u64, String> {
     Some(seconds(text)?).filter(|seconds| *seconds <= 86_400).ok_or_else(|| "the longest wait is 24h".into())
 }
 
-/// Percent from `150` or `150%`.
+/// Parses a percentage from `150` or `150%`.
 pub fn percent(text: &str) -> Result<u32, String> {
     let typed = plain(text);
     let number = typed.strip_suffix('%').unwrap_or(&typed).trim_end();

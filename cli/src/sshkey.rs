@@ -10,7 +10,7 @@ use crate::{
     files,
 };
 
-/// Larger than any public key that OpenSSH writes, also in UTF-16.
+/// Maximum size of a key file. It exceeds any public key that OpenSSH writes, even in UTF-16.
 const KEY_FILE_BYTES_MAX: usize = 32 << 10;
 
 /// The line in a public key's file, or given in place of that file. A private key is refused before it leaves this machine.

@@ -18,10 +18,10 @@ use crate::{
 
 /// The longest password that can be typed.
 const PASSWORD_BYTES_MAX: usize = 1024;
-/// A file with more in it is not one that holds a password.
+/// Maximum size of a password file. A larger file cannot be one.
 const PASSWORD_FILE_BYTES_MAX: usize = 2 * PASSWORD_BYTES_MAX;
 
-/// Settings of a terminal, put back on drop.
+/// Saved terminal settings, which are restored on drop.
 pub struct Restore {
     terminal: OwnedFd,
     before: Termios,
@@ -33,12 +33,13 @@ impl Drop for Restore {
     }
 }
 
-/// Every key goes to the guest, Ctrl-C included.
+/// Switches the terminal to raw mode, in which every key goes to the guest, including Ctrl-C.
 pub fn raw(terminal: OwnedFd) -> std::io::Result<Restore> {
     change(terminal, |settings| settings.make_raw())
 }
 
-/// Keys one by one, unseen; Ctrl-C arrives as a byte, so that it cannot end us with the echo off.
+/// Switches the terminal to unbuffered input without echo. Ctrl-C arrives as a byte, so that it cannot end
+/// the process with the echo off.
 fn unseen(terminal: OwnedFd) -> std::io::Result<Restore> {
     change(terminal, |settings| {
         settings.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
@@ -51,7 +52,7 @@ fn change(terminal: OwnedFd, how: impl FnOnce(&mut Termios)) -> std::io::Result<
     let before = tcgetattr(&terminal)?;
     let mut after = before.clone();
     how(&mut after);
-    // What was typed already stays: somebody fast may have begun.
+    // Keep pending input: a fast typist may have started already.
     tcsetattr(&terminal, OptionalActions::Drain, &after)?;
     Ok(Restore { terminal, before })
 }
@@ -80,7 +81,7 @@ fn first_line(text: &str, name: &str) -> Result<String> {
     }
 }
 
-/// Another secret, typed at the terminal. `option` is how to give it without one.
+/// Prompts for another secret at the terminal. `option` is how to give it without a terminal.
 pub fn secret(prompt: &str, option: &str) -> Result<String> {
     typed(prompt, || {
         CliError::usage(format!(
@@ -97,7 +98,7 @@ fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
         return Err(no_terminal());
     }
     let handle = terminal.try_clone().map_err(|_| no_terminal())?;
-    // Before it is asked for: whoever sees the prompt may type.
+    // Turn echo off before the prompt: the user may type as soon as it appears.
     let restore = unseen(handle.into()).map_err(|_| no_terminal())?;
     let _ = write!(terminal, "{prompt}: ");
     let line = read_unseen(&mut terminal);
@@ -110,7 +111,7 @@ fn typed(prompt: &str, no_terminal: impl Fn() -> CliError) -> Result<String> {
     }
 }
 
-/// A line typed key by key; `None`: broken off with Ctrl-C or Ctrl-D.
+/// Reads a line key by key. Returns `None` if it is aborted with Ctrl-C or Ctrl-D.
 fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
     let mut line: Vec<u8> = Vec::new();
     let mut key = [0u8; 1];
@@ -129,7 +130,7 @@ fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
             }
             3 | 4 => return Ok(None),
             8 | 127 => {
-                // One character, however many bytes it has.
+                // Erase one character, however many bytes it has.
                 while line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
             }
             // Ctrl-U
@@ -140,12 +141,12 @@ fn read_unseen(from: &mut impl Read) -> Result<Option<String>> {
     }
 }
 
-/// Whether somebody can be asked.
+/// Whether there is a terminal to prompt at.
 pub fn is_there() -> bool {
     std::io::stdin().is_terminal()
 }
 
-/// Whether the person at the terminal says yes. Without a terminal, `--yes` is needed.
+/// Asks for confirmation at the terminal. Without a terminal, `--yes` is needed.
 pub fn confirm(question: &str, yes: bool) -> Result<()> {
     if yes {
         return Ok(());
@@ -163,7 +164,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<()> {
     }
 }
 
-/// For what cannot be taken back: `name` has to be typed, or given on the command line.
+/// Confirms an irreversible action: `name` has to be typed, or given on the command line.
 pub fn confirm_by_name(question: &str, name: &str, given: Option<&str>) -> Result<()> {
     let mut typed = String::new();
     let answer = match given {

@@ -12,7 +12,7 @@ use scp_model::vm::USER_DATA_BYTES_MAX;
 
 use crate::{error::Result, files, output::Out};
 
-/// First bytes that cloud-init knows, in small letters.
+/// Prefixes of user data that cloud-init recognises, in lower case.
 const KNOWN: [&str; 10] = [
     "#cloud-config",
     "#!",
@@ -25,15 +25,15 @@ const KNOWN: [&str; 10] = [
     "mime-version:",
     "from ",
 ];
-/// Of others that read user data: Windows (cloudbase-init), Flatcar and Fedora CoreOS (Ignition), Talos and the like have
-/// their own.
+/// Prefixes used by other consumers of user data: Windows (cloudbase-init), Flatcar and Fedora CoreOS
+/// (Ignition), Talos and the like have their own.
 const KNOWN_TO_OTHERS: [&str; 5] = ["#ps1", "<powershell", "rem cmd", "<script", "{"];
 const GZIP: &[u8] = b"\x1f\x8b";
 
-/// Reads user data from a file, and says what was fixed and what will be ignored.
+/// Reads user data from a file, and reports what was fixed and what will be ignored.
 pub fn read(path: &Path, out: Out) -> Result<Vec<u8>> {
     let name = files::shown(path);
-    // Converted from UTF-16 it takes half the space.
+    // Allow twice the limit, because a file in UTF-16 halves when it is converted.
     let given = files::bytes(path, 2 * USER_DATA_BYTES_MAX)?;
     let user_data::UserData { bytes, mended } = user_data::read(given);
     if bytes.len() > USER_DATA_BYTES_MAX {
@@ -49,7 +49,7 @@ pub fn read(path: &Path, out: Out) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Why cloud-init will do nothing with it, and what to change.
+/// Why cloud-init will ignore this user data, and what to change.
 fn ignored(bytes: &[u8]) -> Option<String> {
     if bytes.starts_with(GZIP) || bytes.is_empty() {
         return None;
@@ -81,7 +81,7 @@ fn ignored(bytes: &[u8]) -> Option<String> {
     Some(format!("it begins with {line:?}; its first line has to be #cloud-config, or #! and a program"))
 }
 
-/// Where a #cloud-config is no YAML, or not a list of settings.
+/// Describes where a `#cloud-config` is not valid YAML, or not a list of settings.
 fn fault_in_config(text: &str) -> Option<String> {
     let mut settings = false;
     let mut depth = 0u32;
@@ -99,7 +99,7 @@ fn fault_in_config(text: &str) -> Option<String> {
             Ok((Event::MappingStart(..), _)) if depth == 0 => (settings, depth) = (true, 1),
             Ok((Event::MappingStart(..) | Event::SequenceStart(..), _)) => depth += 1,
             Ok((Event::MappingEnd | Event::SequenceEnd, _)) => depth = depth.saturating_sub(1),
-            // Nothing but remarks: nothing is asked for.
+            // A file with nothing but comments requests nothing.
             Ok((Event::Scalar(value, ..), _)) if depth == 0 && (value.is_empty() || value == "~") => {
                 settings = true
             }

@@ -21,23 +21,23 @@ use crate::{
     error::{CliError, Exit, Result},
 };
 
-/// What a VM is waited for to be.
+/// The VM state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     Running,
     Stopped,
-    /// Running again, after the reboot that was asked for last.
+    /// The VM is running again after the most recently requested reboot.
     Rebooted,
     Gone,
 }
 
-/// What one look at a VM says.
+/// The result of one check of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Reached,
-    /// Not yet; in words.
+    /// The goal is not reached yet; holds a description.
     Waiting(String),
-    /// It will not get there by itself; why.
+    /// The VM will not reach the goal by itself; holds the reason.
     Hopeless(String),
 }
 
@@ -89,9 +89,9 @@ fn hopeless(vm: &v1::Vm, goal: Goal) -> Option<String> {
     }
 }
 
-/// Waits for a VM; gives its last state, `None` when it is gone. On failure its explanation is told.
+/// Waits for a VM, and returns its last state; `None` if it is gone. On failure, its explanation is printed.
 pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Option<v1::Vm>> {
-    // Whatever --stale says: an answer from before the order would be taken for its end.
+    // Ignore `--stale`: a response from before the request would be mistaken for its completion.
     let client = &client.clone().with_consistency(v1::Consistency::Linearizable);
     let start = Instant::now();
     let mut watch = client.watch(v1::EventQuery {
@@ -130,7 +130,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
                 return Err(told(app, client, id, &named, error).await);
             }
             Some(Verdict::Waiting(what)) => progress.say(&what),
-            // Nobody answers at the moment; what was said last still stands.
+            // No node responds at the moment; the last known status still stands.
             None => {}
         }
         if Instant::now() >= deadline {
@@ -142,7 +142,7 @@ pub async fn vm(app: &App, client: &Client, id: &str, goal: Goal) -> Result<Opti
     }
 }
 
-/// One look; `None` when the city cannot be asked at the moment (a leader is being elected).
+/// Polls once; `None` if the city is unavailable at the moment (a leader is being elected).
 async fn look(client: &Client, id: &str, progress: &mut Progress<'_>) -> Result<Option<Option<v1::Vm>>> {
     match client.get_vm(id, None).await {
         Ok(vm) => Ok(Some(Some(vm))),
@@ -160,16 +160,16 @@ async fn look(client: &Client, id: &str, progress: &mut Progress<'_>) -> Result<
     }
 }
 
-/// Until something happened, or for a second.
+/// Waits for an event, or for a second.
 async fn pause(watch: &mut Watch, deadline: Instant) {
     let limit = deadline.min(Instant::now() + LOOK);
     if let Ok(Err(_)) = timeout_at(limit, watch.next()).await {
-        // No watch at the moment: look by the clock.
+        // No watch is available, so poll on a timer.
         tokio::time::sleep_until(limit).await;
     }
 }
 
-/// The error, after the VM's explanation on stderr.
+/// Prints the VM's explanation to stderr, and returns the error.
 async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError) -> CliError {
     match client.explain_vm(id, None).await {
         Ok(explanation) => app.out.talk(explain::render(&explanation).trim_end()),
@@ -178,7 +178,7 @@ async fn told(app: &App, client: &Client, id: &str, named: &str, error: CliError
     error.remedy(format!("see why: scpctl explain {named}; its console log: scpctl vm log {named}"))
 }
 
-/// Waits until a node has let go of a disk.
+/// Waits until a node has released a disk.
 pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> Result<()> {
     app.extend_wait(SLOW_WORK_S);
     until(app, name, "scpctl storage list shows what is still there", async || {
@@ -192,7 +192,7 @@ pub async fn disk_removed(app: &App, client: &Client, id: &str, name: &str) -> R
     .await
 }
 
-/// Waits until a server that was told to restart has done so.
+/// Waits until a server has completed its requested restart.
 pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant) -> Result<()> {
     scp_workflow::wait::until(app, name, "check the server's console", || async {
         let node = client.get_node(name).await?;
@@ -202,7 +202,8 @@ pub async fn restarted(app: &App, client: &Client, name: &str, ordered: Instant)
     .await
 }
 
-/// Whether a node was started so lately. What was heard of it before it went is older than that, however short its uptime was.
+/// Whether a node started within `time`. Its data from before it went down is older than that, however short
+/// its uptime was.
 fn began_within(live: &v1::NodeLive, time: Duration) -> bool {
     let began =
         live.uptime_s.map(|uptime| Duration::from_secs(uptime) + Duration::from_millis(live.heard_ms_ago));
@@ -219,7 +220,7 @@ pub async fn replicated(app: &App, client: &Client, id: &str) -> Result<v1::Imag
         if image.phase == v1::ImagePhase::Ready {
             return Ok(Ok(image));
         }
-        // Those that are down get theirs when they come back; nobody waits for that.
+        // Nodes that are down get their replicas when they return; do not wait for that.
         let possible = match image.replicas_possible {
             Some(possible) => possible,
             None => client.status().await?.nodes_up,
@@ -243,7 +244,7 @@ pub async fn database_restarted(app: &App, client: &Client, id: &str) -> Result<
     database(app, client, id).await
 }
 
-/// Waits until a database has a backup of everything that is younger than that.
+/// Waits until a database has a full backup newer than `last`.
 pub async fn backup(app: &App, client: &Client, id: &str, last: v1::Time) -> Result<v1::DatabaseBackup> {
     app.extend_wait(SLOW_WORK_S);
     until(app, "the backup", &format!("scpctl db show {id}"), async || {
@@ -255,7 +256,7 @@ pub async fn backup(app: &App, client: &Client, id: &str, last: v1::Time) -> Res
     .await
 }
 
-/// Waits until a run of backups that was asked for is over.
+/// Waits until a requested backup run is over.
 pub async fn backups(
     app: &App,
     client: &Client,

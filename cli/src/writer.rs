@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-/// The access mode among the flags of an open file; 0 is to read only.
+/// Mask of the access mode in an open file's flags. 0 means read-only.
 const ACCESS_MODE: u32 = 0o3;
 
 /// How long a file has to be unchanged to count as finished. The longer it took to write, the longer its writer's pauses can be.
@@ -33,8 +33,8 @@ pub async fn changes(file: &Path, before: &Metadata) -> io::Result<bool> {
     Ok(false)
 }
 
-/// A program that has the file open to write to it, as far as whoever asks may see: others' programs are hidden from
-/// all but root.
+/// A program that has the file open for writing, as far as the caller may see: other users' programs are
+/// hidden from all but root.
 pub fn of(file: &Metadata) -> Option<String> {
     let own = std::process::id().to_string();
     let processes = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path());

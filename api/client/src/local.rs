@@ -30,13 +30,13 @@ pub const SOCKET_PATH: &str = "/run/scp/scpd.sock";
 #[serde(deny_unknown_fields)]
 pub struct LocalInit {
     pub city: String,
-    /// ISO 3166-1 alpha-2.
+    /// Country code (ISO 3166-1 alpha-2).
     pub country: String,
     /// The first node's name; the server's hostname when absent.
     pub node_name: Option<String>,
     /// Failure domain; `default` when absent.
     pub zone: Option<String>,
-    /// Password of the user `admin`; made and told when absent.
+    /// Password of the user `admin`; generated and returned when absent.
     pub admin_password: Option<String>,
 }
 
@@ -46,11 +46,11 @@ pub struct LocalInitialised {
     pub node: String,
     pub node_name: String,
     pub admin_user: String,
-    /// Told once, only when it was made here.
+    /// Returned once, and only if it was generated here.
     pub admin_password: Option<String>,
-    /// PEM of the city's authority: clients trust it.
+    /// PEM of the city's CA, which clients trust.
     pub ca_certificate: String,
-    /// `host:port` of this node's HTTPS.
+    /// `host:port` of this node's HTTPS API.
     pub api_address: String,
     /// A first join token, for the next server.
     pub join_token: String,
@@ -58,12 +58,12 @@ pub struct LocalInitialised {
     pub join_address: String,
 }
 
-/// How a backup begins that a server keeps by itself.
+/// The header of a backup that a server stores by itself.
 pub const BACKUP: &str =
     "Backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";
-/// How one begins that a partner city has stored. The recovery code opens it.
+/// The header of a backup that a partner city has stored. The recovery code opens it.
 pub const VAULT_BACKUP: &str = "Backup of a city of the Storm Cloud Platform from a vault, for: scpctl init --from-backup FILE --recovery-code-file FILE\n";
-/// How one begins that has a passphrase.
+/// The header of a backup that has a passphrase.
 pub const ENCRYPTED_BACKUP: &str =
     "Encrypted backup of a city of the Storm Cloud Platform, for: scpctl init --from-backup FILE\n";
 
@@ -71,15 +71,15 @@ pub const ENCRYPTED_BACKUP: &str =
 #[serde(deny_unknown_fields)]
 pub struct LocalBackup {
     pub passphrase: String,
-    /// Of what this server has, without asking the others.
+    /// Back up this server's own copy of the state, without contacting the others.
     pub stale: bool,
 }
 
-/// A city is to go on with the backup that follows.
+/// Requests that a city be restored from the backup that follows.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalBeginAgain {
-    /// Of an encrypted backup.
+    /// Passphrase of an encrypted backup.
     pub passphrase: Option<String>,
     pub node_name: Option<String>,
     pub zone: Option<String>,
@@ -92,7 +92,7 @@ pub struct LocalBeginAgain {
 }
 
 impl LocalBeginAgain {
-    /// The request's body.
+    /// Builds the request body: this value, followed by the backup.
     pub fn followed_by(&self, backup: &[u8]) -> Bytes {
         let mut body = serde_json::to_vec(self).expect("requests are plain data");
         body.push(b'\n');
@@ -101,13 +101,13 @@ impl LocalBeginAgain {
     }
 }
 
-/// A city that goes on with a backup.
+/// A city that was restored from a backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalBegunAgain {
-    /// Nobody has a new password.
+    /// The restored city. No user gets a new password.
     #[serde(flatten)]
     pub city: LocalInitialised,
-    /// What was changed later is not in it.
+    /// When the backup was made. Later changes are not in it.
     pub backup_of: String,
     pub lost: Vec<LocalLost>,
 }
@@ -116,7 +116,7 @@ pub struct LocalBegunAgain {
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalRebuild {
-    /// None: a partner city's export follows.
+    /// If `None`, a partner city's export follows.
     pub address: Option<BackupTargetAddress>,
     pub recovery_code: String,
     pub to: Option<Time>,
@@ -140,7 +140,7 @@ pub struct LocalRebuilt {
     pub warnings: Vec<String>,
 }
 
-/// Something that is known to the city, and was on its old servers.
+/// An object that the city knows, and whose data was on its old servers.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalLost {
     /// vm, volume, database or image.
@@ -166,14 +166,14 @@ pub struct LocalJoined {
     pub node_name: String,
     pub ca_certificate: String,
     pub api_address: String,
-    /// What the network check noticed and that did not stand in the way.
+    /// Non-fatal findings of the network check.
     pub warnings: Vec<String>,
 }
 
-/// What a server still has of its former city.
+/// The data that a server still has from its former city.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalLeft {
-    /// Release 0.2 does not report them.
+    /// Leftover data. Release 0.2 does not report it.
     #[serde(default)]
     pub remnants: Vec<LocalRemnant>,
 }
@@ -191,13 +191,13 @@ pub struct LocalUnlock {
     pub recovery_code: String,
 }
 
-/// Where another node is now.
+/// The new address of another node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LocalLocate {
-    /// Its name or id.
+    /// The node's name or id.
     pub node: String,
-    /// Its mesh address, `host:port`.
+    /// The node's mesh address, `host:port`.
     pub address: String,
 }
 
@@ -209,25 +209,25 @@ pub struct LocalStatus {
     pub node_name: Option<String>,
     pub software: String,
     pub api_address: String,
-    /// Where the node keeps everything. Absent: it is of an older release.
+    /// The node's data directory. Absent if the node runs an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
-    /// Its configuration file; empty when it has none. Absent: it is of an older release.
+    /// The node's configuration file; empty if it has none. Absent if the node runs an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<String>,
-    /// Further addresses of this server, at which others could reach it, too.
+    /// Additional addresses of this server, at which others could also reach it.
     #[serde(default)]
     pub other_addresses: Vec<String>,
 }
 
-/// What a city has left, as this server sees it.
+/// What remains of a city, as this server sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalRecovery {
     pub city: String,
-    /// Enough voters are there: nothing is to be recovered.
+    /// Enough voters are available for a quorum, so nothing needs to be recovered.
     pub can_agree: bool,
     pub nodes: Vec<LocalRemaining>,
-    /// Volumes and databases whose latest contents are on no server that answers: `volume archive`.
+    /// Volumes and databases whose latest contents are on no server that responds, such as `volume archive`.
     #[serde(default)]
     pub lost_data: Vec<String>,
 }
@@ -239,12 +239,12 @@ pub struct LocalRemaining {
     pub node_name: String,
     pub is_voter: bool,
     pub is_here: bool,
-    /// Term and index of the last entry of its log. Absent: it does not answer.
+    /// Term and index of the last entry of the node's log. Absent if the node does not respond.
     pub last_entry: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LocalRecovered {
-    /// Where the city's log as it was before is kept.
+    /// Where the city's previous log is preserved.
     pub kept: String,
 }

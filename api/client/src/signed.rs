@@ -31,10 +31,10 @@ const EXPORT: &str = "Storm Cloud Platform: an export of a project, signed, form
 const ERASURE: &str = "Storm Cloud Platform: the erasure of a project, signed, form 1";
 const REPLACED: &str = "Replaced at ";
 const SIGNATURE: &str = "signature: ";
-/// At the beginning of a line, as no text within the JSON is.
+/// Matches only at the start of a line, so that no text inside the JSON can match.
 const CERTIFICATE: &str = "\n-----BEGIN CERTIFICATE-----";
 
-/// Why a text is not what a city said.
+/// Why a text is not a valid signed statement of a city.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SignedError {
     #[error("it is no signed text of this platform, or was cut")]
@@ -47,7 +47,7 @@ pub enum SignedError {
     Authority { why: String },
 }
 
-/// What a city can say with its signature.
+/// A statement that a city can sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Said {
     Where(Where),
@@ -70,7 +70,7 @@ impl Said {
         }
     }
 
-    /// Its first line, and the JSON behind it.
+    /// The statement's first line, and the JSON that follows it.
     fn written(&self) -> (&'static str, String) {
         let (first_line, json) = match self {
             Self::Where(said) => (WHERE, serde_json::to_string_pretty(said)),
@@ -103,7 +103,7 @@ impl Said {
     }
 }
 
-/// Writes and signs what is said.
+/// Serialises and signs a statement.
 pub fn sign(said: &Said, certificate: &str, sign: impl FnOnce(&[u8]) -> [u8; 64]) -> String {
     let (first_line, json) = said.written();
     let body = format!("{first_line}\n{json}\n{}\n", certificate.trim());
@@ -111,12 +111,12 @@ pub fn sign(said: &Said, certificate: &str, sign: impl FnOnce(&[u8]) -> [u8; 64]
     format!("{body}{SIGNATURE}{signature}\n")
 }
 
-/// What was said, if nothing of it was changed since and a node of the city with this authority (PEM) has signed it.
+/// Returns the statement if it is unaltered and signed by a node of the city with this CA (PEM).
 pub fn verify(text: &str, authority: &str) -> Result<Said, SignedError> {
     verify_with_age(text, authority).map(|(said, _)| said)
 }
 
-/// The same, with the time at which the CA that vouches for it was replaced, if it was.
+/// Like `verify`, but also returns when the CA that vouches for the statement was replaced, if it was.
 pub fn verify_with_age(text: &str, authority: &str) -> Result<(Said, Option<Time>), SignedError> {
     let rest = text.strip_suffix('\n').ok_or(SignedError::Form)?;
     let end = rest.rfind('\n').ok_or(SignedError::Form)? + 1;
@@ -163,7 +163,7 @@ fn key_of(certificate: &CertificateDer<'_>) -> Option<VerifyingKey> {
     VerifyingKey::from_public_key_der(&parsed.subject_public_key_info()).ok()
 }
 
-/// That the authority had signed it, and that it was valid then.
+/// Checks that the CA signed the certificate, and that it was valid at `at_ms`.
 fn is_of_city(chain: &[CertificateDer<'_>], authority: &str, at_ms: u64) -> Result<(), SignedError> {
     let bad = |error: &dyn std::fmt::Display| SignedError::Authority { why: error.to_string() };
     let mut roots = RootCertStore::empty();

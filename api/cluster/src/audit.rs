@@ -11,21 +11,21 @@ pub const CHECK_SERVICE: &str = "audit-check";
 /// The service that fails while the audit log is about to lose entries before they expire.
 pub const RETENTION_SERVICE: &str = "audit-retention";
 
-/// A command that was applied, and what was on record then.
+/// An applied command, with the context that was recorded then.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditEntry {
-    /// Its index in the city's log.
+    /// The entry's index in the city's log.
     pub index: u64,
     pub proposal: Proposal,
     pub note: AuditNote,
-    /// The chain's head after it.
+    /// The chain's hash after this entry.
     pub hash: Digest,
 }
 
-/// Which entries somebody wants, the newest first.
+/// Selects audit entries, newest first.
 #[derive(Clone)]
 pub struct AuditSearch {
-    /// Only those with a lower index.
+    /// Only entries with a lower index.
     pub before: Option<u64>,
     pub since: Timestamp,
     pub most: usize,
@@ -45,20 +45,20 @@ impl fmt::Debug for AuditSearch {
     }
 }
 
-/// What a search gave.
+/// The result of an audit search.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuditFound {
-    /// The newest first.
+    /// Matching entries, newest first.
     pub entries: Vec<AuditEntry>,
-    /// There may be older ones.
+    /// Whether older matching entries may exist.
     pub more: bool,
-    /// Something could not be read, or is not here.
+    /// Some entries could not be read, or are not on this node.
     pub is_incomplete: bool,
-    /// Of a verified search.
+    /// The verification result, for a verified search.
     pub check: Option<AuditCheck>,
 }
 
-/// What a look through all files of a node gave.
+/// The result of verifying all audit files of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCheck {
     pub files: u64,
@@ -67,22 +67,22 @@ pub struct AuditCheck {
     pub from: u64,
     /// Index up to which the city's state vouches for the entries.
     pub to: u64,
-    /// Where the files are not what was applied, the oldest first.
+    /// Places where the files differ from what was applied, oldest first.
     pub changed: Vec<AuditFault>,
-    /// What this node has missed: entries after the first index and before the second one.
+    /// The entries that this node has missed: those after the first index and before the second.
     pub missing: Vec<(u64, u64)>,
-    /// Why nothing is written at the moment.
+    /// Why no entries are being written at the moment.
     pub trouble: Option<String>,
 }
 
-/// A place that is not what was applied.
+/// A place in the audit log that differs from what was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditFault {
-    /// Path of the file; none: it is not there.
+    /// Path of the file; `None` if it is missing.
     pub file: Option<String>,
-    /// The entry, where that can still be told.
+    /// The entry's index, if it can still be determined.
     pub entry: Option<u64>,
-    /// The last good one before it.
+    /// The index of the last intact entry before this place.
     pub after: u64,
     pub why: String,
 }

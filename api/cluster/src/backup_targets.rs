@@ -12,7 +12,7 @@ pub struct TargetTest {
     pub id: RequestId,
     pub step: TargetTestStep,
     pub location: TargetLocation,
-    /// Sealed, as the state stores them.
+    /// The credentials, sealed as the state stores them.
     pub credentials: String,
     pub retention: BackupRetention,
 }
@@ -27,9 +27,9 @@ pub enum TargetTestStep {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetFindings {
-    /// With the host's keys, if none were pinned.
+    /// The location, completed with the host's keys if none were pinned.
     pub location: TargetLocation,
-    /// None: the location is not a target yet.
+    /// `None` if the location is not a target yet.
     pub identity: Option<String>,
     pub protection: TargetProtection,
 }
@@ -38,9 +38,9 @@ pub struct TargetFindings {
 pub struct BackupProgress {
     /// During maintenance: the repository's project, or the city.
     pub item: Subject,
-    /// Changes for as long as the work advances.
+    /// Keeps changing as long as the work advances.
     pub done_bytes: u64,
-    /// 0 if it is unknown.
+    /// Total bytes; 0 if unknown.
     pub total_bytes: u64,
 }
 
@@ -49,7 +49,7 @@ pub struct BackupProgress {
 pub struct FilesRequest {
     pub repository: RepositoryKey,
     pub object: SavedObject,
-    /// The first is in the object's own snapshot.
+    /// The volumes to search. The first is in the object's own snapshot.
     pub volumes: Vec<VolumeInBackup>,
     pub partition: Option<u32>,
     pub path: String,

@@ -16,13 +16,13 @@ pub struct OpenFolder {
     pub barred: Vec<(scp_model::NodeId, String)>,
 }
 
-/// What a schedule has to know of its folder.
+/// The details of its folder that a schedule needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenedFolder {
     pub repository: Digest,
-    /// Empty with `wrapped_key`.
+    /// Empty if `wrapped_key` is set.
     pub key: String,
-    /// In a city with encryption.
+    /// Set in a city with encryption.
     pub wrapped_key: Option<scp_model::keys::Wrapped>,
 }
 
@@ -30,7 +30,7 @@ pub struct OpenedFolder {
 pub struct VmCapture {
     pub at: Timestamp,
     pub consistency: SnapshotConsistency,
-    /// In the order of the request.
+    /// The disks, in the order of the request.
     pub disks: Vec<CapturedDisk>,
 }
 

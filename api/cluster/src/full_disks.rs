@@ -7,12 +7,13 @@ use scp_state::State;
 
 use crate::{LiveNode, disk_step_mib};
 
-/// From here on the trash is purged: between the first warning of `status`, and the point where guests pause.
+/// Disk usage at which the trash is purged: between the first warning of `status`, and the point where guests
+/// pause.
 const PURGE_PERCENT: u64 = 95;
-/// An older measurement, in milliseconds, may be from before the last purge.
+/// Maximum age of a measurement, in milliseconds. An older one may predate the last purge.
 const MEASURED_WITHIN_MS: u64 = 6_000;
 
-/// The disks from which the trash has to go; none as a disk stands for the node's system disk.
+/// The disks from which the trash has to be purged. A disk of `None` is the node's system disk.
 pub fn nearly_full(state: &State, live: &BTreeMap<NodeId, LiveNode>) -> Vec<(NodeId, Option<DiskId>)> {
     let is_full = |free: Option<u64>, all| free.is_some_and(|free| percent_full(free, all) >= PURGE_PERCENT);
     let mut full = Vec::new();

@@ -7,7 +7,7 @@ use scp_client::v1::{HistoryKind, HistorySeries, HistoryUnit};
 use scp_model::{NodeId, ResourceId, VmId};
 use serde::{Deserialize, Serialize};
 
-/// What has a history.
+/// An object that has a metrics history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Object {
     Node(NodeId),
@@ -28,7 +28,7 @@ impl Object {
         }
     }
 
-    /// Its kind as a word, and its id.
+    /// The object's kind name and id.
     pub fn label(self) -> (&'static str, String) {
         match self {
             Self::Node(id) => ("node", id.to_string()),
@@ -40,7 +40,7 @@ impl Object {
     }
 }
 
-/// The values of one sample, with counters as totals. None: not known.
+/// The values of one sample, with counters as totals. `None` means unknown.
 pub type Reading = Vec<Option<f64>>;
 /// The means of one step, with counters as rates per second. Empty if nothing was recorded.
 pub type Row = Vec<Option<f32>>;
@@ -55,16 +55,16 @@ pub enum Nature {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Merge {
     Sum,
-    /// For what is on one node at a time: two nodes have a step when it moved.
+    /// For objects that are on one node at a time. Two nodes have the same step when the object moved.
     Mean,
     Max,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Measure {
-    /// After `scp_KIND_`, also in Prometheus.
+    /// The metric's name after the prefix `scp_KIND_`, also in Prometheus.
     pub name: &'static str,
-    /// None: Prometheus has it under another name.
+    /// `None` if Prometheus has the metric under another name.
     pub help: Option<&'static str>,
     pub nature: Nature,
     merge: Merge,

@@ -48,7 +48,7 @@ pub use crate::{
 pub enum Consistency {
     /// Reflects every write acknowledged before the read began, by any node.
     Linearizable,
-    /// What this node has, without asking anyone.
+    /// Reads this node's local state, without contacting other nodes.
     Stale,
 }
 
@@ -56,11 +56,12 @@ pub enum Consistency {
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     pub state: Arc<State>,
-    /// How long ago this node last knew itself up to date, in milliseconds; 0 for linearizable reads.
+    /// Time since this node last confirmed that its state was current, in milliseconds; 0 for linearizable
+    /// reads.
     pub age_ms: u64,
 }
 
-/// Agreement as this node sees it.
+/// The Raft status as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Agreement {
     pub leader: Option<NodeId>,
@@ -70,57 +71,57 @@ pub struct Agreement {
     pub learners: Vec<NodeId>,
 }
 
-/// A server whose disk is a copy of another one, or of its own of an earlier day.
+/// A server whose disk is a copy of another server's, or an older copy of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerCopy {
-    /// It came back with less of the city's log than it once confirmed to have.
+    /// The server returned with less of the city's log than it had acknowledged.
     Old {
         node: NodeId,
-        /// Index up to which it has the log.
+        /// Index up to which the server has the log.
         has: u64,
-        /// Index up to which it had it, if anybody knows.
+        /// Index up to which the server had acknowledged the log, if any node knows.
         confirmed: Option<u64>,
-        /// It has everything again, and takes part.
+        /// The server has resynced, and participates again.
         is_level: bool,
     },
-    /// It has the identity of a node that runs elsewhere, and takes no part.
+    /// The server has the identity of a node that runs elsewhere, and does not participate.
     Second { node: NodeId, first: SocketAddr, second: SocketAddr },
 }
 
-/// What a node said of itself last, by gossip.
+/// A node's latest report about itself, received by gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LiveNode {
-    /// How long ago something new was heard of it.
+    /// Time since the last news from the node.
     pub heard_ms_ago: u64,
     pub software: Option<String>,
-    /// Since its `scpd` was started.
+    /// Seconds since the node's `scpd` started.
     pub uptime_s: Option<u64>,
     /// Load average of the last minute, in percent of one core.
     pub load_percent: Option<u64>,
     pub memory_mib_free: Option<u64>,
-    /// Of its system disk.
+    /// Free space on the node's system disk.
     pub disk_mib_free: Option<u64>,
-    /// Of disks that were added for volumes, by [`LiveNode::short`].
+    /// Free space on the disks that were added for volumes, keyed by [`LiveNode::short`].
     pub disks_mib_free: BTreeMap<u32, u64>,
-    /// How far its server's clock is ahead of the city's time; 0 when it is good.
+    /// How far the server's clock is ahead of the city's time; 0 if it is accurate.
     pub clock_ahead_s: Option<i64>,
-    /// Heads of volumes there that run the program from before an upgrade.
+    /// Number of volume heads on the node that still run the binary from before an upgrade.
     pub old_heads: u64,
     pub problems: Vec<server_health::ServerProblem>,
 }
 
 impl LiveNode {
-    /// What of an id tells the disks of one node apart: gossip has little room.
+    /// Shortens an id to what distinguishes the disks of one node, because gossip messages are small.
     pub fn short(disk: DiskId) -> u32 {
         u32::from_be_bytes(*disk.0.as_bytes().last_chunk().expect("an id has 16 bytes"))
     }
 }
 
-/// A question for another city: what `GET` asks, and who wants to know.
+/// A query for another city: a `GET` request and the caller's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CityQuestion {
     pub treaty: ResourceId,
-    /// With its query.
+    /// Request path, including the query string.
     pub path: String,
     /// Headers that the other city needs.
     pub headers: HeaderMap,
@@ -129,32 +130,33 @@ pub struct CityQuestion {
 /// A disk that was prepared for volumes.
 pub type AddedDisk = (DiskId, DiskSeen);
 
-/// In what steps nodes tell how much of their disk is free: every change is sent on by all, and the last gigabytes matter.
+/// The granularity in which nodes report free disk space. Every node gossips each change, but the last
+/// gigabytes matter.
 pub fn disk_step_mib(free_mib: u64) -> u64 {
     if free_mib < 4 << 10 { 64 } else { 1 << 10 }
 }
 
-/// What a node says to another one that asks it how it is.
+/// A node's response to another node's status request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
-    /// Its server's clock.
+    /// The server's current time.
     pub clock: Timestamp,
-    /// How long ago it last had everything that the city had agreed on; none: not since its start.
+    /// Time since the node last had all committed entries; `None` if it has not since its start.
     pub current_ms_ago: Option<u64>,
-    /// Why it takes no changes: its disk is full or failing.
+    /// Why the node accepts no changes: its disk is full or failing.
     pub read_only: Option<String>,
-    /// What it tries in vain, with the last reasons.
+    /// Ops that keep failing on the node, with their latest errors.
     pub failing: Vec<Failing>,
-    /// Where its warnings are not taken, and why.
+    /// Alerts that do not accept the node's warnings, with the reasons.
     pub undelivered: BTreeMap<ResourceId, String>,
     /// libvirt-guests is set to start VMs when its server starts.
     pub starts_guests: bool,
-    /// Its services that keep failing.
+    /// The node's services that keep failing.
     #[serde(default, with = "Since::<3>")]
     pub failing_services: Vec<ServiceHealth>,
     #[serde(default, with = "Since::<3>")]
     pub keys: KeyStanding,
-    /// Of the leader: the treaties whose cities it cannot reach.
+    /// Reported by the leader: the treaties whose cities it cannot reach.
     #[serde(default, with = "Since::<3>")]
     pub cut_links: BTreeMap<ResourceId, CutLink>,
 }
@@ -169,12 +171,12 @@ pub struct CutLink {
 /// The reason with which a city closes the link of a city that it has no treaty with. Other releases compare it.
 pub const NO_TREATY_HERE: &str = "there is no treaty with this city; one is needed on both sides";
 
-/// What a node has of the city's secret.
+/// A node's status with regard to the city's secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyStanding {
     /// The city has a secret, and the node does not have it in memory.
     pub is_locked: bool,
-    /// Why it cannot use its share, as an adjective.
+    /// Why the node cannot use its share, as an adjective.
     pub share_fault: Option<String>,
 }
 
@@ -182,7 +184,7 @@ pub struct KeyStanding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolTraffic {
     pub name: String,
-    /// By status class, from 1xx to 5xx.
+    /// Request counts by status class, from 1xx to 5xx.
     pub requests: [u64; 5],
     pub latency_sum_us: u64,
 }
@@ -208,14 +210,14 @@ pub struct ServiceHealth {
     pub rounds: u64,
     pub failures: u64,
     pub failures_in_a_row: u64,
-    /// Time since the first of the failures in a row.
+    /// Time since the first of the consecutive failures.
     pub failing_for_s: u64,
     /// Why the last round failed, if it did.
     pub error: Option<String>,
 }
 
 impl ServiceHealth {
-    /// Whether it fails for longer than an election, or the restart of a process, explains.
+    /// Whether the service has been failing for longer than an election or a process restart explains.
     pub fn keeps_failing(&self) -> bool {
         self.failures_in_a_row >= 3 && self.failing_for_s >= 30
     }
@@ -224,9 +226,9 @@ impl ServiceHealth {
 /// Whether a node answers this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Contact {
-    /// A moment ago. One of an older release says nothing of itself.
+    /// The node responded a moment ago. A node of an older release reports no standing.
     Answers(Option<Standing>),
-    /// Not since then; none: not since this node was started.
+    /// No contact since the given time; if `None`, since this node started.
     Silent(Option<Timestamp>),
 }
 
@@ -241,26 +243,26 @@ pub struct VmStats {
     pub net_tx_bytes: u64,
 }
 
-/// What becomes of VMs that are on a server when it is restarted.
+/// What happens to the VMs that remain on a server when it is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeftVms {
-    /// They start elsewhere, as after any loss of their server.
+    /// The VMs start elsewhere, as after any loss of their server.
     StartElsewhere,
-    /// They wait for it, for some minutes.
+    /// The VMs wait some minutes for the server to return.
     Wait,
 }
 
 /// Why the cluster could not answer. The API turns it into problem details.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// No leader, or no answer in time. The write may or may not have happened: repeat it with the
-    /// same request id.
+    /// There is no leader, or it did not respond in time. The write may or may not have happened: retry with
+    /// the same request id.
     #[error("the city has no quorum: {why}")]
     NoQuorum { why: String },
-    /// The local disk is full or failing; reads go on.
+    /// The local disk is full or failing; reads continue.
     #[error("this node is read-only: {why}")]
     ReadOnly { why: String },
-    /// There is no room for what was sent; nothing of it is kept.
+    /// There is no space for the upload; none of it is stored.
     #[error("{why}")]
     DiskFull { why: String },
     /// No server of another city answers.
@@ -276,12 +278,12 @@ pub enum ClusterError {
     /// Nothing was written: some servers still run a release that could not read it.
     #[error("this needs {needed} of the city, which is at {level}{}", because_of(behind))]
     LevelTooLow { needed: Level, level: Level, behind: Vec<String> },
-    /// The bytes are not what they should be (an image that lies).
+    /// The data is not what it claims to be, such as an invalid image.
     #[error("{why}")]
     BadContent { code: &'static str, why: String },
     #[error("{why}")]
     NotFound { why: String },
-    /// A server does not do it, and says who can fix that.
+    /// A server refuses, and says who can fix that.
     #[error("{why}")]
     Refused { why: String },
     #[error("{why}")]
@@ -289,7 +291,7 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    /// A node's reason for not doing what it was asked.
+    /// Wraps a node's reason for refusing a request.
     pub fn refused(why: String) -> Self {
         Self::Refused { why }
     }
@@ -322,7 +324,7 @@ pub async fn read_image(cluster: Arc<dyn Cluster>, image: &Image) -> Result<Byte
     })))
 }
 
-/// Bytes that arrive.
+/// A stream of incoming bytes.
 pub type ByteStream = Pin<Box<dyn Stream<Item = std::io::Result<Bytes>> + Send>>;
 
 /// A serial console or a connection: bytes both ways.

@@ -6,7 +6,7 @@ use argon2::{
 };
 use scp_client::input::text;
 
-/// What one hash costs.
+/// The cost parameters of one password hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PasswordCost {
     pub memory_kib: u32,
@@ -14,15 +14,15 @@ pub struct PasswordCost {
     pub lanes: u32,
 }
 
-/// RFC 9106, section 4, second recommended option, for servers that cannot spend 2 GiB a login: 64 MiB,
-/// 3 passes, 4 lanes; some 0.1 s of one core.
+/// The second recommended option of RFC 9106, section 4, for servers that cannot spend 2 GiB per login: 64
+/// MiB, 3 passes, 4 lanes; some 0.1 s of one core.
 impl Default for PasswordCost {
     fn default() -> Self {
         Self { memory_kib: 64 << 10, passes: 3, lanes: 4 }
     }
 }
 
-/// The hash of a password in PHC format, whichever way its letters were typed. Takes its time: not for async threads.
+/// Hashes a normalised password into PHC format. Slow: do not call it on async threads.
 pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
     let password = text::password(password);
     let salt = SaltString::encode_b64(&rand::random::<[u8; 16]>()).map_err(|error| error.to_string())?;
@@ -30,7 +30,7 @@ pub fn hash(cost: PasswordCost, password: &str) -> Result<String, String> {
     hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
-/// A key that follows from a password. Takes its time: not for async threads.
+/// Derives a key from a password. Slow: do not call it on async threads.
 pub fn key(cost: PasswordCost, password: &str, salt: &[u8; 16]) -> Result<[u8; 32], String> {
     let mut key = [0; 32];
     let made = hasher(cost)?.hash_password_into(text::password(password).as_bytes(), salt, &mut key);

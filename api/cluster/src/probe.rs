@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A probe fails after this time. The API can still answer its client afterwards.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a node probes.
+/// The target of a node's probe.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Target {
     /// The node's router listens at the port, and the node answers at the floating IP.
@@ -26,7 +26,7 @@ pub enum Target {
     Share(ResourceId),
     /// The volume's iSCSI target is ready.
     IscsiTarget(ResourceId),
-    /// Which of these guests do not run.
+    /// Checks which of these guests are not running.
     Guests(BTreeSet<VmId>),
     /// The guest has written to its boot disk.
     GuestBoot(VmId),
@@ -93,7 +93,7 @@ pub struct ShareUsage {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FolderPlace {
-    /// On a network file system, an iSCSI LUN or a USB disk.
+    /// The folder is on a network file system, an iSCSI LUN or a USB disk.
     Outside,
     OwnDisk,
     Absent,

@@ -48,7 +48,7 @@ impl From<ClusterError> for Problem {
     }
 }
 
-/// A fault of ours: what it was stands in the log, not in the answer.
+/// An internal error. Its cause goes to the log, not into the response.
 pub fn internal(why: &str) -> Problem {
     tracing::error!(why, "request failed by a fault of the platform");
     Problem::new(Code::Internal, "the platform failed; the log has the cause under this request's id")

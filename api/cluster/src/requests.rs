@@ -131,7 +131,7 @@ macro_rules! requests {
 }
 
 requests! {
-    /// What the API asks of a node.
+    /// A request from the API to a node.
     pub enum NodeRequest {
         /// The end of a VM's console log. It survives the guest's crash.
         [3] GetConsoleLog { vm: VmId, bytes_max: u64 } -> Vec<u8>;
@@ -139,7 +139,7 @@ requests! {
         [4] GetVmStats { vm: VmId } -> VmStats;
         /// The end of the log of the node's member of a database.
         [8] GetDatabaseLog { database: ResourceId, bytes_max: u64 } -> Vec<u8>;
-        /// What the node's member of a database is busy with.
+        /// Returns the current activity of the node's member of a database.
         [9] GetDatabaseActivity { database: ResourceId } -> Activity;
         /// Restarts the node's server, and its VMs with it.
         [15] Reboot { vms: LeftVms } -> Result<(), String>;
@@ -151,7 +151,8 @@ requests! {
         [21] FormatDisk { device: String, disk: DiskId } -> Result<AddedDisk, String>;
         /// The node's lines of the log of an application or a load balancer.
         [30] GetAppLog { owner: ResourceId, filter: LogFilter } -> Vec<LogLine>;
-        /// Whether a backend passes the health check of the node's router; none: the router does not know it.
+        /// Whether a backend passes the health check of the node's router; `None` if the router does not know
+        /// it.
         [31] GetBackendHealth { pool: String, backend: String } -> Option<bool>;
         /// Reads a certificate chain and its key, and lists the host names that it is valid for.
         [32] InspectCertificate { chain: String, key: String } -> Result<(Issued, Vec<String>), String>;
@@ -163,7 +164,7 @@ requests! {
         [60] AttachDisk { source: DiskSource, disk: DiskId } -> Result<AddedDisk, String>;
         /// Derives the CHAP password of an iSCSI export from its project's key.
         [61] GetChapPassword { export: ResourceId } -> Result<String, String>;
-        /// Has the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
+        /// Makes the node's head zero up to 256 blocks that no replica has intact, and returns their offsets.
         [62] ZeroDamagedBlocks { volume: ResourceId } -> Result<Vec<u64>, String>;
         /// Sends real requests to services on the node, and returns an outcome for each target.
         [70] RunProbes { targets: Vec<Target>, recency: Recency } -> Vec<Outcome>;
@@ -173,13 +174,14 @@ requests! {
         [81] GetOldestAuditTime {} -> Option<scp_model::Timestamp>;
         /// A value that changes when the server boots, and not when only `scpd` restarts.
         [83] GetBootId {} -> Result<String, String>;
-        /// As `Reboot`, but does nothing if the server has booted since it reported this id.
+        /// Like `Reboot`, but does nothing if the server has booted since it reported this id.
         [84] RebootOnce { boot_id: String, vms: LeftVms } -> Result<(), String>;
         /// Whether the node has the city's current secret in memory, and its share on disk.
         [117] GetKeyStanding {} -> KeyStanding;
         /// Creates a new CA, and has the voters store its key. The reply is the command that puts it in force.
         [120] PrepareAuthority { stolen: Option<NodeId> } -> Result<ReplaceAuthority, String>;
-        /// The CA (PEM) of the node's certificates for the mesh and for HTTPS; none: they have different ones.
+        /// The CA (PEM) of the node's certificates for the mesh and for HTTPS; `None` if they have different
+        /// CAs.
         [121] GetAuthorityInUse {} -> Option<String>;
         /// A certificate (PEM) of the CA for HTTPS that is valid only for these domains and for the city's servers.
         [122] LimitAuthority { domains: Vec<String> } -> Result<String, String>;
@@ -189,13 +191,14 @@ requests! {
         [177] TestOutbound { url: String, authority: Option<String> } -> (Option<String>, Result<(), String>);
         /// Executes a request in the vault that the node has for a partner city.
         [230] UseHostedVault { city: Name, request: VaultRequest } -> Result<VaultReply, String>;
-        /// Has the node send a request to this city's vault in a partner city.
+        /// Makes the node send a request to this city's vault in a partner city.
         [231] AskPartnerVault { partner: Name, request: VaultRequest } -> Result<VaultReply, String>;
-        /// Starts or polls a test of a backup target's location, and replies within two seconds. None: it is still running.
+        /// Starts or polls a test of a backup target's location, and replies within two seconds: with `None`
+        /// if the test is still running.
         [245] TestBackupTarget { test: TargetTest } -> Option<Result<TargetFindings, String>>;
         /// Derives the password of the city's repository in a target.
         [246] GetBackupPassword { target: Name } -> Result<String, String>;
-        /// What the node is doing in a target.
+        /// Returns the progress of the node's work in a target.
         [247] GetBackupProgress { target: Name } -> Vec<BackupProgress>;
         /// The services of an instance on the node.
         [250] GetAppServices { key: InstanceKey } -> Vec<ServiceFact>;

@@ -40,14 +40,14 @@ pub trait BackupReader: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeSize {
     pub size_bytes: u64,
-    /// Without holes.
+    /// Size excluding holes.
     pub data_bytes: u64,
 }
 
 /// One snapshot. Volumes have the ids that they had in the backup.
 #[async_trait]
 pub trait OpenBackup: Send + Sync {
-    /// None: the backup has no such file.
+    /// Returns `None` if the backup has no such file.
     fn file_bytes(&self, path: &str) -> Option<u64>;
     fn file(&self, path: &str) -> io::Result<ByteStream>;
     fn volumes(&self) -> BTreeMap<ResourceId, VolumeSize>;
@@ -65,7 +65,8 @@ pub trait OpenBackup: Send + Sync {
     ) -> io::Result<FetchedFiles>;
 }
 
-/// Fails with `ConnectionAborted` or `TimedOut` if its head was replaced, or reaches no replica.
+/// A writer into a volume. Fails with `ConnectionAborted` or `TimedOut` if its head was replaced, or reaches
+/// no replica.
 #[async_trait]
 pub trait VolumeSink: Send {
     async fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()>;

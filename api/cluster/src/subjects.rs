@@ -35,10 +35,11 @@ use crate::{
 pub trait Consensus: Send + Sync + 'static {
     fn node(&self) -> NodeId;
     fn now(&self) -> Timestamp;
-    /// Has it committed and applied, wherever the leader is; retried by request id within its deadline.
+    /// Gets a proposal committed and applied, wherever the leader is. It is retried by request id within its
+    /// deadline.
     async fn propose(&self, proposal: Proposal) -> Result<Answer, ClusterError>;
-    /// The same for many at once, each answered by its place. Nothing is promised about all of them
-    /// together.
+    /// Proposes many commands concurrently, and returns their results in order. They are not atomic as a
+    /// group.
     async fn propose_many(&self, proposals: Vec<Proposal>) -> Vec<Result<Answer, ClusterError>> {
         join_all(proposals.into_iter().map(|proposal| self.propose(proposal))).await
     }
@@ -54,7 +55,7 @@ pub trait Consensus: Send + Sync + 'static {
     async fn search_audit(&self, search: AuditSearch) -> Result<AuditFound, ClusterError>;
 }
 
-/// The city's nodes: how they are, and requests to one of them.
+/// The city's nodes: their status, and requests to one of them.
 #[async_trait]
 pub trait Nodes: Send + Sync + 'static {
     /// Sends a request to a node, which may be this one, and returns the encoded reply. Use `call`, which decodes it.
@@ -70,13 +71,15 @@ pub trait Nodes: Send + Sync + 'static {
     async fn traffic(&self) -> Vec<PoolTraffic> {
         Vec::new()
     }
-    /// Servers that came as a copy lately, as far as this node was told.
+    /// Servers that recently appeared as a copy, as far as this node knows.
     fn copies(&self) -> Vec<ServerCopy>;
-    /// What nodes say of themselves, as far as this one heard; also without a majority.
+    /// Live data that nodes report about themselves, as far as this node has received it. Available without a
+    /// quorum.
     fn live_nodes(&self) -> BTreeMap<NodeId, LiveNode>;
-    /// Which nodes answer this one now, itself included; of a large city some, the voters first.
+    /// Which nodes respond to this one now, itself included. In a large city only some are probed, the voters
+    /// first.
     async fn contacts(&self) -> BTreeMap<NodeId, Contact>;
-    /// Sends a warning on trial to that address; why it was not taken.
+    /// Sends a test warning to that address. The error says why it was not accepted.
     async fn test_alert(&self, alert: &Alert) -> Result<(), String>;
     /// The given nodes whose servers answer now, although their `scpd` does not.
     async fn servers_there(&self, nodes: Vec<NodeId>) -> BTreeSet<NodeId>;
@@ -89,9 +92,9 @@ pub trait Placement: Send + Sync + 'static {
     fn without_spare_room(&self, state: &State) -> Option<(NodeId, VmId)>;
     /// Units of a node that would find no place elsewhere if it were drained now.
     fn staying(&self, state: &State, node: NodeId) -> Vec<Staying>;
-    /// Why a VM is where it is, or waits, as of that state.
+    /// Explains, for the given state, why a VM is on its node or is waiting.
     async fn explain(&self, state: &State, vm: VmId) -> Result<Explanation, ClusterError>;
-    /// The same for a volume, a database or an application.
+    /// Explains the placement of a volume, a database or an application.
     fn explain_copies(&self, state: &State, key: ResourceKey) -> Result<CopiesExplanation, ClusterError>;
 }
 
@@ -111,13 +114,13 @@ pub trait Credentials: Send + Sync + 'static {
     async fn seal_secret(&self, _key: KeyName, value: String) -> Result<String, ClusterError> {
         Ok(value)
     }
-    /// The certificate (PEM) by which the city's authority vouches for that key.
+    /// The certificate (PEM) with which the city's CA vouches for this node's key.
     fn certificate(&self) -> Result<String, ClusterError>;
-    /// The authority, in PEM, that clients of databases have to trust: the one that browsers do.
+    /// The CA, in PEM, that clients of databases have to trust: the same one as for browsers.
     fn database_authority(&self) -> Result<String, ClusterError>;
-    /// Fingerprint of the city's authority and address to join at, for join tokens.
+    /// The fingerprint of the city's CA and the address to join at, for join tokens.
     fn join_hint(&self) -> JoinHint;
-    /// The join token as text. Its format is the mesh's, so the API does not make it itself; the state
+    /// The join token as text. The mesh defines its format, so the API does not build it itself. The state
     /// holds the SHA-256 of the 16 bytes.
     fn join_token_text(&self, id: JoinTokenId, secret: &[u8; 16]) -> String;
 }
@@ -125,25 +128,25 @@ pub trait Credentials: Send + Sync + 'static {
 /// The bytes of images, volumes and backups.
 #[async_trait]
 pub trait Storage: Send + Sync + 'static {
-    /// Takes an image's bytes in on this node: checked, chunked, on disk.
+    /// Receives an image's data on this node: verifies it, splits it into chunks and stores it on disk.
     async fn take_image(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// The same with a disk's bytes, whatever they look like.
+    /// Like `take_image`, but accepts a disk's bytes whatever they look like.
     async fn take_disk(&self, image: ImageId, body: ByteStream) -> Result<ImageContent, ClusterError>;
-    /// Removes data that this node took in under an id, and that can no longer be committed.
+    /// Removes data that this node received under an id, and that can no longer be committed.
     async fn discard_image(&self, _image: ImageId) -> Result<(), ClusterError> {
         Ok(())
     }
-    /// How far this node is with converting an upload; none unless it is being converted.
+    /// This node's progress in converting an upload; `None` unless it is being converted.
     fn conversion_percent(&self, _image: ImageId) -> Option<u8> {
         None
     }
     /// A chunk of an image, or the list of all, from a replica where it matches its digest.
     async fn image_piece(&self, image: &Image, piece: Digest) -> Result<Bytes, ClusterError>;
-    /// What starts a machine from an image that this node took in, or why nothing does, where that can be told.
+    /// The firmware that boots an image that this node received, or why none does, if that can be determined.
     async fn firmware(&self, image: ImageId) -> Option<Result<Firmware, String>>;
-    /// A volume's bytes as they are now, and how many. Its guest goes on.
+    /// Reads a volume's current contents and their length. Its guest keeps running.
     async fn read_volume(&self, volume: ResourceId) -> Result<(u64, ByteStream), ClusterError>;
-    /// The bytes from an offset on of a snapshot in a volume's replicas, and how many.
+    /// Reads a snapshot in a volume's replicas from an offset on, with the remaining length.
     async fn read_snapshot(
         &self,
         _volume: ResourceId,
@@ -152,10 +155,10 @@ pub trait Storage: Send + Sync + 'static {
     ) -> Result<(u64, ByteStream), ClusterError> {
         Err(ClusterError::NotFound { why: "this server reads no snapshots".into() })
     }
-    /// Volumes of a VM as they are at one instant. Its guest keeps running.
+    /// Captures volumes of a VM at one instant. Its guest keeps running.
     async fn capture_vm(&self, vm: VmId, volumes: &[ResourceId]) -> Result<VmCapture, ClusterError>;
-    /// Takes a snapshot in the replicas of these volumes, at one instant, and freezes the VM's guest for it. None: the volumes
-    /// cannot have one, and must be copied.
+    /// Takes a snapshot in the replicas of these volumes, at one instant, and freezes the VM's guest for it.
+    /// Returns `None` if the volumes cannot have one, and must be copied.
     async fn take_snapshot(
         &self,
         _vm: Option<VmId>,
@@ -164,11 +167,12 @@ pub trait Storage: Send + Sync + 'static {
     ) -> Result<Option<TakenSnapshot>, ClusterError> {
         Ok(None)
     }
-    /// Sees to it that a folder on some server takes backups.
+    /// Ensures that a folder on some server accepts backups.
     async fn open_backup_folder(&self, order: OpenFolder) -> Result<OpenedFolder, ClusterError>;
     /// The backups in the folder of a schedule, those of other schedules and projects among them.
     async fn backups(&self, schedule: ResourceId) -> Result<Vec<SavedVolume>, ClusterError>;
-    /// Has a node that reaches the target read files. Returns [records](scp_client::v1::FileRecord), which also report failures.
+    /// Reads files on a node that reaches the target. Returns [records](scp_client::v1::FileRecord), which
+    /// also report failures.
     async fn read_backup_files(
         &self,
         _node: NodeId,
@@ -176,7 +180,7 @@ pub trait Storage: Send + Sync + 'static {
     ) -> Result<ByteStream, ClusterError> {
         Err(ClusterError::refused("this server reads no backups".into()))
     }
-    /// The bytes of a backup, and how many.
+    /// Reads a backup, and returns its bytes with their length.
     async fn read_backup(
         &self,
         schedule: ResourceId,
@@ -191,7 +195,7 @@ pub trait Connections: Send + Sync + 'static {
     async fn console(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Connects to the VNC server of a VM, wherever it runs. [`ClusterError::Refused`]: it was started without a screen.
     async fn screen(&self, vm: VmId) -> Result<Box<dyn Duplex>, ClusterError>;
-    /// Opens a TCP connection to a port of a VM, wherever it runs; its security groups are not asked.
+    /// Opens a TCP connection to a port of a VM, wherever it runs, bypassing its security groups.
     async fn connect(&self, vm: VmId, port: u16) -> Result<Box<dyn Duplex>, ClusterError>;
     /// Opens a connection to a database's primary, wherever it is.
     async fn connect_database(&self, database: ResourceId) -> Result<Box<dyn Duplex>, ClusterError>;
@@ -216,7 +220,7 @@ pub trait Federation: Send + Sync + 'static {
         controller: Option<&str>,
         by: &str,
     ) -> Result<SignedTreaty, ClusterError>;
-    /// Asks another city, over whichever of its servers can be reached.
+    /// Queries another city, through whichever of its servers is reachable.
     async fn ask_city(&self, question: CityQuestion) -> Result<http::Response<Body>, ClusterError>;
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Cloud, Origin, Service, ok, reply};
 
-/// Clients require a date, and do not interpret it.
+/// A fixed date. Clients require one, and do not interpret it.
 const UPDATED: &str = "2026-01-01T00:00:00Z";
 
 #[derive(Clone, Copy)]

@@ -45,7 +45,7 @@ impl Fault {
         Self::new(409, message)
     }
 
-    /// `noun` is capitalised, as in `Security group`.
+    /// Builds a "not found" error. `noun` is capitalised, as in `Security group`.
     pub(super) fn not_found(noun: &str, id: &str) -> Self {
         let capitalised = |word: &str| -> String {
             word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect()
@@ -56,7 +56,7 @@ impl Fault {
         Self::new(404, format!("{noun} {id} could not be found.")).of_type(&format!("{name}NotFound"))
     }
 
-    /// For a field or value whose effect the platform lacks.
+    /// The fault for a field or value that the platform does not implement.
     pub(super) fn unsupported(what: &str) -> Self {
         Self::bad_request(format!("{what} is not supported by this cloud."))
     }
@@ -171,7 +171,7 @@ impl From<Problem> for Fault {
     }
 }
 
-/// For the record of an operation. The conversion back gives the same status and message.
+/// Converts a fault for the record of an operation. The conversion back gives the same status and message.
 impl From<Fault> for Problem {
     fn from(fault: Fault) -> Self {
         match fault.problem {

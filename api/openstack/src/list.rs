@@ -138,13 +138,13 @@ fn compare(left: &Value, right: &Value) -> Ordering {
     key(left).cmp(&key(right))
 }
 
-/// Which part of a list a request wants, in which order.
+/// The paging and sort order of a list request.
 pub(super) struct Page {
     limit: Option<usize>,
     marker: Option<String>,
     offset: usize,
     is_reverse: bool,
-    /// Each key, and whether it is descending.
+    /// Each sort key, and whether it is descending.
     order: Vec<(String, bool)>,
     /// The direction of the items' own order, which breaks ties.
     is_descending: bool,
@@ -158,7 +158,8 @@ pub(super) struct Paged<T> {
 }
 
 impl Page {
-    /// `items` are the oldest first. `field` returns the value of `id` or of a sortable key.
+    /// Selects one page of `items`, which are ordered oldest first. `field` returns the value of `id` or of a
+    /// sortable key.
     pub(super) fn of<T>(
         &self,
         os: &Os,
@@ -246,7 +247,7 @@ impl Os {
     }
 }
 
-/// Only these fields of a view; all of them if none is named.
+/// Keeps only these fields of a view, or all fields if none is named.
 pub(super) fn select(mut view: Value, fields: &[String]) -> Value {
     if let Some(object) = view.as_object_mut().filter(|_| fields.iter().any(|field| !field.is_empty())) {
         object.retain(|key, _| fields.contains(key));

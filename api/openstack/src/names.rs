@@ -4,7 +4,7 @@ use scp_model::{Name, NodeId, name::NAME_BYTES_MAX};
 use scp_state::{NameScope, State};
 use uuid::Uuid;
 
-/// A hyphen and six hex digits.
+/// Length of a name's suffix: a hyphen and six hex digits.
 const SUFFIX_BYTES: usize = 7;
 
 /// The display name itself if it is valid and free. Otherwise the nearest valid name, with a random suffix if that is taken.
@@ -36,7 +36,8 @@ pub(super) fn gives_vm_name(display_name: &str, name: &Name) -> bool {
     plain(&host_label(display_name)).as_ref() == Some(name)
 }
 
-/// A VM's name is its guest's host name, which in Nova is one label in lower case.
+/// Converts a text to one lower-case label. A VM's name is its guest's host name, which has that form in
+/// Nova.
 fn host_label(text: &str) -> String {
     text.to_ascii_lowercase().replace(['.', '_'], "-")
 }

@@ -29,9 +29,9 @@ use super::{Cloud, Fault, Result, Service, hex};
 const AUTH_TOKEN: &str = "x-auth-token";
 /// The project's id in the paths of Cinder and Trove.
 const PATH_PROJECT: &str = "token_project";
-/// A read of this node's state copies a pointer.
+/// Polling interval. It can be short, because reading this node's state only copies a pointer.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Long enough for a server to restart.
+/// Maximum wait for a quorum: long enough for a server to restart.
 pub(super) const QUORUM_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Dereferences to the [`Call`], for its state and permission checks.
@@ -42,14 +42,15 @@ pub(super) struct Os {
     pub(super) service: Service,
     /// `https://HOST:PORT`, as the client reaches this node.
     pub(super) origin: String,
-    /// With the service's prefix and the query.
+    /// The request URI, including the service's prefix and the query.
     pub(super) uri: Uri,
     pub(super) user: UserId,
     /// The token's project. Only Keystone accepts other tokens; for those it is the nil id.
     pub(super) project: ProjectId,
     /// Until when the request may wait, and still be answered within its time limit.
     deadline: Instant,
-    /// For how long a step is repeated without a quorum. Zero where the client can repeat its request at little cost.
+    /// How long a step is retried without a quorum. Zero where the client can repeat its request at little
+    /// cost.
     pub(super) quorum_wait: Duration,
 }
 
@@ -105,7 +106,8 @@ impl Os {
         Ok(Self { call, v1, service, origin, uri, user, project, deadline, quorum_wait })
     }
 
-    /// For the steps of an operation. They write no response, so the service, the URL and the deadline are placeholders.
+    /// Creates the context for the steps of an operation. They write no response, so the service, the URL and
+    /// the deadline are placeholders.
     pub(super) fn of_operation(call: Call, v1: Router, project: ProjectId) -> Self {
         let (service, origin, uri) = (Service::Compute, String::new(), Uri::default());
         let (user, deadline) = (requester(call.actor()).unwrap_or_default(), Instant::now());

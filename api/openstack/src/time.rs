@@ -5,19 +5,20 @@ use scp_model::Timestamp;
 
 use super::{Fault, Result};
 
-/// `2026-01-31T12:00:00Z`: Nova, Neutron and Glance.
+/// Formats a time as `2026-01-31T12:00:00Z`, for Nova, Neutron and Glance.
 pub(super) fn seconds(at: Timestamp) -> String {
     let mut text = Time(at).to_string();
     text.replace_range(text.len() - ".000Z".len().., "Z");
     text
 }
 
-/// `2026-01-31T12:00:00.000000`: Cinder, and some fields of Nova. Keystone's tokens append `Z`.
+/// Formats a time as `2026-01-31T12:00:00.000000`, for Cinder and some fields of Nova. Keystone's tokens
+/// append `Z`.
 pub(super) fn micros(at: Timestamp) -> String {
     Time(at).to_string().replace('Z', "000")
 }
 
-/// ISO 8601. A time without an offset is in UTC, and a date without a time is its midnight.
+/// Parses ISO 8601. A time without an offset is in UTC, and a date without a time is its midnight.
 pub(super) fn parse(field: &str, text: &str) -> Result<Timestamp> {
     let full = text.replacen(' ', "T", 1);
     let forms = ["", "Z", ":00Z", "T00:00:00Z"];

@@ -14,9 +14,10 @@ use uuid::Uuid;
 
 use super::{Fault, Os, Result, input, names};
 
-/// Of concurrent changes to one object, at least one succeeds in each round. Terraform sends ten at a time.
+/// Limit on retries. Of concurrent changes to one object, at least one succeeds in each round, and Terraform
+/// sends ten at a time.
 const ATTEMPTS_MAX: usize = 32;
-/// A response describes one object, or is the end of a log.
+/// Maximum size of a response, which describes one object or is the end of a log.
 const RESPONSE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
 
 /// A request to `/v1`. Its path holds ids and platform names only, never a client's text.
@@ -57,12 +58,12 @@ impl V1 {
         Self::json(Method::PATCH, path, body)
     }
 
-    /// Committed with the route's first command, for that command's subject.
+    /// Adds annotations, which are committed with the route's first command, for that command's subject.
     pub(super) fn annotations(self, annotations: AnnotationChange) -> Self {
         Self { annotations: Some(annotations), ..self }
     }
 
-    /// Refused if the subject no longer has this [tag](scp_state::State::tag).
+    /// Makes the request fail if the subject no longer has this [tag](scp_state::State::tag).
     pub(super) fn if_match(self, tag: Option<u64>) -> Self {
         Self { tag, ..self }
     }
@@ -139,7 +140,7 @@ impl Os {
         }
     }
 
-    /// As [`Self::create`] for a command without a route. The handler has to check the permission first.
+    /// Like [`Self::create`], for a command without a route. The handler has to check the permission first.
     pub(super) async fn commit_new(
         &mut self,
         scope: NameScope,
@@ -158,7 +159,7 @@ impl Os {
         }
     }
 
-    /// As [`Self::change`] for a command without a route. The handler has to check the permission first.
+    /// Like [`Self::change`], for a command without a route. The handler has to check the permission first.
     pub(super) async fn commit_change(
         &mut self,
         change: impl Fn(&Self) -> Result<(Command, AnnotationChange)>,

@@ -23,13 +23,13 @@ pub struct Bundle {
     pub page: &'static str,
     /// The third-party licence notices.
     pub licenses: &'static str,
-    /// What is below `/assets/`: its name, its bytes, and its bytes in gzip.
+    /// The files below `/assets/`: name, contents, and gzipped contents.
     pub files: &'static [(&'static str, &'static [u8], &'static [u8])],
 }
 
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; img-src 'self'; font-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; style-src 'self'";
-/// For all other responses, which may hold tenants' bytes.
+/// Content security policy of all other responses, which may contain tenants' data.
 const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
 const MEDIA_TYPES: [(&str, &str); 6] = [
     (".js", "text/javascript; charset=utf-8"),
@@ -50,7 +50,7 @@ pub(crate) fn routes(bundle: Bundle) -> Router<Server> {
         )
 }
 
-/// For every response.
+/// Adds the security headers that every response gets.
 pub(crate) fn restrict(headers: &mut HeaderMap) {
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(HeaderValue::from_static(DATA_POLICY));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

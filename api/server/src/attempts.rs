@@ -42,29 +42,30 @@ use super::{
 use crate::v1::Problem;
 
 const WINDOW: Duration = Duration::from_secs(600);
-/// Entries of one kind for one user and address in a window.
+/// Maximum entries of one kind for one user and address in a window.
 const EACH_SOURCE_MAX: u32 = 10;
-/// Failures of one kind in a window: a permanent flood writes a few MB a day.
+/// Maximum failures of one kind in a window, so that a permanent flood writes only a few MB a day.
 const FAILURES_MAX: u32 = 100;
-/// Successful logins in a window.
+/// Maximum successful logins recorded in a window.
 const LOGINS_MAX: u32 = 1000;
-/// A commit takes milliseconds. A slower one continues in the background.
+/// How long to wait for the commit, which normally takes milliseconds. A slower one continues in the
+/// background.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
-/// Of a path or a reason.
+/// Maximum length of a recorded path or reason.
 const TEXT_CHARACTERS_MAX: usize = 200;
 const NOBODY: UserId = UserId::from_u128(0);
 
-/// What is known of the request that this task serves.
+/// What is known about the request that this task serves.
 #[derive(Default)]
 struct Trail {
     actor: Option<Actor>,
     /// A user of another city.
     visitor: Option<String>,
-    /// In which a permission was missing.
+    /// The project in which a permission was missing.
     project: Option<ProjectId>,
     /// The index and the subject of each audited access.
     accesses: Vec<(u64, Subject)>,
-    /// The state has rejected its command, which is an entry already.
+    /// The state has rejected the request's command, which is already an audit entry.
     is_rejected: bool,
 }
 
@@ -158,7 +159,7 @@ pub(super) async fn login(
 ) {
     let is = |code: Code| error.is_some_and(|problem| problem.code == code.text());
     if is(Code::TotpRequired) {
-        // The first half of a login with a second factor.
+        // This is only the first half of a login with a second factor.
         return;
     }
     let failure = error.map(|problem| match user {
@@ -167,7 +168,7 @@ pub(super) async fn login(
         Some(_) if is(Code::LoginFailed) => "the password is wrong".to_owned(),
         None | Some(_) => short(&problem.detail, TEXT_CHARACTERS_MAX),
     });
-    // What is not a name may be a password in the wrong field.
+    // Input that is not a valid name may be a password typed into the wrong field.
     let unknown = || Name::new(typed).map_or_else(|_| "(not a name)".to_owned(), |name| name.to_string());
     let address = Some(address.to_canonical()).filter(|address| !address.is_unspecified());
     let class = if failure.is_some() { Class::FailedLogin } else { Class::Login };
@@ -197,7 +198,8 @@ struct Window {
     written: u32,
     /// Entries by user and address. Only a source that got an entry is here.
     sources: BTreeMap<Source, u32>,
-    /// The last attempt of each source that exceeded a budget, with their count. None: all sources without an entry.
+    /// The last attempt of each source that exceeded a budget, with their count. The key `None` stands for
+    /// all sources without an entry.
     omitted: BTreeMap<Option<Source>, (Actor, RecordAttempt)>,
 }
 
@@ -206,7 +208,7 @@ type Source = (Actor, Option<IpAddr>);
 enum Admission {
     Write(RecordAttempt),
     Omitted,
-    /// The caller has the window summarised at this time.
+    /// The caller must summarise the window at this time.
     FirstOmitted(Instant),
 }
 

@@ -28,7 +28,7 @@ fn is_by(user: UserId, entry: &AuditEntry) -> bool {
     entry.proposal.actor.without_address() == Actor::User(user, None)
 }
 
-/// What operators work with. What a tenant had and is gone is not among it.
+/// Whether operators work with this subject. A tenant's deleted objects are not included.
 fn is_of_machines(subject: Subject) -> bool {
     match subject {
         Subject::Node(_) | Subject::JoinToken(_) | Subject::Flavor(_) => true,

@@ -28,7 +28,7 @@ use scp_model::{
     tenancy::{CityRole, ProjectRole, TokenLimits, User},
 };
 
-/// An API token, and what it may of what its owner may.
+/// An API token, and its limits on its owner's permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WithToken {
     pub id: ApiTokenId,
@@ -36,12 +36,12 @@ pub struct WithToken {
 }
 
 impl WithToken {
-    /// It may nothing that needs a role in the city.
+    /// Whether the token is barred from everything that needs a city role.
     pub(crate) fn is_for_projects(&self) -> bool {
         self.limits.project.is_some() || self.limits.role.is_some()
     }
 
-    /// Asked of what its owner may; `Err`: what is missing.
+    /// Checks an action that the token's owner is allowed. The error says what the token lacks.
     fn permits(&self, action: Action, rule: &Rule, scope: Scope) -> Result<(), String> {
         let TokenLimits { project, role, is_read_only } = self.limits;
         if action == Action::ApiTokenManage {
@@ -69,7 +69,7 @@ impl WithToken {
     }
 }
 
-/// Who asks.
+/// The identity of the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
     /// Root on this server, over the local socket: the city's administrator.
@@ -78,15 +78,15 @@ pub enum Identity {
         id: UserId,
         city_roles: BTreeSet<CityRole>,
         grants: BTreeMap<ProjectId, ProjectRole>,
-        /// The API token that a program of theirs asks with.
+        /// The API token with which the user's client authenticates.
         token: Option<WithToken>,
     },
-    /// Somebody of another city, who only asks.
+    /// A user of another city, who can only query.
     Visitor(Visitor),
 }
 
 impl Identity {
-    /// A user as they are now.
+    /// The identity of a user, with the user's current roles.
     pub fn of(user: &User, token: Option<WithToken>) -> Self {
         let (city_roles, grants) = (user.city_roles.clone(), user.grants.clone());
         Self::User { id: user.id, city_roles, grants, token }
@@ -119,7 +119,7 @@ impl Identity {
     }
 }
 
-/// On what.
+/// The scope that an action applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     City,
@@ -129,7 +129,7 @@ pub enum Scope {
 
 macro_rules! actions {
     ($($action:ident,)*) => {
-        /// Everything that the API does for somebody.
+        /// All actions that the API performs for a caller.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Action { $($action,)* }
 
@@ -154,7 +154,7 @@ actions! {
 }
 
 impl Action {
-    /// Whether it changes nothing, and shows nothing that is worth a change.
+    /// Whether the action changes nothing, and reveals nothing as powerful as a change.
     fn only_reads(self) -> bool {
         match self {
             Self::StatusRead
@@ -207,20 +207,20 @@ impl Action {
     }
 }
 
-/// Not permitted.
+/// A refusal of permission.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("this needs {needs}")]
 pub struct Denial {
-    /// Who may.
+    /// Describes who is permitted.
     pub needs: String,
-    /// The asker may, but not with this API token.
+    /// The caller is permitted, but not with this API token.
     pub by_token: bool,
 }
 
-/// Who may do an action: any of these suffices.
+/// The roles that may perform an action; any one of them suffices.
 struct Rule {
     everyone: bool,
-    /// Users on their own account.
+    /// Users may act on their own account.
     own: bool,
     city: &'static [CityRole],
     /// This role in the project, or a higher one.
@@ -235,7 +235,7 @@ const fn project(role: ProjectRole, city: &'static [CityRole]) -> Rule {
     Rule { everyone: false, own: false, city, project: Some(role) }
 }
 
-/// The table.
+/// The permission table.
 const fn rule(action: Action) -> Rule {
     use CityRole::{Admin, Auditor, Operator};
     use ProjectRole::{Manager, Member, Reader};
@@ -301,7 +301,8 @@ pub fn authorize(identity: &Identity, action: Action, scope: Scope) -> Result<()
     permitted.map_err(|needs| Denial { needs, by_token: true })
 }
 
-/// Roles count as at home, but for one thing: what is in projects is seen in those that the treaty names, never in all at once.
+/// Authorises a visitor. Roles count as at home, with one exception: project contents are visible only in the
+/// projects that the treaty names, never in all at once.
 fn visit(visitor: &Visitor, rule: &Rule, scope: Scope) -> Result<(), Denial> {
     let has_role = rule.everyone || rule.city.iter().any(|role| visitor.roles.contains(role));
     let is_open = match scope {

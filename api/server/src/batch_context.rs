@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::call::Call;
 use crate::v1::BATCH_CHANGES_MAX;
 
-/// Given to each change of a batch: it need not find out again who asks.
+/// Passed to each change of a batch, so that it need not authenticate the caller again.
 #[derive(Clone)]
 pub(crate) struct BatchContext {
     pub(crate) call: Call,
@@ -22,13 +22,14 @@ struct Waiting {
     answer: oneshot::Sender<Result<Answer, ClusterError>>,
 }
 
-/// Takes a proposal of each change.
+/// Collects the proposal of each change.
 #[derive(Clone)]
 pub(crate) struct Proposals(mpsc::Sender<Waiting>);
 
 impl Proposals {
-    /// Proposals are carried to the leader while the second part is polled, all that wait at once. Polled after the
-    /// changes, and by the same task, it finds those of all that got so far. It ends with the last of them.
+    /// The returned future sends all waiting proposals to the leader together whenever it is polled. Polled
+    /// after the changes, and by the same task, it finds the proposals of all changes that got that far. It
+    /// ends with the last of them.
     pub(crate) fn carried(cluster: Arc<dyn Cluster>) -> (Self, impl Future<Output = ()> + Send) {
         let (queue, waiting) = mpsc::channel(BATCH_CHANGES_MAX);
         (Self(queue), carry(cluster, waiting))
@@ -63,7 +64,7 @@ async fn carry(cluster: Arc<dyn Cluster>, mut waiting: mpsc::Receiver<Waiting>) 
 async fn propose(cluster: &dyn Cluster, group: Vec<Waiting>) {
     let (proposals, callers): (_, Vec<_>) = group.into_iter().map(|it| (it.proposal, it.answer)).unzip();
     for (caller, answer) in callers.into_iter().zip(cluster.propose_many(proposals).await) {
-        // Whoever asked may have gone.
+        // The caller may have gone away.
         let _ = caller.send(answer);
     }
 }

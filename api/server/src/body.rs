@@ -13,10 +13,11 @@ use tokio::time::timeout;
 use super::{faults, idempotency::BodySum, problem::Code};
 use crate::v1::{BODY_BYTES_MAX, Problem};
 
-/// A JSON body is small, and its request is given up after 30 s.
+/// Timeout for reading a JSON body. The body is small, and its request times out after 30 s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A login has a name, a password of at most [`crate::v1::PASSWORD_BYTES_MAX`] bytes, and a code or a token.
+/// Maximum body size of an unauthenticated request. A login has a name, a password of at most
+/// [`crate::v1::PASSWORD_BYTES_MAX`] bytes, and a code or a token.
 const STRANGER_BYTES_MAX: usize = 16 << 10;
 
 /// In a request's extensions: a lower limit than [`BODY_BYTES_MAX`].
@@ -69,7 +70,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     // Notepad and PowerShell put a byte order mark in front.
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    // An array would be taken for the fields in their order.
+    // Serde would read an array as the fields in their order.
     if bytes.trim_ascii_start().first() != Some(&b'{') {
         return Err(Problem::new(Code::MalformedRequest, "the body is not a JSON object"));
     }
@@ -82,7 +83,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     Ok(value)
 }
 
-/// A second and closer look at a body: seldom needed, so that it may take its time.
+/// Examines a rejected body more closely. This is seldom needed, so it may be slow.
 fn not_taken<T: DeserializeOwned>(
     bytes: &[u8],
     error: &serde_path_to_error::Error<serde_json::Error>,
@@ -108,7 +109,7 @@ fn malformed(error: &serde_json::Error) -> Problem {
     Problem::new(Code::MalformedRequest, format!("the body is not JSON: {error}"))
 }
 
-/// The query.
+/// The parsed query string.
 pub struct Params<T>(pub T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {

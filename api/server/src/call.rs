@@ -62,22 +62,22 @@ pub struct Call {
     pub state: Arc<State>,
     pub age_ms: u64,
     pub identity: Identity,
-    /// What says who asks.
+    /// The credential that identifies the caller.
     pub(crate) proof: Proof,
-    /// For what outlasts the request.
+    /// Authorises work that outlasts the request.
     pub permit: Permit,
-    /// Where the asker is; none: on this server, or in another city.
+    /// The caller's address; `None` on this server, or for a caller in another city.
     address: Option<IpAddr>,
     key: Key,
-    /// What the asker read of what is to be changed.
+    /// The tag of the object as the caller last read it.
     read: Option<u64>,
-    /// What is to be labelled with its change.
+    /// Label changes to apply together with the request's change.
     pub(crate) labels: LabelChanges,
     /// Annotations to commit with the change.
     pub annotations: Option<Box<AnnotationChange>>,
     /// The change also protects its subject against deletion.
     pub(crate) protects: bool,
-    /// Where its change is proposed with others.
+    /// The batch in which the request's change is proposed with others.
     proposals: Option<Proposals>,
     /// The change is a step of this operation.
     pub(crate) fence: Option<OperationFence>,
@@ -167,7 +167,7 @@ impl Call {
     }
 }
 
-/// By header or query; the query goes first, being the more visible.
+/// Reads the consistency from the header or the query. The query wins, being more visible.
 pub(crate) fn consistency(parts: &Parts) -> Result<Consistency, Problem> {
     let query = parts.uri.query().unwrap_or_default();
     let asked = query.split('&').find_map(|pair| pair.strip_prefix("consistency="));
@@ -183,12 +183,12 @@ pub(crate) fn consistency(parts: &Parts) -> Result<Consistency, Problem> {
     }
 }
 
-/// Bytes in which a UUID of version 7 has its time.
+/// Number of bytes in which a UUID of version 7 stores its time.
 const ORDER_BYTES: usize = 6;
 
-/// A UUID that follows from another and the parts, and only from them. It stands in the same order: ids of
-/// version 7 are in order of their making, and so are those derived from them. The state's tables are
-/// ordered, and what is made together is then kept together, which costs a fraction of what scattered ids do.
+/// Derives a UUID deterministically from another one and the parts, preserving order: ids of version 7 sort
+/// by creation time, and so do those derived from them. The state's tables are ordered, so objects created
+/// together are stored together, which costs a fraction of what scattered ids do.
 pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
     let mut hash = Sha256::new();
     hash.update(from.as_bytes());
@@ -202,7 +202,7 @@ pub fn derived(from: Uuid, parts: &[&[u8]]) -> Uuid {
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-/// What is told to whom may not do something.
+/// The problem that is returned to a caller who lacks a permission.
 pub(crate) fn forbidden(denial: &Denial) -> Problem {
     let remedy = match denial.by_token {
         true => "Use another token, or make one that may: scpctl token create NAME".to_owned(),
@@ -216,7 +216,7 @@ impl Call {
         &*self.server.shared.cluster
     }
 
-    /// Who asks, and from where.
+    /// The caller's identity and address.
     pub fn actor(&self) -> Actor {
         match (self.identity.actor(), self.address) {
             (Actor::User(user, _), address) => Actor::User(user, address),
@@ -225,7 +225,7 @@ impl Call {
         }
     }
 
-    /// The asker by name, for people of other cities.
+    /// The caller's name, for display in other cities.
     pub(crate) fn who(&self) -> String {
         match &self.identity {
             Identity::Local(node) => {
@@ -243,7 +243,7 @@ impl Call {
         authorize(&self.identity, action, scope).is_ok()
     }
 
-    /// Whether the asker sees what all tenants have.
+    /// Whether the caller may see the names of all tenants' objects.
     pub(crate) fn names(&self) -> Names {
         if self.allowed(Action::VmRead, Scope::City) { Names::Told } else { Names::Withheld }
     }
@@ -319,13 +319,13 @@ impl Call {
         Ok(())
     }
 
-    /// An id for what the client gave none: a repeat with the same key gets the same.
+    /// An id for an object for which the client gave none. A retry with the same key gets the same id.
     pub(crate) fn made_id(&self) -> Uuid {
         derived(self.request().0, &[b"id"])
     }
 
-    /// The answer to this request, when it was carried out before. Asked first by what takes away the
-    /// ground it stands on: a repeated deletion finds nothing to delete.
+    /// The response to this request if it was executed before. Requests that remove their own precondition
+    /// check this first: a repeated deletion finds nothing to delete.
     pub(crate) fn repeated(&self) -> Option<Result<(), Problem>> {
         let answer = self.state.requests.get(&self.request())?;
         Some(answer.result.clone().map_err(|rejection| self.concealed(rejection).into()))
@@ -335,7 +335,7 @@ impl Call {
         self.key.request(self.state.level)
     }
 
-    /// With the condition and the labels that came with the request.
+    /// Adds the request's precondition and label changes to the command.
     fn amended(&mut self, command: Command) -> Result<Command, Problem> {
         let (tag, labels) = (self.read.take(), std::mem::take(&mut self.labels));
         let (annotations, fence, protects) =
@@ -376,7 +376,7 @@ impl Call {
         self.commit(Command::Amend(Box::new(amend))).await
     }
 
-    /// Has it committed, and goes on with a state that has it applied.
+    /// Commits the command, and continues with a state in which it is applied.
     pub async fn commit(&mut self, command: Command) -> Result<(), Problem> {
         let cluster = self.server.shared.cluster.clone();
         let request = self.request();
@@ -403,7 +403,7 @@ impl Call {
         let mut snapshot =
             cluster.read(if here { Consistency::Stale } else { Consistency::Linearizable }).await?;
         if snapshot.state.index < answer.index {
-            // The index is told a moment before its state is.
+            // The index is published a moment before its state.
             snapshot = cluster.read(Consistency::Linearizable).await?;
         }
         let Snapshot { state, age_ms } = snapshot;
@@ -424,7 +424,8 @@ impl Call {
         applied.answer.result.map_err(|rejection| self.refused(name.as_ref(), project, rejection))
     }
 
-    /// What a committed creation made. Not there: the key was another request's, or it is gone again.
+    /// The object that a committed creation made. It is missing if the key belonged to another request, or it
+    /// has been deleted since.
     pub(crate) fn made<T>(&self, value: Option<T>) -> Result<T, Problem> {
         value.ok_or_else(|| {
             Problem::new(
@@ -444,7 +445,7 @@ impl Call {
         self.answer(StatusCode::CREATED, body)
     }
 
-    /// About one thing that can be changed: with its tag.
+    /// The response for one changeable object, with its tag.
     pub fn one(&self, subject: Subject, body: &impl Serialize) -> Answer {
         self.ok(body).map(|answer| tag::put(&self.state, subject, answer))
     }
@@ -453,14 +454,14 @@ impl Call {
         self.created(body).map(|answer| tag::put(&self.state, subject, answer))
     }
 
-    /// So many bytes, as they come, for as long as the request stays permitted.
+    /// Streams `length` bytes as they arrive, for as long as the request stays permitted.
     pub fn bytes(&self, length: u64, bytes: ByteStream) -> Response {
         let mut response = self.byte_stream(bytes);
         response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
         response
     }
 
-    /// The same for an unknown length.
+    /// Streams a response of unknown length.
     pub(crate) fn byte_stream(&self, bytes: ByteStream) -> Response {
         let mut response = Response::new(Body::from_stream(self.permit.clone().guard(bytes)));
         let headers = response.headers_mut();
@@ -479,7 +480,7 @@ impl Call {
         Ok(self.stamp(response))
     }
 
-    /// Says which state the answer is from.
+    /// Adds the headers that identify the state from which the response was read.
     pub(crate) fn stamp(&self, mut response: Response) -> Response {
         let headers = response.headers_mut();
         headers.insert(v1::APPLIED_INDEX, HeaderValue::from(self.state.index));

@@ -41,12 +41,12 @@ use super::{
 };
 use crate::v1::{self, Problem};
 
-/// Who asks, between the two cities.
+/// Header that identifies the caller in requests between two cities.
 const ASKER: HeaderName = HeaderName::from_static("x-scp-asker");
-/// Headers of a question that mean the same in every city.
+/// Headers of a query that mean the same in every city.
 const PASSED_ON: [HeaderName; 3] =
     [header::ACCEPT, HeaderName::from_static(v1::CONSISTENCY), HeaderName::from_static(v1::REQUEST_ID)];
-/// A city whose servers have all moved but one is still found.
+/// Maximum number of addresses sent, so that a city is still found if all of its servers but one have moved.
 const ADDRESSES_MAX: usize = 32;
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -54,14 +54,14 @@ const MINUTE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FromCity(pub ResourceId);
 
-/// A person of another city, as that city says.
+/// A person of another city, as that city describes them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Asker {
     user: String,
     roles: BTreeSet<CityRole>,
 }
 
-/// A question of another city, before the treaty was asked.
+/// A query from another city, before it is checked against the treaty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visit {
     treaty: ResourceId,
@@ -69,20 +69,21 @@ pub struct Visit {
     asker: Asker,
 }
 
-/// Somebody whom a treaty lets ask.
+/// A caller whom a treaty allows to send queries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Visitor {
     pub city: Name,
     pub country: Country,
     pub user: String,
     pub roles: BTreeSet<CityRole>,
-    /// Those of which the treaty lets them know.
+    /// The projects that the treaty lets the visitor see.
     pub projects: BTreeSet<ProjectId>,
     /// The most sensitive class that the treaty names.
     pub data: DataClass,
 }
 
-/// What a route tells, as treaties name it. All others are closed to other cities: contents, consoles and secrets among them.
+/// The kind of query that a route serves, as treaties name it. All other routes are closed to other cities,
+/// including contents, consoles and secrets.
 pub(crate) fn question_of(route: &str) -> Option<Question> {
     let path: Vec<&str> = route.strip_prefix("/v1/")?.split('/').collect();
     Some(match path[..] {
@@ -98,7 +99,7 @@ pub(crate) fn question_of(route: &str) -> Option<Question> {
     })
 }
 
-/// Passes questions for other cities on, and lets in what other cities may ask.
+/// Forwards queries for other cities, and admits the queries that other cities may send.
 pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Request, next: Next) -> Response {
     if server.door == Door::City {
         let route = request.extensions().get::<MatchedPath>().map(|route| route.as_str().to_owned());
@@ -128,7 +129,7 @@ pub(crate) async fn doorkeeper(State(server): State<Server>, mut request: Reques
     }
 }
 
-/// Where this city can be reached, for the other one to remember.
+/// This city's addresses, for the other city to remember.
 async fn addresses(server: &Server) -> Option<HeaderValue> {
     let state = server.shared.cluster.read(Consistency::Stale).await.ok()?.state;
     let nodes = state.nodes.values().take(ADDRESSES_MAX);
@@ -138,7 +139,7 @@ async fn addresses(server: &Server) -> Option<HeaderValue> {
 
 enum Passed {
     Answered(Response),
-    /// It is for this city.
+    /// The request is for this city.
     IsOurs(Request),
 }
 
@@ -156,7 +157,7 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
     }
     let name = Name::new(text.trim()).map_err(|_| no_treaty(&text))?;
     let treaty = treaty_in_force(&call, &name).await?;
-    // Not the whole URI, which has a scheme and a host in HTTP/2.
+    // Use only path and query: in HTTP/2 the URI also has a scheme and a host.
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     call.asks_abroad(name, path.clone()).await?;
     let headers = asked_by(&call, &parts.headers)?;
@@ -168,7 +169,7 @@ async fn pass_on(server: &Server, city: &HeaderValue, request: Request) -> Resul
     Ok(Passed::Answered(answer))
 }
 
-/// Why the other city does not answer the question, in its own words.
+/// The other city's own explanation of why it refused the query.
 pub(crate) async fn refusal(answer: Response) -> Problem {
     const BYTES_MAX: usize = 64 << 10;
     let silent = || Problem::new(Code::CityUnreachable, "the other city refuses, and does not say why");
@@ -186,7 +187,8 @@ pub(crate) async fn treaty_in_force(call: &Call, city: &Name) -> Result<Resource
     Ok(resource.id)
 }
 
-/// Headers of a question to another city: who asks, and what of a request's own means the same there.
+/// Headers of a query to another city: the caller's identity, and the request's own headers that mean the
+/// same there.
 pub(crate) fn asked_by(call: &Call, given: &HeaderMap) -> Result<HeaderMap, Problem> {
     let passed_on =
         PASSED_ON.into_iter().filter_map(|name| given.get(&name).cloned().map(|value| (name, value)));
@@ -219,7 +221,7 @@ fn in_force(name: &Name, treaty: &scp_model::treaty::Treaty, now: Timestamp) -> 
 fn asker(call: &Call) -> Asker {
     let roles = match &call.identity {
         Identity::Local(_) => [CityRole::Admin].into(),
-        // What a token may is said of this city's projects; it takes no role abroad.
+        // A token's limits refer to this city's projects, so it carries no role to another city.
         Identity::User { token: Some(token), .. } if token.is_for_projects() => BTreeSet::new(),
         Identity::User { city_roles, .. } => city_roles.clone(),
         Identity::Visitor(_) => BTreeSet::new(),
@@ -228,7 +230,8 @@ fn asker(call: &Call) -> Asker {
 }
 
 impl Visit {
-    /// Whatever the visitor asks for: a server that is cut off from its city does not know whether the treaty still holds.
+    /// The consistency to use, whatever the visitor requests: a server that is cut off from its city does not
+    /// know whether the treaty still holds.
     pub(crate) fn consistency() -> Consistency {
         if scp_mutant::on("old-treaty-believed") { Consistency::Stale } else { Consistency::Linearizable }
     }
@@ -242,7 +245,7 @@ impl Visit {
         Ok(Self { treaty, question, asker })
     }
 
-    /// What the treaty, as it is now, lets the asker do here.
+    /// Determines what the current treaty allows the caller to do in this city.
     pub(crate) fn judge(&self, state: &CityState, now: Timestamp) -> Result<Visitor, Problem> {
         let own = state.city.as_ref().map(|city| city.name.to_string()).unwrap_or_default();
         let refused = |why: String| Problem::new(Code::NoTreaty, why);
@@ -258,7 +261,7 @@ impl Visit {
             return Err(refused(format!("the treaty with {own} does not let you ask about its {named}"))
                 .remedy("Another treaty can: scpctl federate invite CITY --controller TEXT --until DAY"));
         }
-        // Whoever asks for images or servers sees nothing that a project keeps to itself.
+        // A query for images or servers reveals nothing that is private to a project.
         let projects = match self.question == Question::Projects {
             true => {
                 let is_named = |project: &&ProjectId| {
@@ -275,19 +278,20 @@ impl Visit {
         Ok(Visitor { city, country, user, roles, projects, data })
     }
 
-    /// How many questions a minute its treaty allows; none when there is no treaty any more.
+    /// How many queries a minute the treaty allows; `None` if the treaty no longer exists.
     pub(crate) fn limit(&self, state: &CityState) -> Option<u32> {
         state.spec_of::<scp_model::treaty::Treaty>(self.treaty).map(|treaty| treaty.questions_a_minute)
     }
 }
 
 impl Call {
-    /// Writes a question to another city down, before it is asked.
+    /// Records a query to another city in the audit log, before it is sent.
     pub(crate) async fn asks_abroad(&self, city: Name, question: String) -> Result<(), Problem> {
         self.question(Access::QuestionAbroad, Abroad { city, user: None, question }).await
     }
 
-    /// Writes a question of another city down, before it is answered. Pieces of an image are part of one.
+    /// Records a query from another city in the audit log, before it is answered. The pieces of an image
+    /// belong to one query.
     pub(crate) async fn is_questioned(&self, parts: &Parts) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         if parts.uri.path().contains("/pieces/") {
@@ -297,7 +301,8 @@ impl Call {
         self.question(Access::Question, Abroad { city, user, question: parts.uri.to_string() }).await
     }
 
-    /// That an image may go to whoever asks. Within the city it may; to another one, as the treaty and its owner's policy say.
+    /// Checks that an image may be copied to the caller. Within the city it may; for another city, the treaty
+    /// and its owner's policy decide.
     pub(crate) fn may_copy(&self, image: ImageId) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         let class = self.state.class_of_image(image);
@@ -311,7 +316,7 @@ impl Call {
         self.may_know(image)
     }
 
-    /// That its owner's policy lets whoever asks see an image's name and labels.
+    /// Checks that the owner's policy lets the caller see an image's name and labels.
     pub(crate) fn may_know(&self, image: ImageId) -> Result<(), Problem> {
         let Identity::Visitor(visitor) = &self.identity else { return Ok(()) };
         match self.state.forbids_copy(image, visitor.country, self.cluster().now()) {
@@ -325,12 +330,12 @@ impl Call {
     }
 }
 
-/// Counts the questions of each city.
+/// Counts the queries of each city.
 #[derive(Debug, Default)]
 pub(crate) struct Visits(Mutex<BTreeMap<ResourceId, (Instant, u32)>>);
 
 impl Visits {
-    /// One more question, where so many a minute are allowed.
+    /// Counts one query against a limit of `limit` per minute.
     pub(crate) fn count(&self, visit: &Visit, limit: u32) -> Result<(), Problem> {
         let now = Instant::now();
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);

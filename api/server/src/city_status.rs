@@ -12,29 +12,29 @@ use super::{
 };
 use crate::{health::VOTERS_MIN, v1};
 
-/// A node that has everything says so every second. What is older than this may not be so any more.
+/// An up-to-date node confirms that every second. An older confirmation may no longer be true.
 const CURRENT_MS_MAX: u64 = 5_000;
 
-/// What is known of the state that an answer is made from.
+/// The freshness of the state from which a response is built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// A majority confirmed it.
+    /// A quorum confirmed that the state is current.
     Confirmed,
-    /// Nobody was asked; it was up to date so long ago.
+    /// The state was not confirmed; it was current `age_ms` ago.
     Old { age_ms: u64 },
-    /// A majority was asked, and did not confirm it.
+    /// A quorum was asked to confirm the state, and did not.
     Unconfirmed,
 }
 
 /// What the receiver of a status may see, and how recent its probes have to be.
 pub(crate) struct Audience {
-    /// None: the whole city with its nodes.
+    /// `None` means the entire city, including its nodes.
     pub projects: Option<BTreeSet<ProjectId>>,
     pub names: Names,
     pub recency: Recency,
 }
 
-/// The status that this node gives without asking for a majority.
+/// The status that this node reports without consulting a quorum.
 pub async fn seen_here(cluster: &dyn Cluster) -> Result<v1::Status, ClusterError> {
     let Snapshot { state, age_ms } = cluster.read(Consistency::Stale).await?;
     let audience = Audience { projects: None, names: Names::Told, recency: Recency::Minute };
@@ -55,7 +55,7 @@ pub(crate) async fn status(
             false => cluster.servers_there(in_grace).await,
         }
     };
-    // Each waits for those that are silent.
+    // Run both concurrently, because each waits for unresponsive nodes.
     let (contacts, servers_there) = futures::join!(cluster.contacts(), servers_there);
     let Audience { projects, names, recency } = audience;
     let is_visible = |project: Option<ProjectId>| {
@@ -92,8 +92,8 @@ pub(crate) async fn status(
     view::status(state, &agreement, quorum, seen)
 }
 
-/// Whether this node knows that the city can agree. It does not when it has only heard so some time ago, or when those who
-/// would have to agree do not answer.
+/// Whether this node knows that the city has a quorum. It does not if its confirmation is old, or if the
+/// voters needed do not respond.
 fn quorum(agreement: &Agreement, seen: &Seen, reading: Reading) -> Quorum {
     let answers = |node: &NodeId| !matches!(seen.contacts.get(node), Some(Contact::Silent(_)));
     let leads = agreement.leader.as_ref().is_some_and(answers);

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::{FromCity, Server};
 use crate::v1;
 
-/// The hash of the asked city that the asking one holds.
+/// The hash of the queried city's log that the querying city holds.
 #[derive(Deserialize)]
 struct Held {
     entry: Option<u64>,

@@ -22,23 +22,23 @@ use super::{
     token::{self, Purpose, TokenError, Unverified},
 };
 
-/// So that people, and programs that look for secrets where they should not be, know what it is.
+/// Lets people and secret scanners recognise an API token.
 const PREFIX: &str = "scp_";
 const ID_BYTES: usize = 16;
 const SECRET_BYTES: usize = 20;
 
-/// What a program keeps.
+/// The text form of an API token, which the client stores.
 pub(crate) fn api_token_text(id: ApiTokenId, secret: &[u8; SECRET_BYTES]) -> String {
     format!("{PREFIX}{}{}", HEXLOWER.encode(id.0.as_bytes()), HEXLOWER.encode(secret))
 }
 
-/// A new secret, and what the state keeps of it.
+/// A new secret, and the digest that the state stores of it.
 pub(crate) fn new_secret() -> ([u8; SECRET_BYTES], Digest) {
     let secret = rand::random();
     (secret, Digest(Sha256::digest(secret).into()))
 }
 
-/// Well-formed, not believed yet.
+/// A credential that is well-formed, but not verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Credential {
     Access(Unverified),
@@ -57,7 +57,7 @@ impl Credential {
         Ok(Self::Api { id, secret_digest: Digest(Sha256::digest(secret).into()) })
     }
 
-    /// Who asks, when everything about it holds.
+    /// Returns the caller's identity if the credential passes all checks.
     pub(crate) fn verify(
         &self,
         proven: &SignatureCache,
@@ -70,7 +70,7 @@ impl Credential {
         }
     }
 
-    /// The same for one that was verified before: cheap enough for every event.
+    /// Rechecks a credential that was verified before. Cheap enough for every event.
     pub fn check(&self, state: &State, now: Timestamp) -> Result<Identity, TokenError> {
         let (id, secret_digest) = match self {
             Self::Access(token) => return token.identity(token.check(state, now)?, state, now),
@@ -93,7 +93,7 @@ impl Credential {
         Some(EndSession { user, session: SessionId(id), expires_at })
     }
 
-    /// When it ends by itself.
+    /// When the credential expires.
     pub fn expires_at(&self, state: &State) -> Option<Timestamp> {
         match self {
             Self::Access(token) => Some(token.claims.expires_at),
@@ -102,15 +102,15 @@ impl Credential {
     }
 }
 
-/// Has the use of an API token written down, at most once an hour. Its request does not wait for that, and nothing is lost
-/// when it fails: the next use is written down instead.
+/// Records the use of an API token, at most once an hour. The request does not wait for that, and a failure
+/// loses nothing: the next use is recorded instead.
 pub fn record_use(cluster: &std::sync::Arc<dyn Cluster>, state: &State, actor: Actor) {
     let Actor::Program { token: id, .. } = actor else { return };
     let now = cluster.now();
     let Some(token) = state.tenancy.api_tokens.get(&id).filter(|token| use_is_due(token, now)) else {
         return;
     };
-    // All nodes that are asked within this time propose the same request, and it is applied once.
+    // All nodes that see the token within this period propose the same request, which is applied once.
     let last = token.used_at.map_or(0, |used| used.0).to_be_bytes();
     let this = (now.0 / API_TOKEN_USE_EVERY_MS).to_be_bytes();
     let request = RequestId(super::derived(id.0, &[b"use", &last, &this]));

@@ -64,12 +64,13 @@ impl SubjectKind {
     }
 }
 
-/// Those of a project are its readers'; the rest is the city's; what concerns a user, theirs too.
+/// A project's events are visible to its readers, and the others to the city's roles. Users also see the
+/// events that concern them.
 pub(crate) fn visible(identity: &Identity, event: &Event) -> bool {
     match (event.project, event.subject) {
         (Some(project), _) => authorize(identity, Action::EventRead, Scope::Project(project)).is_ok(),
         (None, Subject::User(user)) if identity.user() == Some(user) => true,
-        // The names of API tokens are their owners' affair.
+        // The names of API tokens are private to their owners.
         (None, Subject::ApiToken(_)) => authorize(identity, Action::UserRead, Scope::City).is_ok(),
         (None, _) => authorize(identity, Action::CityEventRead, Scope::City).is_ok(),
     }
@@ -80,7 +81,7 @@ pub(crate) fn oldest(state: &State) -> u64 {
     state.next_event - state.events.len() as u64
 }
 
-/// Whether a watch can begin at `next`. A number that is yet to come is another city's, or another life's
+/// Whether a watch can start at `next`. A number in the future belongs to another city, or to an earlier life
 /// of this one.
 pub(crate) fn is_kept(state: &State, next: u64) -> bool {
     (oldest(state)..=state.next_event).contains(&next)

@@ -32,13 +32,13 @@ use super::{
 };
 use crate::v1;
 
-/// A request waits so long for a package to be read. A later request gets the result.
+/// How long a request waits for a package to be read. A later request gets the result.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// After a package could not be read.
+/// Delay before retrying a package that could not be read.
 const RETRY_AFTER: Duration = Duration::from_secs(300);
 const NAMES_MAX: usize = 10;
 
-/// The exposed files; none if the package could not be read.
+/// The exposed files; `None` if the package could not be read.
 type Scan = Shared<BoxFuture<'static, Option<Arc<[String]>>>>;
 
 pub(crate) struct Exposure {

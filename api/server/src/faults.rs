@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use crate::v1::InvalidField;
 
-/// Whoever has more is told the rest the next time.
+/// Maximum number of faults per response. Further ones are reported in the next attempt.
 const FAULTS_MAX: usize = 32;
 
-/// What serde expects, as people say it.
+/// Human-readable names of the types that serde expects.
 const KINDS: [(&str, &str); 8] = [
     ("a string", "text"),
     ("a boolean", "true or false"),
@@ -23,15 +23,15 @@ const KINDS: [(&str, &str); 8] = [
     ("f", "a number"),
 ];
 
-/// Reads a body whose numbers are written as `1.0`, as some languages write all of theirs.
+/// Reads a body whose integers are written as `1.0`, as some languages write all numbers.
 pub(super) fn with_whole_numbers<T: DeserializeOwned>(body: &Value) -> Option<T> {
     let mut body = body.clone();
     make_whole(&mut body).then(|| serde_json::from_value(body).ok())?
 }
 
-/// Whether a number was changed.
+/// Converts integral floats to integers, and returns whether any was changed.
 fn make_whole(value: &mut Value) -> bool {
-    /// Beyond it not every whole number has a place of its own.
+    /// Beyond this value, not every integer is exactly representable.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     match value {
         Value::Number(number) if number.is_f64() => {
@@ -47,12 +47,12 @@ fn make_whole(value: &mut Value) -> bool {
 }
 
 struct Fault {
-    /// Where it is, as the parts of a path.
+    /// Location of the fault, as path components.
     place: Vec<String>,
     message: String,
 }
 
-/// The first fault of a body, as that kind of request.
+/// The first fault of a body that is read as a request of type `T`.
 fn first<T: DeserializeOwned>(body: &Value) -> Option<Fault> {
     let error = serde_path_to_error::deserialize::<_, T>(body).err()?;
     let mut place: Vec<String> = error
@@ -71,7 +71,7 @@ fn first<T: DeserializeOwned>(body: &Value) -> Option<Fault> {
     Some(Fault { place, message })
 }
 
-/// What stands between the first backticks.
+/// The text between the first pair of backticks.
 fn quoted(message: &str) -> Option<String> {
     message.split('`').nth(1).map(str::to_owned)
 }
@@ -94,7 +94,7 @@ pub(super) fn all<T: DeserializeOwned>(mut body: Value) -> Vec<InvalidField> {
     found
 }
 
-/// `grants[0].role`.
+/// Formats a path, such as `grants[0].role`.
 fn shown(place: &[String]) -> String {
     let mut text = String::new();
     for part in place {
@@ -107,7 +107,7 @@ fn shown(place: &[String]) -> String {
     if text.is_empty() { "body".into() } else { text }
 }
 
-/// The body with something in that place at which serde does not stop.
+/// Returns the body with a placeholder at the fault's place, so that serde continues past it.
 fn mended<T: DeserializeOwned>(body: &Value, Fault { place, message }: &Fault) -> Option<Value> {
     let (last, parents) = place.split_last()?;
     // What is there may be one of a few words; what is not known has to go.

@@ -17,15 +17,15 @@ use uuid::Uuid;
 use super::{Door, Server, attempts, errors::internal, problem::Code, revocation::PermitSlot};
 use crate::v1::{PROBLEM_JSON, Problem, REQUEST_ID};
 
-/// Names and values of all headers, and the target: a token and a cookie's worth many times over.
+/// Maximum total size of the headers and the target: many times that of a token and a cookie.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 const URI_BYTES_MAX: usize = 8 << 10;
 const REQUEST_ID_BYTES_MAX: usize = 64;
-/// Of a foreign error's text, what is passed on.
+/// Maximum length of a foreign error's text that is passed on.
 const FOREIGN_BYTES_MAX: usize = 4 << 10;
 /// Filters in `SCPD_LOG` select the log of requests by this name.
 const LOG_TARGET: &str = "scp_api::server::frame";
-/// Route label of what has none.
+/// The route label of requests that match no route.
 const NO_ROUTE: &str = "none";
 
 /// The id that the response and the log will have.
@@ -56,7 +56,7 @@ pub async fn frame(State(server): State<Server>, mut request: Request, next: Nex
     response
 }
 
-/// The client's, when it is harmless in a log; otherwise a new one.
+/// The client's request id if it is harmless in a log; otherwise a new one.
 fn request_id(headers: &HeaderMap) -> String {
     let given = headers.get(REQUEST_ID).and_then(|value| value.to_str().ok());
     let harmless = |text: &&str| {
@@ -95,7 +95,7 @@ async fn bounded(
     let work = AssertUnwindSafe(next.run(request)).catch_unwind();
     let limit = server.shared.options.request_timeout;
     let done = match upload {
-        // It has no time limit, but ends with its permission.
+        // The request has no time limit, but ends when its permission does.
         Some(permit) => tokio::select! {
             biased;
             done = work => Ok(done),
@@ -125,7 +125,7 @@ fn header_bounds(request: &Request) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A place among the requests in progress. Whether the node is alive can always be asked.
+/// Takes a permit for a request in progress. The liveness check needs none.
 fn place(server: &Server, route: &str) -> Result<Option<OwnedSemaphorePermit>, Problem> {
     if route == "/healthz" {
         return Ok(None);
@@ -139,7 +139,7 @@ pub(crate) fn overloaded() -> Problem {
         .remedy("Try again in a second, or ask another node.")
 }
 
-/// Gives every error its body, and every answer the request's id.
+/// Gives every error its body, and every response the request's id.
 pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     let problem = match response.extensions_mut().remove::<Problem>() {
         Some(problem) => Some(problem),
@@ -161,7 +161,7 @@ pub(crate) async fn finish(mut response: Response, id: &str) -> Response {
     response
 }
 
-/// An error that none of our routes made.
+/// Converts an error that none of our routes produced.
 pub async fn foreign(response: &mut Response) -> Problem {
     let status = response.status();
     let body = std::mem::take(response.body_mut());

@@ -22,7 +22,7 @@ use uuid::Uuid;
 use super::{authorize::Identity, call::derived};
 use crate::v1::{self, Problem};
 
-/// With the checksum of a body: there is one.
+/// Flag beside the checksum that indicates that the request has a body.
 const HAS_BODY: u64 = 1 << 32;
 
 /// The checksum of a request's body, known when that has been read.
@@ -37,7 +37,8 @@ impl BodySum {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
-    /// Of this user and route only: nobody is answered by another's request, nor by another kind of their own.
+    /// The key, scoped to this user and route, so that no request gets the response of another user or
+    /// another route.
     scoped: Uuid,
     given: Uuid,
     body: BodySum,
@@ -57,14 +58,14 @@ impl Key {
         Self { scoped, given, body }
     }
 
-    /// For a request that the server makes itself, which nobody repeats.
+    /// A new key for a request that the server makes itself, which is never retried.
     pub(crate) fn fresh() -> Self {
         Self { scoped: Uuid::now_v7(), given: Uuid::now_v7(), body: BodySum::default() }
     }
 
     pub(crate) fn request(&self, level: Level) -> RequestId {
         if level < Level::RESOURCES {
-            // Servers of the first release have to find what this one has done.
+            // Servers of the first release have to recognise requests that this one has executed.
             return RequestId(self.scoped);
         }
         let sum = self.body.0.load(Ordering::Relaxed).to_be_bytes();
@@ -78,7 +79,7 @@ impl Key {
         RequestId(Uuid::from_bytes(bytes))
     }
 
-    /// That no request with another body had this key.
+    /// Checks that no request with a different body has used this key.
     pub(crate) fn is_not_used_for_another(&self, state: &State) -> Result<(), Problem> {
         let request = self.request(state.level);
         let is_reused = state.level >= Level::RESOURCES && state.requests.has_another_of_its_key(&request);

@@ -69,12 +69,12 @@ impl Invalid {
         }
     }
 
-    /// The value, or its reason among the others.
+    /// Returns the value, or adds its error to the others.
     pub fn take<T, E: Cause>(&mut self, field: &str, value: Result<T, E>) -> Option<T> {
         value.map_err(|why| self.add(field, why)).ok()
     }
 
-    /// A name for something new. One that looks like an id would be taken for one.
+    /// Validates the name of a new object. A name that looks like an id would be mistaken for one.
     pub fn name(&mut self, field: &str, text: &str) -> Option<Name> {
         let name = self.take(field, Name::new(text))?;
         let like_id = Uuid::try_parse(text).is_ok() || NodeId::from_str(text).is_ok();
@@ -82,7 +82,7 @@ impl Invalid {
         Some(name)
     }
 
-    /// The id that the client made, or the one made here.
+    /// The id that the client generated, or else `made`.
     pub fn id<T: FromStr<Err: Display>>(&mut self, text: Option<&str>, made: T) -> Option<T> {
         match text {
             None => Some(made),
@@ -90,7 +90,7 @@ impl Invalid {
         }
     }
 
-    /// A number within its range; for none, its default.
+    /// Validates that a number is within its range; an absent one gets its default.
     pub fn number(
         &mut self,
         field: &str,
@@ -116,7 +116,7 @@ impl Invalid {
     }
 }
 
-/// After `finish`, what was collected is there.
+/// Unwraps a collected value, which is always present after `finish`.
 pub fn valid<T>(value: Option<T>) -> T {
     value.expect("a value that is missing has its reason among the invalid fields, which were told")
 }

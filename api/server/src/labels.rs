@@ -14,7 +14,7 @@ use serde::{
 use super::invalid::Invalid;
 use crate::{input, v1::LabelsSet};
 
-/// What is asked for, valid as labels; an empty value takes the label away.
+/// Validates the requested labels. An empty value removes the label.
 pub(crate) fn changes(asked: &LabelsSet, invalid: &mut Invalid) -> LabelChanges {
     let mut changes = LabelChanges::new();
     for (key, value) in asked {
@@ -32,7 +32,7 @@ pub(crate) fn changes(asked: &LabelsSet, invalid: &mut Invalid) -> LabelChanges 
 /// A body that may have `labels` beside its own fields.
 pub(crate) struct Labelled<T> {
     pub(crate) labels: LabelsSet,
-    /// Whether it has nothing else.
+    /// Whether the request contains nothing but labels.
     pub(crate) is_alone: bool,
     pub(crate) rest: T,
 }
@@ -63,7 +63,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Reader<T> {
     }
 }
 
-/// The fields of a body but for its labels, which are put aside.
+/// The fields of a body other than its labels, which are extracted separately.
 struct Others<'a, A> {
     fields: A,
     labels: &'a mut Option<LabelsSet>,

@@ -104,7 +104,7 @@ use self::{
     signature_cache::SignatureCache,
 };
 
-/// JSON text that is there already.
+/// A response from JSON text that is already serialised.
 pub fn json_text(text: String) -> axum::response::Response {
     ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], text).into_response()
 }

@@ -22,22 +22,22 @@ use tower::ServiceExt;
 
 use super::unread;
 
-/// Connections at once: some 50 KiB each.
+/// Maximum number of concurrent connections, of some 50 KiB each.
 const CONNECTIONS_MAX: usize = 4096;
-/// Whoever has not finished the TLS handshake by then is not coming.
+/// A client that has not finished the TLS handshake within this time is given up.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Nor who has not sent its headers. Between two requests it is how long a connection may be idle: clients keep theirs for
-/// up to 90 s, and would lose a request on one that is closed before.
+/// Time limit for sending a request's headers. It is also how long a connection may be idle between requests:
+/// clients keep theirs for up to 90 s, and would lose a request on one that is closed earlier.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(120);
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// Requests at once on one HTTP/2 connection.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// After a failed accept (no file descriptors left), others get a chance to close.
+/// Pause after a failed accept (no file descriptors left), so that other connections can close.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Open connections have this long to finish when the server stops.
 const DRAIN_MAX: Duration = Duration::from_secs(10);
 
-/// What both loops share.
+/// State shared by both accept loops.
 struct Connections {
     places: Arc<Semaphore>,
     stopping: watch::Sender<bool>,
@@ -59,8 +59,8 @@ impl Connections {
     }
 }
 
-/// Serves HTTPS until `stop`. `tls` is asked for its certificate at each handshake, so a renewed one
-/// (through its resolver) takes effect at once. ALPN should offer `h2` and `http/1.1`.
+/// Serves HTTPS until `stop`. `tls` supplies its certificate at each handshake, so a renewed one (through its
+/// resolver) takes effect immediately. ALPN should offer `h2` and `http/1.1`.
 pub async fn serve_tls(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
@@ -95,7 +95,7 @@ pub async fn serve_tls(
     connections.drain().await;
 }
 
-/// Serves the local socket until `stop`. Who may open it is said by the socket file's mode.
+/// Serves the local socket until `stop`. The socket file's mode determines who may open it.
 pub async fn serve_unix(listener: UnixListener, router: Router, stop: impl Future<Output = ()>) {
     let connections = Connections::new();
     tokio::pin!(stop);

@@ -18,11 +18,11 @@ use uuid::Uuid;
 use super::{attempts, authorize::Identity, call::Call};
 use crate::v1::Problem;
 
-/// Longer than an election, and shorter than clients wait.
+/// Timeout for recording an access: longer than an election, and shorter than clients wait.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
 impl Call {
-    /// Writes down that the asker is about to see this.
+    /// Records in the audit log that the caller is about to access the subject.
     pub async fn look(&self, access: Access, subject: Subject) -> Result<(), Problem> {
         // Variables are in the city's log, and nothing is read when blocks are zeroed.
         if !matches!(access, Access::Environment | Access::ZeroDamagedBlocks) {
@@ -38,13 +38,13 @@ impl Call {
         self.record(RecordAccess { access, subject, abroad }).await
     }
 
-    /// The same for a download, which `scpctl where` lists.
+    /// Records a download, which `scpctl where` lists.
     pub async fn export(&self, subject: Subject) -> Result<(), Problem> {
         let is_listed = self.state.level >= scp_model::Level::THIRD;
         self.look(if is_listed { Access::Export } else { Access::Content }, subject).await
     }
 
-    /// That its project's policy lets an object's data pass through this node.
+    /// Checks that the project's policy lets an object's data pass through this node.
     pub(crate) fn may_pass_here(&self, subject: Subject) -> Result<(), Problem> {
         let Some(here) = self.state.nodes.get(&self.cluster().node()) else { return Ok(()) };
         let now = self.cluster().now();
@@ -61,7 +61,7 @@ impl Call {
         }))
     }
 
-    /// Writes down a question between cities.
+    /// Records a query between cities.
     pub(crate) async fn question(&self, access: Access, abroad: Abroad) -> Result<(), Problem> {
         self.record(RecordAccess { access, subject: Subject::City, abroad: Some(abroad) }).await
     }

@@ -32,7 +32,7 @@ pub(crate) struct Meter {
     durations: Family<Route, Histogram, fn() -> Histogram>,
 }
 
-/// 1 ms to 16 s.
+/// A histogram from 1 ms to 16 s.
 fn durations() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 15))
 }

@@ -5,13 +5,13 @@ use scp_state::{NameScope, State};
 
 use crate::v1::Problem;
 
-/// A name that is asked for.
+/// A requested name.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
     pub(crate) scope: NameScope,
     name: Name,
     kind: &'static str,
-    /// What is to have it, where that is there already.
+    /// The object that gets the name, if it already exists.
     of: Option<Subject>,
 }
 
@@ -20,7 +20,7 @@ impl Asked {
         Self { scope: NameScope::Keypairs(project), name: name.clone(), kind: "keypair", of: None }
     }
 
-    /// Of a command that gives something a name.
+    /// Extracts the requested name from a command that names an object.
     pub(crate) fn of(state: &State, command: &Command) -> Option<Self> {
         if let Command::ChangeVm(change) = command {
             let (name, vm) = (change.name.clone()?, state.compute.vms.get(&change.vm)?);
@@ -55,11 +55,11 @@ impl Asked {
         Some(Self { scope, name: name.clone(), kind, of: None })
     }
 
-    /// That nothing has the name in another case. What has it exactly is judged where it cannot race: it may be this very
-    /// thing, asked for again.
+    /// Checks that no object has the name in a different case. An exact match is checked in the state, where
+    /// it cannot race: it may be this very object, requested again.
     pub(crate) fn is_free_in_any_case(&self, state: &State) -> Result<(), Problem> {
         let other = state.name_in_another_case(self.scope, &self.name);
-        // It may write its own name in another way.
+        // An object may change the case of its own name.
         let is_its_own =
             |other: &&Name| self.of.is_some() && state.named(self.scope, other.as_str()) == self.of;
         let Some(other) = other.filter(|other| !is_its_own(other)) else { return Ok(()) };
@@ -73,7 +73,7 @@ impl Asked {
         Err(Problem { detail, ..taken })
     }
 
-    /// Where it is to be.
+    /// The project in which the name is requested.
     pub(crate) fn project(&self) -> Option<ProjectId> {
         match self.scope {
             NameScope::Nodes

@@ -16,7 +16,7 @@ const DESCRIPTION: &str = "The native API of the Storm Cloud Platform. Any node 
 request. Errors are application/problem+json (RFC 9457). Writes take an Idempotency-Key header (a UUID): a \
 repeat with the same key is done once. Reads take ?consistency=stale. See docs/api.md.";
 
-/// The document of all routes, finished: who we are, and that a token is needed.
+/// Finishes the document of all routes by adding the API's description and the token requirement.
 pub(crate) fn finish(mut document: OpenApi) -> String {
     document.info = InfoBuilder::new()
         .title("Storm Cloud Platform")
@@ -43,7 +43,7 @@ pub(crate) fn finish(mut document: OpenApi) -> String {
 
 const METHODS: [&str; 5] = ["get", "post", "put", "patch", "delete"];
 
-/// Ids of operations that several have: they are the names of functions, and each resource has a `list`.
+/// Operation ids that occur more than once. Ids are function names, and each resource has a `list`.
 fn repeated_ids(document: &Value) -> BTreeSet<String> {
     let items = document["paths"].as_object().into_iter().flatten();
     let operations = items.flat_map(|(_, item)| item.as_object().into_iter().flatten());
@@ -52,7 +52,7 @@ fn repeated_ids(document: &Value) -> BTreeSet<String> {
     ids.filter(|id| !seen.insert(*id)).map(str::to_owned).collect()
 }
 
-/// Ids that say too little where they are the names of functions in a client.
+/// Replacements for ids that say too little as function names in a client.
 const CLEARER_IDS: [(&str, &str); 5] = [
     ("image", "label_image"),
     ("keypair", "label_keypair"),
@@ -61,7 +61,7 @@ const CLEARER_IDS: [(&str, &str); 5] = [
     ("show_statu", "show_status"),
 ];
 
-/// What generators of clients need and the annotations do not say of each operation.
+/// Adds to an operation what client generators need and the annotations omit.
 fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet<String>) {
     let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
     if repeated.contains(&id) {
@@ -98,7 +98,8 @@ fn complete(operation: &mut Value, method: &str, path: &str, repeated: &BTreeSet
         conditions(operation, method);
     }
     if method != "get" && !["/v1/tokens", "/v1/session", "/v1/batch"].contains(&path) {
-        // Said in words alone: where a format says it, clients take an object of their language and cannot send it.
+        // Describe the format only in prose: with a declared format, clients take an object of their language
+        // and cannot send it.
         let key = json!({
             "name": IDEMPOTENCY_KEY, "in": "header", "required": false, "schema": { "type": "string" },
             "description": "A UUID that names the request: one that comes again with the same key and body is done once.",
@@ -114,14 +115,14 @@ fn add_parameter(operation: &mut Value, parameter: Value) {
     }
 }
 
-/// Whether a route is about one thing that people change.
+/// Whether a route is about one object that users change.
 fn is_tagged(path: &str) -> bool {
     let parts: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let has_none = ["backup-targets", "directories", "join-tokens", "legal-bases", "operations", "uploads"];
     matches!(parts[..], ["v1", kind, one] if one.starts_with('{') && !has_none.contains(&kind))
 }
 
-/// What the answer is about is told with its `ETag`, and a change can be tied to it.
+/// Documents that the response carries the object's `ETag`, and that a change can be conditional on it.
 fn conditions(operation: &mut Value, method: &str) {
     if ["get", "patch"].contains(&method) {
         operation["responses"]["200"]["headers"]["ETag"] = json!({
@@ -140,7 +141,7 @@ fn conditions(operation: &mut Value, method: &str) {
     }
 }
 
-/// What the server refuses, said before it is sent.
+/// Adds the server's limits to the schemas, so that clients know them before sending.
 fn limits(schemas: &mut Value) {
     for (name, schema) in schemas.as_object_mut().into_iter().flatten() {
         let Some(fields) = schema.get_mut("properties").and_then(Value::as_object_mut) else { continue };
@@ -156,7 +157,7 @@ fn limits(schemas: &mut Value) {
     }
 }
 
-/// As `scp_model::Name` has it.
+/// The same rule as in `scp_model::Name`.
 const NAME_PATTERN: &str = "^[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?$";
 
 pub(crate) async fn serve(document: Arc<str>) -> Response {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::v1::{LIMIT_DEFAULT, LIMIT_MAX, List, ListQuery, Problem};
 
-/// A list query, understood.
+/// A parsed list query.
 pub(crate) struct Filter<K, P> {
     limit: usize,
     after: Option<K>,
@@ -80,7 +80,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
             && self.selector.matches(labels())
     }
 
-    /// One page of `map`: those that `keep` keeps, as `view` shows them.
+    /// Returns one page of `map`, filtered by `keep` and converted by `view`.
     pub(crate) fn page<V: Clone, T>(
         &self,
         map: &OrdMap<K, V>,
@@ -91,8 +91,8 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         self.cut(map.range((from, Bound::Unbounded)).filter(|(_, value)| keep(value)), view)
     }
 
-    /// The same for what belongs to projects: of one project, its own names lead to it, however large
-    /// the city is.
+    /// Returns a page of objects that belong to projects. For one project, it uses that project's name index,
+    /// so the cost does not depend on the city's size.
     pub(crate) fn page_of<V, T>(
         &self,
         state: &State,
@@ -113,7 +113,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
         self.cut(values.filter(|(_, value)| keep(value)), view)
     }
 
-    /// Of what is in the order of its ids.
+    /// Returns one page of items that are ordered by id.
     pub(crate) fn page_over<V, T>(
         &self,
         all: impl Iterator<Item = (K, V)>,
@@ -150,7 +150,7 @@ impl<K: FromStr + Display + Ord + Clone, P: DeserializeOwned> Filter<K, P> {
     }
 }
 
-/// What has a name in that scope.
+/// The subjects that have a name in the scope.
 fn names_in(state: &State, scope: NameScope) -> impl Iterator<Item = Subject> {
     // A name begins with a letter or a digit, and of those `0` is the least.
     let first = Name::new("0").expect("`0` is a name");

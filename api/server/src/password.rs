@@ -19,16 +19,18 @@ use tokio::{
 use super::{errors::internal, problem::Code, throttle::origin};
 use crate::{input::text, v1::Problem};
 
-/// Hashes at once: 128 MiB in all, so that logins never crowd a node's memory.
+/// Maximum number of concurrent hashes. They take 128 MiB in all, so logins never exhaust a node's memory.
 const HASHES_MAX: usize = 2;
 /// A login waits this long for its turn: two thirds of a request's time limit.
 const TURN_MAX: Duration = Duration::from_secs(20);
-/// Logins that wait: a quarter of the requests that a node has in progress, so a flood leaves room for all others.
+/// Maximum number of waiting logins. It is a quarter of a node's requests in progress, so a flood leaves
+/// capacity for all others.
 const WAITING_MAX: usize = 256;
-/// Those from one address, so that its flood delays other logins by some seconds, and does not exclude them.
+/// Maximum waiting logins from one address, so that its flood delays other logins by some seconds, and does
+/// not exclude them.
 const WAITING_OF_ADDRESS_MAX: usize = 128;
 
-/// Whether the password belongs to the hash. Takes its time.
+/// Whether the password matches the hash. This is slow by design.
 fn verify(hash: &str, password: &str) -> bool {
     let Ok(hash) = PasswordHash::new(hash) else { return false };
     let is_of = |password: &str| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok();
@@ -37,7 +39,7 @@ fn verify(hash: &str, password: &str) -> bool {
     is_of(&one_form) || (one_form != password && is_of(password))
 }
 
-/// Hashes for the whole API of a node.
+/// Computes password hashes for the whole API of a node.
 #[derive(Clone)]
 pub(crate) struct Passwords {
     cost: PasswordCost,
@@ -62,7 +64,7 @@ impl Drop for Waiting<'_> {
 pub(crate) struct Turn(Arc<OwnedSemaphorePermit>);
 
 impl Turn {
-    /// The turn lasts until the work ends, even if its request is cancelled.
+    /// Runs `work`. The turn lasts until it ends, even if its request is cancelled.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
         let permit = self.0.clone();
         let done = tokio::task::spawn_blocking(move || {
@@ -84,8 +86,8 @@ impl Passwords {
         turn.run(move || hash(cost, &password)).await?.map_err(|why| internal(&why))
     }
 
-    /// `None`: there is no such user. It takes the same time as for one that there is, so that nobody
-    /// learns by the clock who exists.
+    /// `None` stands for an unknown user. The check then takes the same time as for an existing one, so that
+    /// timing does not reveal who exists.
     pub(crate) async fn verify(
         &self,
         turn: &Turn,
@@ -96,7 +98,7 @@ impl Passwords {
         turn.run(move || verify(&hash, &password)).await
     }
 
-    /// A hash at today's cost that belongs to no password anybody knows.
+    /// Returns a hash with the current cost that matches no known password.
     fn nobody(&self) -> String {
         let PasswordCost { memory_kib, passes, lanes } = self.cost;
         let (salt, hash) = ("AAAAAAAAAAAAAAAAAAAAAA", "A".repeat(43));

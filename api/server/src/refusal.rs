@@ -19,11 +19,11 @@ use super::{
 };
 use crate::v1::Problem;
 
-/// So many are named; of more it is said how many.
+/// Maximum number of objects that are named; further ones are only counted.
 const NAMED_MAX: usize = 3;
 
 impl Call {
-    /// Why something was refused that is to have that name, or is of that project.
+    /// Explains the rejection of an object that was to have that name, or belongs to that project.
     pub(crate) fn refused(
         &self,
         asked: Option<&Asked>,
@@ -96,7 +96,7 @@ impl Call {
         }
     }
 
-    /// Whether the asker may know its name.
+    /// Whether the caller may know the subject's name.
     fn sees(&self, subject: Subject) -> bool {
         let within = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
         match subject {
@@ -120,8 +120,9 @@ impl Call {
         }
     }
 
-    /// The same rejection without the names of resources that the asker may not see. Servers, public images and external
-    /// networks are used by all projects, and the state names the user as `KIND NAME`, before any comma.
+    /// Removes from a rejection the names of resources that the caller may not see. Servers, public images
+    /// and external networks are used by all projects, and the state names the user as `KIND NAME`, before
+    /// any comma.
     pub(crate) fn concealed(&self, rejection: Rejection) -> Rejection {
         let is_hidden = |kind: Kind, name: &str| {
             let mut named = self.state.resources_of(kind).filter(|it| it.name.as_str() == name);
@@ -148,7 +149,7 @@ impl Call {
         }
     }
 
-    /// By which VMs, as far as the asker may see them.
+    /// Names the VMs that use the image, as far as the caller may see them.
     fn image_in_use(&self, image: ImageId, rejection: Rejection) -> Problem {
         let users = self.state.compute.vms.values().filter(|vm| vm.spec.images().any(|it| it == image));
         let (seen, hidden): (Vec<_>, Vec<_>) =
@@ -195,7 +196,7 @@ fn is_shared(subject: Subject) -> bool {
     is_of_city || matches!(subject, Subject::Node(_) | Subject::Image(_))
 }
 
-/// With the command that frees it from its VM, where that alone holds it.
+/// Includes the command that detaches the volume, if only its VM holds it.
 fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let subject = Subject::Resource(key);
     let problem = with_name(state, subject, rejection);
@@ -221,7 +222,8 @@ fn volume_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Probl
     Problem { remedy: remedy().or(problem.remedy.clone()), ..problem }
 }
 
-/// Calls it a share, and has the commands that unmount it from the application that the problem names.
+/// Rewords the problem for a share, and adds the commands that unmount it from the application that the
+/// problem names.
 fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
     let unmount = |user: &Resource| {
         let template = &App::of(&user.spec)?.template;
@@ -239,7 +241,7 @@ fn share_in_use(state: &State, key: ResourceKey, problem: Problem) -> Problem {
     Problem { detail, remedy: remedy.or(problem.remedy.clone()), ..problem }
 }
 
-/// Has the command that unbinds it from an application.
+/// Includes the command that unbinds the database from an application.
 fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Problem {
     let problem = with_name(state, Subject::Resource(key), rejection);
     let app = state.users_of(key).find(|user| App::of(&user.spec).is_some());
@@ -251,7 +253,7 @@ fn database_in_use(state: &State, key: ResourceKey, rejection: Rejection) -> Pro
     }
 }
 
-/// As one word of a shell.
+/// Quotes `path` as one shell argument.
 fn quoted(path: &str) -> String {
     match path.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter)) {
         true => path.to_owned(),
@@ -259,7 +261,7 @@ fn quoted(path: &str) -> String {
     }
 }
 
-/// Whether the name is that of a VM that is on its way out.
+/// Whether the name is that of a VM that is being deleted.
 fn is_going(state: &State, asked: Option<&Asked>, name: &str) -> bool {
     let Some(Subject::Vm(id)) = asked.and_then(|asked| state.named(asked.scope, name)) else { return false };
     state.compute.vms.get(&id).is_some_and(|vm| vm.status.phase == VmPhase::Deleting)
@@ -269,7 +271,7 @@ fn project_name(state: &State, project: ProjectId) -> Option<String> {
     Some(state.tenancy.projects.get(&project)?.name.to_string())
 }
 
-/// The problem with the thing's name wherever its id would stand.
+/// Builds the problem with the subject's name in place of its ID.
 fn with_name(state: &State, subject: Subject, rejection: Rejection) -> Problem {
     let problem = Problem::from(rejection);
     let name = state.name_of(subject).filter(|_| subject != Subject::City);

@@ -27,7 +27,7 @@ pub trait Scoped: Sized {
     fn get<'a>(state: &'a State, id: &Self::Id) -> Option<&'a Self>;
     fn scope(project: ProjectId) -> NameScope;
     fn project(&self) -> ProjectId;
-    /// Those of that name that everybody sees.
+    /// The objects of that name that everybody can see.
     fn public<'a>(_: &'a State, _: &Name) -> Vec<&'a Self> {
         Vec::new()
     }
@@ -100,7 +100,7 @@ impl Scoped for Image {
 }
 
 impl Call {
-    /// The projects in which the asker may do that.
+    /// The projects in which the caller may perform the action.
     pub(crate) fn projects(&self, action: Action) -> Vec<ProjectId> {
         if self.allowed(action, Scope::City) {
             return self.state.tenancy.projects.keys().copied().collect();
@@ -126,7 +126,7 @@ impl Call {
         self.state.find_department(text).ok_or_else(|| Problem::not_found("department", text))
     }
 
-    /// By id, name, or department/name.
+    /// Finds a project by id, name, or department/name.
     pub fn find_project(&self, text: &str) -> Result<&Project, Problem> {
         let visible = |project: &&Project| self.allowed(Action::ProjectRead, Scope::Project(project.id));
         let by_id = ProjectId::from_str(text).ok().and_then(|id| self.state.tenancy.projects.get(&id));
@@ -165,8 +165,7 @@ impl Call {
         projects.filter(|project| project.name.as_str() == name).collect()
     }
 
-    /// The project in which something new is made: the one that is named, or the only one there is for
-    /// the asker.
+    /// The project in which a new object is created: the named one, or else the caller's only one.
     pub(crate) fn project_for(&self, action: Action, text: Option<&str>) -> Result<&Project, Problem> {
         if let Some(text) = text {
             return self.find_project(text);
@@ -183,7 +182,7 @@ impl Call {
         }
     }
 
-    /// Something in a project, among what the asker may do `see` with.
+    /// Finds an object in a project, among those on which the caller has the permission `see`.
     pub fn find<T: Scoped>(&self, see: Action, text: &str, project: Option<&str>) -> Result<&T, Problem> {
         let within = project.map(|text| self.find_project(text)).transpose()?.map(|project| project.id);
         let sees = |project: ProjectId| self.allowed(see, Scope::Project(project));

@@ -23,15 +23,16 @@ use super::{
 };
 use crate::v1::Problem;
 
-/// Connections have to end within five seconds, and a follower applies a revocation a little after the leader.
+/// Interval between permission checks. Connections must end within five seconds, and a follower applies a
+/// revocation slightly after the leader.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What a token's expiry does to a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Expiry {
-    /// For sessions, which have no end of their own.
+    /// The connection ends. Used for sessions, which have no end of their own.
     Ends,
-    /// For transfers: a large one may take longer than a login lasts.
+    /// Expiry is ignored. Used for transfers, since a large one may outlast a login.
     Ignored,
 }
 
@@ -42,11 +43,11 @@ pub struct Permit {
     proof: Proof,
     started_at: Timestamp,
     used: Arc<Mutex<Vec<(Action, Scope)>>>,
-    /// Its audited accesses, which a two-person rule may guard.
+    /// The request's audited accesses, which a two-person rule may guard.
     accesses: Arc<Mutex<Vec<(Actor, Command)>>>,
 }
 
-/// Where a request leaves its [`Permit`] for the frame around it, which ends an upload.
+/// The slot in which a request leaves its [`Permit`] for the surrounding frame, which ends an upload.
 #[derive(Clone, Default)]
 pub(crate) struct PermitSlot(pub(crate) Arc<OnceLock<Permit>>);
 
@@ -96,9 +97,10 @@ impl Permit {
             .map_err(|it| forbidden(&it))
     }
 
-    /// The same bytes, cut off with an error when the permission is withdrawn.
+    /// Wraps a stream so that it ends with an error when the permission is withdrawn.
     ///
-    /// A task watches, not the stream: a client that pauses its download does not poll it, and gets nothing more afterwards.
+    /// A separate task does the checking, because a client that pauses its download does not poll the stream.
+    /// That client gets nothing more afterwards.
     pub fn guard(self, bytes: ByteStream) -> ByteStream {
         let mut watcher = tokio::task::JoinSet::new();
         watcher.spawn(self.withdrawn(Expiry::Ignored));
@@ -114,7 +116,7 @@ impl Permit {
 }
 
 impl PermitSlot {
-    /// As [`Permit::withdrawn`], once the request is authenticated.
+    /// Like [`Permit::withdrawn`], once the request is authenticated.
     pub(crate) async fn withdrawn(self) -> Problem {
         loop {
             match self.0.get() {

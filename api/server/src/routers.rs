@@ -21,7 +21,7 @@ use crate::{
 pub(crate) static V1: LazyLock<(Router<Server>, utoipa::openapi::OpenApi)> =
     LazyLock::new(|| routes::all().split_for_parts());
 
-/// One node's API: a router for the network and one for the local socket, over the same bounds.
+/// One node's API: a router for the network and one for the local socket, which share the same limits.
 #[derive(Clone)]
 pub struct Api<T> {
     shared: Arc<Shared>,
@@ -36,13 +36,13 @@ impl<T: Translation + Default> Api<T> {
         Self { shared, console: None, translation: PhantomData }
     }
 
-    /// The HTTPS listener also serves the web console.
+    /// Makes the HTTPS listener also serve the web console.
     pub fn with_console(self, bundle: Bundle) -> Self {
         Self { console: Some(bundle), ..self }
     }
 
-    /// For the HTTPS listener. The peer's address is expected as `ConnectInfo<SocketAddr>` in the
-    /// request's extensions, as [`listen::serve_tls`] puts it there.
+    /// The router for the HTTPS listener. It expects the peer's address as `ConnectInfo<SocketAddr>` in the
+    /// request's extensions, where [`listen::serve_tls`] puts it.
     pub fn router(&self) -> Router {
         self.routes(Door::Network)
     }
@@ -55,12 +55,13 @@ impl<T: Translation + Default> Api<T> {
         }))
     }
 
-    /// For the local socket: whoever can open it is the city's administrator.
+    /// Routes of the local socket. Anyone who can open it is the city's administrator.
     pub fn router_local(&self) -> Router {
         self.routes(Door::Local)
     }
 
-    /// For links with other cities. The treaty of a link is expected as [`FromCity`] in the request's extensions.
+    /// The router for links with other cities. It expects a link's treaty as [`FromCity`] in the request's
+    /// extensions.
     pub fn router_for_cities(&self) -> Router {
         let server = Server { shared: self.shared.clone(), door: Door::City };
         self.routes(Door::City).merge(countersign::route(server))
@@ -71,7 +72,7 @@ impl<T: Translation + Default> Api<T> {
         operations::run_assigned(Server { shared: self.shared.clone(), door: Door::Local }, stop)
     }
 
-    /// For the router's requests about staff-only sites.
+    /// Handles the router's requests about staff-only sites.
     pub fn staff_logins(&self) -> StaffLogins {
         StaffLogins::new(Server { shared: self.shared.clone(), door: Door::Network })
     }

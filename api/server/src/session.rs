@@ -43,13 +43,13 @@ use super::{
 use crate::v1::{self, Problem};
 
 const COOKIE_ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
-/// Logouts that wait for a quorum on one node; each has a task.
+/// Maximum number of logouts that wait for a quorum on one node. Each has a task.
 const PENDING_MAX: usize = 10_000;
-/// Longer than an election, and short enough for a user to wait.
+/// Timeout for the commit: longer than an election, and short enough for a user to wait.
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Without `Max-Age`: the browser also drops the cookie when it is closed.
+/// Sets no `Max-Age`, so the browser also drops the cookie when it is closed.
 pub(crate) fn set_cookie(token: &str) -> HeaderValue {
     format!("{SESSION_COOKIE}={token}; {COOKIE_ATTRIBUTES}").try_into().expect("a token is base64url")
 }
@@ -58,7 +58,7 @@ pub(crate) fn clear_cookie() -> HeaderValue {
     format!("{SESSION_COOKIE}=; {COOKIE_ATTRIBUTES}; Max-Age=0").try_into().expect("it is plain text")
 }
 
-/// Only a holder of the cookie's value can compute it, and it does not reveal that value.
+/// Only a holder of the cookie's value can compute the CSRF token, and the token does not reveal that value.
 pub(crate) fn csrf_token(token: &str) -> String {
     BASE64URL_NOPAD.encode(&Sha256::new().chain_update("scp csrf token 1\0").chain_update(token).finalize())
 }
@@ -104,7 +104,7 @@ pub(crate) fn check_origin(parts: &Parts) -> Result<(), Problem> {
 /// The credential in a request's cookie, if the request may use it.
 pub fn credential(parts: &Parts, cookie: &str) -> Result<Credential, Problem> {
     check_origin(parts)?;
-    // As digests, so that the time of the comparison reveals nothing.
+    // Compare digests, so that the comparison's timing reveals nothing.
     let is_right = |sent: &HeaderValue| Sha256::digest(sent) == Sha256::digest(csrf_token(cookie));
     if !parts.method.is_safe() && !parts.headers.get(v1::CSRF_TOKEN).is_some_and(is_right) {
         return Err(cross_origin("the request lacks the session's X-CSRF-Token"));

@@ -23,19 +23,19 @@ use crate::{
 /// Prepares a client for a server outside the city, given that server's own CA.
 type HttpClient = fn(Option<&str>) -> std::io::Result<reqwest::ClientBuilder>;
 
-/// Bounds of one node's API.
+/// Limits of one node's API.
 #[derive(Debug, Clone)]
 pub struct Options {
     pub password_cost: PasswordCost,
-    /// Requests at once; beyond it they are turned away with 503. Each holds at most a body.
+    /// Maximum number of concurrent requests, beyond which they get status 503. Each holds at most one body.
     pub requests_max: usize,
-    /// Event streams at once.
+    /// Maximum number of concurrent event streams.
     pub watches_max: usize,
-    /// Uploads at once: each writes to disk as fast as it can.
+    /// Maximum number of concurrent uploads. Each writes to disk as fast as it can.
     pub uploads_max: usize,
-    /// Consoles at once.
+    /// Maximum number of concurrent consoles.
     pub consoles_max: usize,
-    /// Any request but uploads and streams is answered by then.
+    /// Timeout of every request except uploads and streams.
     pub request_timeout: Duration,
     /// An upload or console may be silent for this long.
     pub idle_timeout: Duration,
@@ -45,13 +45,13 @@ pub struct Options {
     pub staging_dir: PathBuf,
     /// Stores the logouts that wait for a quorum. None: a restart forgets them.
     pub logouts_dir: Option<PathBuf>,
-    /// Starts the process that reads tenants' files. None: a thread of this process reads them.
+    /// Starts the process that reads tenants' files. If `None`, a thread of this process reads them.
     pub reader: Option<reader::Program>,
-    /// None: this node runs no imports and exports of dumps.
+    /// `None` if this node runs no imports and exports of dumps.
     pub jobs: Option<Arc<dyn Jobs>>,
-    /// None: this node reads no backup targets.
+    /// `None` if this node reads no backup targets.
     pub restores: Option<Arc<dyn Restores>>,
-    /// None: this node reaches no OpenID provider.
+    /// `None` if this node reaches no OpenID provider.
     pub http_client: Option<HttpClient>,
 }
 
@@ -100,7 +100,7 @@ pub struct Shared {
     pub(crate) consoles: Arc<Semaphore>,
 }
 
-/// Through which door a request came.
+/// The listener on which a request arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Door {
     Network,
@@ -110,7 +110,7 @@ pub(crate) enum Door {
     City,
 }
 
-/// What every route works with.
+/// State shared by all routes.
 #[derive(Clone)]
 pub struct Server {
     pub shared: Arc<Shared>,

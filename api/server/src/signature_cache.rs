@@ -12,13 +12,13 @@ use std::{
 
 use sha2::{Digest, Sha256};
 
-/// Signatures of one generation; two are kept. More tokens than a city has users at once, in less than
-/// 1 MiB: what is forgotten costs a verification and no more.
+/// Maximum number of signatures in each of the two generations. It exceeds a city's concurrent users, and
+/// takes less than 1 MiB. An evicted signature only costs another verification.
 const GENERATION_MAX: usize = 8192;
 
 type Hash = [u8; 32];
 
-/// Safe to share; forgets what was not asked for the longest, a generation at a time.
+/// A thread-safe cache that evicts the least recently used entries, a generation at a time.
 #[derive(Default)]
 pub(crate) struct SignatureCache {
     generations: Mutex<Generations>,
@@ -31,7 +31,7 @@ struct Generations {
 }
 
 impl SignatureCache {
-    /// Whether the signature is right, by `verify` unless it was found right before.
+    /// Whether the signature is valid. Calls `verify` unless it was found valid before.
     pub(crate) fn or_verify(
         &self,
         key: &[u8; 32],
@@ -39,7 +39,7 @@ impl SignatureCache {
         signature: &[u8; 64],
         verify: impl FnOnce() -> bool,
     ) -> bool {
-        // The text alone has no fixed length, and is in the middle: no two questions have one hash.
+        // Only the text has a variable length, so different inputs never yield the same concatenation.
         let hash = Sha256::new().chain_update(key).chain_update(text).chain_update(signature).finalize();
         let hash: Hash = hash.into();
         if self.generations().contains(&hash) {

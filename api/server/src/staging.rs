@@ -26,14 +26,14 @@ use super::{
 };
 use crate::v1::Problem;
 
-/// All archives, those that are still arriving included. Each counts as [`SMALLEST_MIB`] at least.
+/// Total space for all archives, including those still arriving. Each counts as at least [`SMALLEST_MIB`].
 const ROOM_MIB: usize = 4096;
 const SMALLEST_MIB: u64 = 32;
-/// Each takes a core, and a few copies of the unpacked package on disk.
+/// Limited because each reader takes a core, and a few copies of the unpacked package on disk.
 const READERS_MAX: usize = 2;
-/// Unpacked, repacked as a WAR, and compressed, by each reader.
+/// Number of temporary copies: each reader's unpacked, repacked (as a WAR) and compressed form.
 const COPIES: u64 = 3 * READERS_MAX as u64;
-/// For the Raft log and the workloads.
+/// Disk space left free for the Raft log and the workloads.
 const RESERVE_BYTES: u64 = 512 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ impl Staging {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(RESERVE_BYTES))
     }
 
-    /// Writes an upload of that length to a file. The permit stands for its room.
+    /// Writes an upload of this length to a file. The permit represents its reserved space.
     pub(crate) async fn receive(
         &self,
         length: u64,
@@ -84,7 +84,7 @@ impl Staging {
         file.map_err(|error| internal(&error.to_string()))?.map_err(|error| unwritten(&error))
     }
 
-    /// Has a reader execute a job, within the bounds. A job that writes gets `output`.
+    /// Lets a reader execute a job, within the limits. A job that writes gets `output`.
     pub(crate) async fn read<T: DeserializeOwned>(
         &self,
         job: Job,

@@ -12,7 +12,7 @@ use scp_state::{
 
 use crate::v1::Problem;
 
-/// Says what the thing is like that the answer is about.
+/// Adds the subject's entity tag to the response.
 pub(crate) fn put(state: &State, subject: Subject, mut answer: Response) -> Response {
     if let Some(tag) = state.tag(subject) {
         let text = format!("\"{tag:016x}\"");
@@ -22,7 +22,7 @@ pub(crate) fn put(state: &State, subject: Subject, mut answer: Response) -> Resp
     answer
 }
 
-/// What the asker read. `*` is whatever is there.
+/// The tag that the caller last read. `*` matches any.
 pub(crate) fn read(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let mut values = headers.get_all(header::IF_MATCH).iter();
     let Some(value) = values.next() else { return Ok(None) };

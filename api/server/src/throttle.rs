@@ -25,11 +25,13 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const FORGET: Duration = Duration::from_secs(15 * 60);
 const CODE_WAIT_MAX: Duration = Duration::from_secs(3600);
 const CODE_FORGET: Duration = Duration::from_secs(24 * 3600);
-/// Longer than the ten minutes after which Windows forgets failed logins by default.
+/// Wait after failed binds. It is longer than the ten minutes after which Windows forgets failed logins by
+/// default.
 const BIND_WAIT: Duration = Duration::from_secs(11 * 60);
-/// Keys remembered: some megabytes. When it is full, the one that failed longest ago goes.
+/// Maximum number of keys remembered, which takes a few megabytes. When full, the key whose last failure is
+/// oldest is evicted.
 const KEYS_MAX: usize = 10_000;
-/// Of a name, what counts: names are shorter.
+/// Only this many characters of a name count; valid names are shorter.
 const NAME_CHARACTERS_MAX: usize = 64;
 
 type Key = (String, IpAddr);
@@ -55,7 +57,7 @@ pub(crate) struct Throttle {
     forget: Duration,
 }
 
-/// For passwords.
+/// The default throttle is the one for passwords.
 impl Default for Throttle {
     fn default() -> Self {
         Self {
@@ -73,7 +75,7 @@ pub(crate) fn too_many(what: &str, wait: Duration) -> Problem {
     Problem { retry_after_s: Some(seconds as u64), ..problem }
 }
 
-/// The addresses that count as one client: whoever has one IPv6 address has 2^64 of them.
+/// The addresses that count as one client: a client with one IPv6 address has 2^64 of them.
 pub(crate) fn origin(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(address) if address.to_ipv4_mapped().is_none() => {
@@ -89,7 +91,7 @@ fn key(user: &str, address: IpAddr) -> Key {
 }
 
 impl Throttle {
-    /// For the passwords of a directory, which locks an account after some failures.
+    /// The throttle for the passwords of a directory, which locks an account after some failures.
     pub(crate) fn for_binds() -> Self {
         Self { backoff: Backoff { first: BIND_WAIT, longest: BIND_WAIT }, ..Self::default() }
     }
@@ -102,7 +104,7 @@ impl Throttle {
         }
     }
 
-    /// As [`Throttle::attempt`], but it counts nothing.
+    /// Like [`Throttle::attempt`], but does not count an attempt.
     pub(crate) fn check(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let table = self.table.lock().expect("nothing panics while it holds this lock");
         let left =
@@ -110,8 +112,8 @@ impl Throttle {
         left.filter(|left| !left.is_zero()).map_or(Ok(()), Err)
     }
 
-    /// Whether a try may be made now; if not, after how long. A try counts as failed until
-    /// [`Throttle::succeeded`], so that many at once do not all go free.
+    /// Checks whether an attempt is allowed now, and otherwise returns the time to wait. An attempt counts as
+    /// failed until [`Throttle::succeeded`], so that concurrent attempts cannot bypass the limit.
     pub(crate) fn attempt(&self, user: &str, address: IpAddr) -> Result<(), Duration> {
         let now = Instant::now();
         let mut table = self.table.lock().expect("nothing panics while it holds this lock");

@@ -43,9 +43,10 @@ const PAYLOAD_CHARACTERS: usize = (PAYLOAD_BYTES * 4).div_ceil(3);
 const SIGNATURE_CHARACTERS: usize = (64usize * 4).div_ceil(3);
 /// Every token has exactly this length.
 pub const TOKEN_CHARACTERS: usize = PAYLOAD_CHARACTERS + 1 + SIGNATURE_CHARACTERS;
-/// Keeps a token from being any other thing that an identity key signs.
+/// Domain separator, which keeps a token's signature from being valid for anything else that an identity key
+/// signs.
 const DOMAIN: &[u8] = b"scp access token 1\0";
-/// How far nodes' clocks may be apart, generously: the mesh refuses 5 s already.
+/// Tolerated skew between nodes' clocks. It is generous, since the mesh already rejects 5 s.
 const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// Where a token is accepted: in an `Authorization` header, in a cookie, or in OpenStack's `X-Auth-Token`.
@@ -54,11 +55,11 @@ pub(crate) enum Purpose {
     Bearer = 1,
     Session = 2,
     Keystone = 3,
-    /// Only in exchange for a bearer token, with the verifier from which its id derives.
+    /// Accepted only in exchange for a bearer token, with the verifier from which its id derives.
     Approval = 4,
 }
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claims {
     pub signer: NodeId,
@@ -127,9 +128,9 @@ fn signed_message(payload: &[u8; PAYLOAD_BYTES], scoped: Option<Scoped>) -> Vec<
 
 /// A login whose password and second factor were right.
 pub struct CheckedLogin<'a> {
-    /// As it was when the password was checked.
+    /// The user's record when the password was checked.
     pub user: &'a User,
-    /// With the login's own entries, unless the user's logins were revoked meanwhile.
+    /// A state that includes the login's own entries, unless the user's logins were revoked meanwhile.
     pub state: Arc<State>,
     pub(crate) standing: Standing,
 }
@@ -151,7 +152,7 @@ pub(crate) fn reissue(cluster: &dyn Cluster, claims: Claims, purpose: Purpose) -
     signed(cluster, &Claims { signer: cluster.node(), ..claims }.payload(purpose), None)
 }
 
-/// A token of Keystone.
+/// Issues a Keystone token.
 pub fn issue_scoped(cluster: &dyn Cluster, claims: &Claims, scoped: Scoped) -> String {
     let text = signed(cluster, &claims.payload(Purpose::Keystone), Some(scoped));
     format!("{text}.{}", BASE64URL_NOPAD.encode(&scoped.to_bytes()))
@@ -162,7 +163,7 @@ fn signed(cluster: &dyn Cluster, payload: &[u8; PAYLOAD_BYTES], scoped: Option<S
     format!("{}.{}", BASE64URL_NOPAD.encode(payload), BASE64URL_NOPAD.encode(&signature))
 }
 
-/// A well-formed token, not believed yet.
+/// A well-formed token whose signature has not been verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unverified {
     pub claims: Claims,
@@ -172,7 +173,7 @@ pub struct Unverified {
     signature: [u8; 64],
 }
 
-/// Why a token is not accepted. The asker is told in broad terms only.
+/// Why a token is not accepted. The caller gets only a general reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     #[error("it is malformed")]
@@ -251,7 +252,7 @@ pub fn parse_scoped(text: &str) -> Result<Unverified, TokenError> {
     Ok(Unverified { scoped: Some(scoped), ..parse(token, Purpose::Keystone)? })
 }
 
-/// Exactly `N` bytes in their one encoding.
+/// Decodes exactly `N` bytes, and accepts only their canonical encoding.
 fn decode<const N: usize>(text: &str) -> Option<[u8; N]> {
     BASE64URL_NOPAD.decode(text.as_bytes()).ok()?.try_into().ok()
 }
@@ -270,8 +271,8 @@ impl Unverified {
         self.scoped.map_or_else(|| Ok(Identity::of(user, None)), |scoped| scoped.identity(user, state, now))
     }
 
-    /// The token's user, when everything about it holds. Many requests come with one token: its signature is computed once,
-    /// and all else asked each time.
+    /// Returns the token's user if all checks pass. Many requests share one token, so its signature is
+    /// verified once, and everything else each time.
     pub(crate) fn verify_once<'a>(
         &self,
         proven: &SignatureCache,
@@ -293,7 +294,7 @@ impl Unverified {
         VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &signature).is_ok())
     }
 
-    /// The same without the signature, for one that was verified before: cheap enough for every event.
+    /// Checks a previously verified token again, without its signature. This is cheap enough for every event.
     pub fn check<'a>(&self, state: &'a State, now: Timestamp) -> Result<&'a User, TokenError> {
         let Claims { signer, user, issued_at, expires_at, id } = self.claims;
         if !state.nodes.contains_key(&signer) {
@@ -307,7 +308,7 @@ impl Unverified {
         if issued_at > now.max(state.time).plus_ms(CLOCK_SKEW_MS) {
             return Err(TokenError::Future);
         }
-        // Issued in the same millisecond counts as before.
+        // A token issued in the same millisecond as the revocation is revoked too.
         if issued_at <= user.tokens_valid_from {
             return Err(TokenError::Revoked);
         }

@@ -29,7 +29,7 @@ pub enum TokenScope {
     Project(ProjectId),
     /// The user's city roles.
     Domain,
-    /// As `Domain`, which is always the default domain.
+    /// The same as `Domain`, which is always the default domain.
     System,
 }
 

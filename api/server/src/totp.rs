@@ -38,7 +38,7 @@ use super::{
 };
 use crate::v1::Problem;
 
-/// Longer than an election, and short enough for a user to wait.
+/// Timeout for recording a code: longer than an election, and short enough for a user to wait.
 const RECORDED_WITHIN: Duration = Duration::from_secs(3);
 const STEP_S: u64 = 30;
 const DIGITS: u32 = 6;
@@ -64,7 +64,7 @@ pub(crate) fn step_of(secret: &TotpSecret, code: &str, now: Timestamp) -> Option
     (current.saturating_sub(1)..=current + 1).find(is_its)
 }
 
-/// A recovery code has 80 bits, so its hash needs no salt.
+/// Size of a recovery code. It has 80 bits, so its hash needs no salt.
 const RECOVERY_CODE_BYTES: usize = 10;
 /// How long after a login with a code its user can change a second factor, or create an API token.
 const FRESH_MS: u64 = 10 * 60_000;

@@ -20,29 +20,30 @@ use futures::StreamExt;
 use hyper::body::{Frame, Incoming, SizeHint};
 use tokio::{sync::oneshot, time::timeout};
 
-/// A usual image. Whoever sends more is cut off.
+/// Maximum size of an unread body that is drained, which fits a typical image. A client that sends more is
+/// disconnected.
 const REST_BYTES_MAX: usize = 1 << 30;
-/// Whoever sends nothing for so long has given up, or waits for the answer.
+/// A client that is silent for this long has given up, or is waiting for the response.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// A body that comes back when it is dropped before its end.
+/// A body that is returned to its owner when it is dropped before its end.
 struct Lent {
     body: Option<Incoming>,
     version: Version,
     back: Option<oneshot::Sender<Incoming>>,
 }
 
-/// Comes with what was not read, if anything was not.
+/// Receives the unread rest of a body, if there is any.
 pub(super) struct Unread(oneshot::Receiver<Incoming>);
 
-/// The body for whoever answers, and what is left of it then.
+/// Splits off the body for the handler, and a handle to whatever it leaves unread.
 pub(super) fn lend(body: Incoming, version: Version) -> (Body, Unread) {
     let (back, unread) = oneshot::channel();
     (Body::new(Lent { body: Some(body), version, back: Some(back) }), Unread(unread))
 }
 
 impl Unread {
-    /// Reads on, and forgets it.
+    /// Reads and discards the rest of the body.
     pub(super) async fn skip(mut self) {
         let Ok(body) = self.0.try_recv() else { return };
         let mut rest = Body::new(body).into_data_stream();
@@ -89,7 +90,7 @@ impl Drop for Lent {
         if let (Some(body), Some(back)) =
             (self.body.take().filter(|body| !body.is_end_stream()), self.back.take())
         {
-            // Nobody waits for it when the request was given up.
+            // Nothing waits for the body if the request was abandoned.
             let _ = back.send(body);
         }
     }

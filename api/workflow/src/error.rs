@@ -23,11 +23,12 @@ pub enum Exit {
     Failed = 1,
     /// The command line, a file given on it, or the request is wrong.
     Usage = 2,
-    /// What was named does not exist.
+    /// The named object does not exist.
     NotFound = 3,
     /// Not logged in, or not allowed.
     Denied = 4,
-    /// It stands against something that is there: a taken name, a quota, a state that does not allow it.
+    /// The request conflicts with the current state: a taken name, a quota, or a state that does not allow
+    /// it.
     Refused = 5,
     /// No node could be reached, or the city has no quorum.
     Unavailable = 6,
@@ -47,12 +48,12 @@ pub struct Error {
     pub why: Vec<String>,
     /// What to do next, and who can.
     pub remedy: Option<String>,
-    /// The API's code for the kind of problem, or our own.
+    /// The API's code for the kind of problem, or one of the client's own.
     pub code: Box<str>,
     pub request: Option<Box<str>>,
-    /// The reader of our output went away: nobody is there to be told.
+    /// The reader of our output has gone away, so nothing is printed.
     pub silent: bool,
-    /// The answer of the API from which it was made.
+    /// The API response from which the error was created.
     pub problem: Option<Box<Problem>>,
 }
 
@@ -111,7 +112,7 @@ impl Error {
         self.status.unwrap_or(self.exit as u8)
     }
 
-    /// For people, on stderr. Everything that came from elsewhere is stripped of control characters.
+    /// Renders the error for stderr. All text from elsewhere is stripped of control characters.
     pub fn render(&self) -> String {
         let mut text = format!("error: {}\n", clean(&self.what));
         let mut line = |label: &str, value: &str| {
@@ -129,7 +130,7 @@ impl Error {
         text
     }
 
-    /// For programs, on stderr, when `--output json` was given: one line.
+    /// Renders the error as one line of JSON, for stderr with `--output json`.
     pub fn render_json(&self) -> String {
         let value = json!({
             "error": {

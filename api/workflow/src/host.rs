@@ -21,13 +21,14 @@ pub struct Attempt {
     pub number: u32,
 }
 
-/// The default methods are those of a host that runs the steps once, without a record.
+/// The environment that runs a workflow. The default methods are those of a host that runs the steps once,
+/// without a record.
 #[async_trait]
 pub trait Host: Sync {
     async fn client(&self) -> Result<&Client>;
     /// Tells the user of a finished step, or warns them.
     fn say(&self, text: String);
-    /// Shows what the work is waiting for; none: the wait is over.
+    /// Shows what the work is waiting for. `None` means that the wait is over.
     fn waiting(&self, text: Option<String>);
     /// How long each wait may take.
     fn wait_limit(&self) -> Duration;
@@ -35,7 +36,7 @@ pub trait Host: Sync {
     fn extend_wait(&self, seconds: u64);
     /// Reboots a server once, however many attempts call this, and waits until it is back. Publishes the operation.
     async fn reboot(&self, server: &Node, restart: &NodeRestart) -> Result<Reboot>;
-    /// `file` is the job's input. For an output it is the path in `scpctl`, and a runner ignores it.
+    /// Runs a job. `file` is its input. For an output it is the path in `scpctl`, and a runner ignores it.
     async fn run_job(&self, job: Job, file: &str) -> Result<Outcome>;
 
     fn attempt(&self) -> Option<Attempt> {

@@ -76,7 +76,7 @@ impl Request {
     }
 }
 
-/// The steps' futures are large, and every caller's stack frame would hold a copy.
+/// Boxes the steps' future, which is large, so that not every caller's stack frame holds a copy.
 fn boxed<'a, T: Serialize>(
     steps: impl Future<Output = Result<T>> + Send + 'a,
 ) -> BoxFuture<'a, Result<Value>> {

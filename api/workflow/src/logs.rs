@@ -10,11 +10,12 @@ use scp_client::v1::{AppLog, AppLogLine, AppLogQuery};
 use crate::{Host, Result, text::clean};
 
 pub const POLL: Duration = Duration::from_secs(1);
-/// The most that one request returns.
+/// Maximum number of lines that one request returns.
 pub const LINES_MAX: u64 = 5_000;
-/// Nodes write their lines late, so each request overlaps the one before.
+/// Overlap of each request with the previous one, because nodes write their lines late.
 const OVERLAP_US: u64 = 10_000_000;
-/// Requests for more than the last minute are audited. The rest of that minute allows for this machine's clock.
+/// Time window of a request. Requests for more than the last minute are audited, and the rest of that minute
+/// allows for this machine's clock skew.
 const WINDOW_US: u64 = 40_000_000;
 
 /// Reads a log repeatedly, and returns each line once.
@@ -41,7 +42,7 @@ impl<'a> Tail<'a> {
     }
 
     fn unseen(&mut self, mut lines: Vec<AppLogLine>, now_us: u64) -> Vec<AppLogLine> {
-        // What the limit has cut off is not printed later, out of order.
+        // Lines that the limit cut off must not be printed later, out of order.
         let cut = lines.first().filter(|_| Some(lines.len() as u64) == self.query.lines).map(|it| it.time_us);
         let overlap = lines.last().map(|it| it.time_us.saturating_sub(OVERLAP_US));
         let since =
@@ -66,7 +67,7 @@ pub fn text(line: &AppLogLine) -> String {
     plain.split('\t').map(clean).collect::<Vec<_>>().join("\t")
 }
 
-/// For remarks and errors, in which a tab would be escaped.
+/// Formats a line for remarks and errors, in which a tab would be escaped.
 pub fn brief(line: &AppLogLine) -> String {
     format!("{} | {}", line.source, text(line).replace('\t', "    "))
 }

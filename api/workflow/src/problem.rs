@@ -166,7 +166,7 @@ impl From<Problem> for Error {
     }
 }
 
-/// None if the object does not exist.
+/// Returns `None` if the object does not exist.
 pub fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, Error> {
     match response.map_err(Error::from) {
         Err(error) if error.exit == Exit::NotFound => Ok(None),

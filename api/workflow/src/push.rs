@@ -39,7 +39,7 @@ pub struct AppPush {
     pub shares: BTreeSet<String>,
     /// The size of the application's own share.
     pub share_size_mib: Option<u64>,
-    /// The bindings of `databases` are added to it.
+    /// The change to the application. The bindings of `databases` are added to it.
     pub change: AppChange,
 }
 
@@ -67,7 +67,7 @@ pub struct PushDatabase {
     pub extension: Option<String>,
     /// Settings of the engine.
     pub settings: BTreeMap<String, String>,
-    /// Imported if the database has no tables.
+    /// A dump that is imported if the database has no tables.
     pub dump: Option<Dump>,
 }
 
@@ -168,7 +168,7 @@ async fn release(
     let (mut change, program) = (push.change.clone(), push.change.program.clone().unwrap_or_default());
     let mut owner = Owner::new(&push.name, existing, push.project.clone(), &program);
     (owner.network, owner.city.single_server) = (owner.network.or(push.network.clone()), push.single_server);
-    // Everything is ordered before anything is awaited, so that the servers prepare it at the same time.
+    // Request everything before awaiting anything, so that the servers prepare it concurrently.
     for database in &push.databases {
         create_database(&owner, &database.wanted(), host).await?;
     }
@@ -201,7 +201,7 @@ async fn submit(
     Ok(client.create_resource(&v1::AppCreate { id, name, project, network, settings }).await?)
 }
 
-/// A server of release 0.3 refuses the fields that it does not know.
+/// Whether the error is from a server of release 0.3, which rejects the fields that it does not know.
 fn is_from_release_0_3(error: &Error) -> bool {
     error.why.iter().chain([&error.what]).any(|it| it.contains("serving") && it.contains("is not known here"))
 }
@@ -305,8 +305,8 @@ async fn warn_if_unplaceable<T: ResourceKind>(id: &str, host: &dyn Host) -> Resu
     Ok(())
 }
 
-/// Gives a route's host the uploaded certificate, or else leaves it the one that it has, or else orders one by ACME. Returns
-/// none if the city's own serves.
+/// Gives a route's host the uploaded certificate, or else keeps its current one, or else orders one by ACME.
+/// Returns `None` if the city's own certificate is used.
 pub async fn provide_certificate(
     name: &str,
     project: Option<&Reference>,

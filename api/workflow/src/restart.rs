@@ -17,7 +17,8 @@ use crate::{
     wait::{SLOW_WORK_S, drain, until},
 };
 
-/// Bounds the checkpoint. The restart waits for further replicas that were stale before it.
+/// Maximum number of stale replicas in the checkpoint. The restart waits for any further ones that were stale
+/// before it.
 const STALE_MAX: usize = 1000;
 
 /// Drains a node, reboots its server, and returns it to service.
@@ -31,7 +32,7 @@ pub struct NodeRestart {
     pub leave_vms: bool,
 }
 
-/// How [`Host::reboot`] has ended.
+/// The outcome of [`Host::reboot`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Reboot {
     Complete,
@@ -39,7 +40,7 @@ pub enum Reboot {
     Ordered,
 }
 
-/// What the first attempt has found, before it changed anything.
+/// The state that the first attempt found, before it changed anything.
 #[derive(Serialize, Deserialize)]
 struct Before {
     was_cordoned: bool,
@@ -80,7 +81,7 @@ pub(crate) async fn run(restart: &NodeRestart, host: &dyn Host) -> Result<()> {
     Ok(())
 }
 
-/// The note that systemd has taken the order.
+/// The note that systemd has accepted the reboot request.
 pub fn ordered_note(name: &str) -> String {
     format!("{name} restarts.")
 }
@@ -97,7 +98,7 @@ async fn before(host: &dyn Host, client: &Client, server: &v1::Node) -> Result<B
     host.save("before", &json).await.map(|()| before)
 }
 
-/// Returns when the others can do without the server.
+/// Returns when the other nodes can do without the server.
 async fn vacate(restart: &NodeRestart, host: &dyn Host, client: &Client, server: &v1::Node) -> Result<()> {
     if !restart.leave_vms {
         let preview = client.preview_drain(&server.id).await?;
@@ -111,11 +112,12 @@ async fn vacate(restart: &NodeRestart, host: &dyn Host, client: &Client, server:
         Ok(if needed.is_empty() { Ok(()) } else { Err(format!("needed for {}", needed.join(", "))) })
     })
     .await?;
-    // Minutes may have passed.
+    // Check again, because minutes may have passed.
     may_restart(client, server).await.map(drop)
 }
 
-/// A server keeps its replicas during a restart. The next server may restart only when they have resynced.
+/// Waits until the server's replicas, which it keeps during a restart, have resynced. Only then may the next
+/// server restart.
 async fn wait_for_resync(
     host: &dyn Host,
     client: &Client,
@@ -189,7 +191,7 @@ pub fn has_others(nodes: &[v1::Node], id: &str) -> bool {
 fn needed(node: &str, volumes: &[v1::Resource<Volume>], databases: &[v1::Resource<Database>]) -> Vec<String> {
     let volumes = volumes.iter().filter(|volume| {
         let copies = &volume.spec.replicas;
-        // Of what has one copy only no other is made.
+        // A volume that wants only one replica gets no other.
         copies.iter().any(|copy| copy.node.id == node)
             && volume.spec.wanted_replicas > 1
             && !copies.iter().any(|copy| copy.node.id != node && copy.up && copy.in_sync)

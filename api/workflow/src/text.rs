@@ -2,8 +2,8 @@
 
 pub use scp_client::health::count;
 
-/// Text from elsewhere (names, messages of drivers, details of errors), made harmless for a terminal:
-/// control characters other than the newline become `\u{..}`.
+/// Makes untrusted text (names, messages of drivers, details of errors) safe for a terminal. Control
+/// characters other than the newline become `\u{..}`.
 pub fn clean(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -16,7 +16,7 @@ pub fn clean(text: &str) -> String {
     out
 }
 
-/// A word as a shell needs it.
+/// Quotes a word for a shell, if necessary.
 pub fn quoted(word: &str) -> String {
     match !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_./".contains(c)) {
         true => word.to_owned(),
@@ -24,7 +24,7 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// `512 MiB`, `2 GiB`, `1.5 TiB`.
+/// Formats a size in MiB as `512 MiB`, `2 GiB` or `1.5 TiB`.
 pub fn mib(amount: u64) -> String {
     bytes(amount.saturating_mul(1 << 20))
 }

@@ -4,10 +4,10 @@ use scp_client::v1::{Database, DatabaseUpgrade};
 
 use crate::{Error, Host, Result, wait};
 
-/// The upgrade of a large database takes hours.
+/// Time limit of an upgrade, which takes hours for a large database.
 const UPGRADE_S: u64 = 48 * 3600;
 
-/// Returns when the upgrade that was ordered last is done, and the database answers.
+/// Returns when the last requested upgrade is done, and the database responds.
 pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
     host.extend_wait(UPGRADE_S);
     let (client, remedy) = (host.client().await?, format!("scpctl db show {name}"));
@@ -33,7 +33,7 @@ pub async fn finish(id: &str, name: &str, host: &dyn Host) -> Result<()> {
     Ok(())
 }
 
-/// What an upgrade is doing, for people.
+/// Human-readable description of an upgrade's progress.
 pub fn describe(it: &DatabaseUpgrade) -> String {
     let doing = match it.phase.as_str() {
         "rehearsing" => "rehearsing on a test restore; the database serves",

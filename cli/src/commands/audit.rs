@@ -15,7 +15,7 @@ use crate::{
     output::{clean, count, fields, table},
 };
 
-/// Two GiB are read and hashed within this.
+/// Timeout of a check, which is enough to read and hash 2 GiB.
 const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// The audit log: who did what, from where, with which result
@@ -123,7 +123,7 @@ async fn list(args: &List, app: &App) -> Result<()> {
     print_entries(app, &newest(app, args.wanted.query(app), args.last).await?)
 }
 
-/// Entries, and whether there are others.
+/// Prints the entries, and whether there are more.
 fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     app.out.data(found, |found| rows(&found.items))?;
     if found.is_incomplete {
@@ -133,7 +133,7 @@ fn print_entries(app: &App, found: &v1::AuditList) -> Result<()> {
     Ok(())
 }
 
-/// A verified export: what it covers, and its entries.
+/// Prints a verified export: what it covers, and its entries.
 pub fn print_export(app: &App, found: &v1::AuditList) -> Result<()> {
     describe(app, found);
     app.out.data(found, |found| rows(&found.items))
@@ -172,7 +172,7 @@ fn countersigned(it: &v1::AuditCountersignature) -> String {
     })
 }
 
-/// What a city has signed for a partner.
+/// Prints a statement that a city has signed for a partner.
 pub fn print_statement(app: &App, said: &v1::AuditStatement) -> Result<()> {
     let of = |city: &v1::Reference, it: &v1::AuditHash| {
         format!("entry {} of {}: {}", it.entry, city.name, it.hash)
@@ -196,7 +196,7 @@ async fn export(args: &Export, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// So many entries, page by page.
+/// Fetches the newest `count` entries, page by page.
 async fn newest(app: &App, mut query: v1::AuditQuery, count: u64) -> Result<v1::AuditList> {
     let client = app.client().await?;
     let page = |left: u64| Some(left.clamp(1, v1::LIMIT_MAX));
@@ -287,7 +287,7 @@ fn checked(checks: &[v1::AuditCheck]) -> String {
     )
 }
 
-/// The first place that is not what was applied.
+/// Builds the error for the first entry that differs from what was applied.
 fn fault(check: &v1::AuditCheck) -> CliError {
     let node = &check.node.name;
     let Some(first) = check.changed.first() else {

@@ -23,9 +23,10 @@ use crate::{
 
 /// Ctrl-]: leaves the console, as in telnet, virsh and incus.
 const ESCAPE: u8 = 0x1d;
-/// After the end of piped input: when the guest has been silent for this long, it has answered.
+/// After piped input has ended, a guest that has been silent for this long is assumed to have finished its
+/// output.
 const QUIET: Duration = Duration::from_secs(2);
-/// How often `log --follow` looks.
+/// Polling interval of `log --follow`.
 const FOLLOW: Duration = Duration::from_secs(1);
 
 /// A guest that has ended or moved is waited for this long: longer than a server's death and a start elsewhere.
@@ -47,7 +48,7 @@ pub async fn run(vm: &str, app: &App) -> Result<()> {
             "Console of {vm}. Ctrl-] leaves it, and so does Enter ~ . (one after the other); Enter shows a prompt."
         ));
     }
-    // One for all: it may hold a key that was typed while the guest restarted.
+    // Share one reader across connections: it may hold a key typed while the guest restarted.
     let mut stdin = tokio::io::stdin();
     loop {
         match attached(console.input, console.output, &mut stdin, interactive, app.out).await? {
@@ -82,7 +83,8 @@ pub async fn attached(
     relay(input, output, from, Keys::new(interactive), out).await
 }
 
-/// The console of a VM that has ended or moved, once it runs again; none when it stays stopped. It is said either way.
+/// Reopens the console of a VM that has stopped or moved, once it runs again; `None` if it stays stopped.
+/// Either outcome is reported.
 async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
     let (client, project) = (app.client().await?, app.within(vm));
     let begun = tokio::time::Instant::now();
@@ -126,7 +128,7 @@ async fn again(vm: &str, app: &App) -> Result<Option<Console>> {
     }
 }
 
-/// Bytes both ways until one side has enough.
+/// Relays bytes in both directions until one side ends.
 async fn relay(
     mut input: ConsoleInput,
     mut output: ConsoleOutput,
@@ -142,7 +144,7 @@ async fn relay(
             received = output.receive() => match received {
                 Ok(Some(bytes)) => out.raw(&bytes)?,
                 Ok(None) => return Ok(Ended::ByGuest),
-                // Its server may be lost, and the VM run elsewhere.
+                // The VM's server may be lost, and the VM may run elsewhere.
                 Err(_) if keys.interactive => return Ok(Ended::ByGuest),
                 Err(error) => return Err(closed(error)),
             },
@@ -176,10 +178,11 @@ fn closed(error: ClientError) -> CliError {
     CliError::from(error).remedy("the VM may have moved or ended (scpctl vm list): repeat the command")
 }
 
-/// Tells the keys of the console from those of the guest.
+/// Separates the console's escape keys from the keys for the guest.
 struct Keys {
     interactive: bool,
-    /// Enter was the last key: now `~` may begin a way out, as in ssh. Many keyboards have no key for Ctrl-].
+    /// Whether Enter was the last key, after which `~` may start an escape sequence, as in ssh. Many
+    /// keyboards have no key for Ctrl-].
     at_start: bool,
     /// A `~` that is not sent yet.
     held: bool,
@@ -190,7 +193,7 @@ impl Keys {
         Self { interactive, at_start: interactive, held: false }
     }
 
-    /// What goes to the guest, and whether the person wants out.
+    /// Returns the bytes for the guest, and whether the user wants to leave.
     fn pass(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(typed.len());
         for key in typed {
@@ -201,7 +204,7 @@ impl Keys {
                     self.held = true;
                     continue;
                 }
-                // Twice sends it once.
+                // Typing `~` twice sends it once.
                 (true, b'~') => {}
                 (true, _) => passed.push(b'~'),
                 (false, _) => {}
@@ -213,7 +216,7 @@ impl Keys {
     }
 }
 
-/// Signals that end us: caught, so that the terminal is put back first.
+/// Terminating signals, which are caught so that the terminal is restored first.
 pub struct Signals([Signal; 3]);
 
 impl Signals {
@@ -240,7 +243,7 @@ impl Signals {
 
 pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Result<()> {
     let client = app.client().await?;
-    // By id from here on: a VM that is recreated under the name is another one.
+    // Use the id from here on: a VM that is recreated under the same name is another VM.
     let id = client.get_vm(vm, app.within(vm).as_deref()).await?.id;
     let query = v1::ConsoleLogQuery { bytes, ..v1::ConsoleLogQuery::default() };
     let mut seen = client.console_log(&id, &query).await?;
@@ -254,7 +257,7 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
         tokio::time::sleep(FOLLOW).await;
         let now = match client.console_log(&id, &query).await.map_err(CliError::from) {
             Ok(now) => now,
-            // Its node may just be lost: the log goes on where the VM does.
+            // The VM's node may just have been lost; the log continues wherever the VM does.
             Err(error) if error.exit == Exit::Unavailable => {
                 app.out.detail(error.what);
                 continue;
@@ -266,7 +269,8 @@ pub async fn log(vm: &str, follow: bool, bytes: Option<u64>, app: &App) -> Resul
     }
 }
 
-/// What a guest wrote. To a file it goes as it is; what would move a terminal's cursor, or set its title, is left out of one.
+/// A guest's output. A file gets it unchanged; for a terminal, sequences that would move the cursor or set
+/// the title are removed.
 struct Shown {
     out: Out,
     strip: Option<StripBytes>,
@@ -285,8 +289,8 @@ impl Shown {
     }
 }
 
-/// What of `now`, the end of a growing log, comes after `seen`, an earlier end of it: what is left after
-/// the longest end of `seen` that `now` begins with. All of it when a gap lies between them.
+/// The part of `now`, the tail of a growing log, that follows `seen`, an earlier tail: whatever remains after
+/// the longest suffix of `seen` that `now` starts with. If there is a gap between them, all of `now`.
 fn unseen<'a>(seen: &[u8], now: &'a [u8]) -> &'a [u8] {
     // Knuth, Morris and Pratt: `border[i]` is the longest proper border of `now[..=i]`.
     let mut border = vec![0usize; now.len()];

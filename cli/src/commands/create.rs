@@ -136,7 +136,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     let mut made = Vec::new();
     for number in 1..=order.count {
         let name = if order.count == 1 { order.name.clone() } else { format!("{}-{number}", order.name) };
-        // Our id: when the answer is lost, the repeated request is the same VM.
+        // The client chooses the ID, so that a retry after a lost response creates the same VM.
         let id = Some(uuid::Uuid::now_v7().to_string());
         let request = v1::VmCreate { id, name: name.clone(), ..base.clone() };
         let query = v1::CreateQuery { protected: order.protect.then_some(true) };
@@ -178,7 +178,7 @@ pub async fn run(order: &Create, app: &App) -> Result<()> {
     }
 }
 
-/// Of several VMs one could not be made: those before it are there, and shown.
+/// The error when one of several VMs could not be created. The earlier ones exist, and are shown.
 fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) -> CliError {
     if made.is_empty() {
         return error;
@@ -193,7 +193,7 @@ fn ended_at(name: &str, count: u16, error: CliError, made: &[v1::Vm], out: Out) 
     ))
 }
 
-/// Inside a guest there are host names only: letters, digits and hyphens.
+/// Prints the guest's host name, which can only have letters, digits and hyphens.
 fn tell_hostname(name: &str, out: Out) {
     if let Ok(name) = scp_model::Name::new(name)
         && let inside = name.hostname()
@@ -249,7 +249,7 @@ fn request(order: &Create, project: Option<String>, out: Out) -> Result<v1::VmCr
     })
 }
 
-/// A port in each network that was named; none: as usual.
+/// Returns a port in each named network. An empty list selects the default.
 fn ports(order: &Create) -> Vec<v1::VmPort> {
     let security_groups = Some(order.security_group.clone()).filter(|groups| !groups.is_empty());
     let port =
@@ -261,7 +261,7 @@ fn ports(order: &Create) -> Vec<v1::VmPort> {
     }
 }
 
-/// Whoever knows ssh gives the key, or its file, where its name in the city is needed.
+/// Users who know ssh may give the key, or its file, where the keypair's name in the city is needed.
 fn is_name_of_keypair(text: &str) -> Result<()> {
     let path = Path::new(text);
     if scp_model::Name::new(text).is_ok() || sshkey::read_public(path).is_err() {

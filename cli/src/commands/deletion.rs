@@ -19,7 +19,7 @@ pub struct Options {
     pub purge: bool,
 }
 
-/// What is to be deleted.
+/// The object to delete.
 pub struct Target<'a> {
     pub id: &'a str,
     pub name: &'a str,
@@ -31,31 +31,31 @@ pub struct Target<'a> {
 
 /// A kind of thing that holds data.
 pub struct Noun {
-    /// Its path in the API.
+    /// The collection's path in the API.
     pub collection: &'static str,
-    /// What is lost with one.
+    /// What is lost when such an object is deleted.
     pub loss: &'static str,
-    /// Whether a final deletion needs `--yes` or `--purge` where nobody can be asked.
+    /// Whether a final deletion needs `--yes` or `--purge` when there is no terminal to prompt at.
     pub needs_yes: bool,
 }
 
 /// A deletion that was confirmed.
 pub struct Deletion {
-    /// None: it is final.
+    /// `None` if the deletion is final.
     pub retention_s: Option<u64>,
-    /// The request has to say so.
+    /// The request has to state explicitly that it skips the trash.
     pub skips_trash: bool,
 }
 
 impl Deletion {
-    /// The end of the remark that says that it is deleted.
+    /// The end of the message that reports the deletion.
     pub fn remark(&self, id: &str) -> String {
         let remark = |seconds| format!(" Undo it within {}: scpctl trash restore {id}", period(seconds));
         self.retention_s.map(remark).unwrap_or_default()
     }
 }
 
-/// `7 days`, `36 hours`.
+/// Formats a period, such as `7 days` or `36 hours`.
 pub fn period(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let (size, unit) =
@@ -63,7 +63,7 @@ pub fn period(seconds: u64) -> String {
     crate::output::count(usize::try_from(seconds / size).unwrap_or(usize::MAX), unit)
 }
 
-/// A server of release 0.2 does not know the route, and its city has no trash.
+/// Fetches the trash settings. A server of release 0.2 does not know the route, and its city has no trash.
 pub async fn settings(app: &App, project: &str) -> Result<v1::TrashSettings> {
     match app.client().await?.get_trash_settings(project).await.map_err(CliError::from) {
         Err(error) if matches!(error.exit, Exit::NotFound) => Ok(v1::TrashSettings::default()),
@@ -71,7 +71,7 @@ pub async fn settings(app: &App, project: &str) -> Result<v1::TrashSettings> {
     }
 }
 
-/// Finds out what becomes of each target, and asks at a terminal.
+/// Determines what will happen to each target, and asks for confirmation at a terminal.
 pub async fn confirm(
     app: &App,
     noun: &Noun,
@@ -126,7 +126,7 @@ pub async fn require_protection(app: &App) -> Result<()> {
         .remedy("Leave it out, or upgrade the servers first. See which are behind: scpctl status"))
 }
 
-/// Sets or removes the protection of what has this id, and says so.
+/// Sets or removes the protection of the object with this id, and reports that.
 pub async fn protect(app: &App, collection: &str, id: &str, name: &str, is_protected: bool) -> Result<()> {
     app.client().await?.set_protection(collection, id, is_protected).await?;
     app.out.talk(match is_protected {
@@ -136,7 +136,7 @@ pub async fn protect(app: &App, collection: &str, id: &str, name: &str, is_prote
     Ok(())
 }
 
-/// For `show`.
+/// The protection row for `show`.
 pub fn row(is_protected: bool) -> Option<(&'static str, String)> {
     is_protected.then(|| ("protected", "yes".into()))
 }

@@ -20,12 +20,12 @@ use crate::{
     terminal, wait,
 };
 
-/// So many hex digits of its public key name a recovery code.
+/// Number of hex digits of its public key that identify a recovery code.
 const ID_DIGITS: usize = 8;
-/// A new city raises its level within its first second.
+/// How long to wait for the format level. A new city raises it within its first second.
 const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A dealing takes a fraction of a second, and no event announces it.
+/// Number of quick polls. A dealing takes a fraction of a second, and no event announces it.
 const QUICK_CHECKS: u32 = 10;
 const KEEP_THE_CODE: &str = "Keep the recovery code on paper, away from the servers. It cannot be shown again, and if most servers \
                              are lost, encrypted data cannot be read without it.";
@@ -88,7 +88,7 @@ pub struct WithCode<T> {
     pub recovery_code: Option<String>,
 }
 
-/// The code has been shown before: nothing is ever encrypted under a code that nobody has seen.
+/// The code has already been shown: nothing is ever encrypted under a code that nobody has seen.
 async fn put_in_force(
     app: &App,
     client: &Client,
@@ -113,7 +113,7 @@ async fn put_in_force(
     .await
 }
 
-/// For a city that this server has just created. The city works without it.
+/// Enables encryption in a city that this server has just created. The city works without it.
 pub async fn enable_here(app: &App, code: &RecoveryCode) {
     let enabled = async {
         let client = Client::unix(app.socket())?;
@@ -214,7 +214,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// For `show` of a volume or database.
+/// Formats the encryption state for `show` of a volume or database.
 pub fn state(state: v1::EncryptionState) -> String {
     match state {
         v1::EncryptionState::Unencrypted => "no",

@@ -80,7 +80,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     }
 }
 
-/// Says it when events between what was asked for and what is kept are gone.
+/// Warns if events between the requested position and the oldest retained one are gone.
 fn gap(app: &App, asked: Option<u64>, oldest: u64) {
     if let Some(asked) = asked
         && asked + 1 < oldest

@@ -17,7 +17,7 @@ use crate::{
     terminal,
 };
 
-/// A treaty is a page of text with two certificates.
+/// Maximum size of a treaty, which is a page of text with two certificates.
 const TREATY_BYTES_MAX: usize = 64 << 10;
 
 /// Federation: treaties that let cities query each other
@@ -208,7 +208,7 @@ fn other_party(document: &str, own: &str) -> Option<(String, String)> {
     [party("accepted"), party("offered")].into_iter().flatten().find(|(city, _)| city != own)
 }
 
-/// Never over a file that is there: it may be the only signed copy.
+/// Never overwrites an existing file, which may be the only signed copy.
 fn write_new(path: &Path, text: &str) -> Result<()> {
     let made = fs::File::options().write(true).create_new(true).open(path);
     let written = made.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));

@@ -16,7 +16,7 @@ use crate::{
     output::{count, table},
 };
 
-/// A signed answer has one entry for each copy of everything: half a kilobyte each.
+/// Maximum size of a signed response, which has one entry of about 500 bytes for each replica.
 const SIGNED_BYTES_MAX: usize = 64 << 20;
 const CERTIFICATE_BYTES_MAX: usize = 1 << 20;
 /// Data that the city's state does not record.
@@ -69,7 +69,7 @@ pub struct Verify {
     ca: Option<PathBuf>,
 }
 
-/// A day stands for its beginning.
+/// Parses a time. A date alone stands for the start of that day.
 pub fn time(text: &str) -> std::result::Result<v1::Time, String> {
     match text.parse::<Day>() {
         Ok(day) => Ok(day.begins().into()),
@@ -164,7 +164,7 @@ pub async fn verify(args: &Verify, app: &App) -> Result<()> {
     }
 }
 
-/// That of the context: it was taken over when somebody logged in.
+/// The context's CA, which was stored at login.
 async fn authority(app: &App) -> Result<String> {
     super::theft::trusted(app, app.global.context.as_deref()).await?.ok_or_else(|| {
         CliError::usage("the CA certificate of the signing city is needed")
@@ -211,7 +211,7 @@ fn country(it: &v1::Holding) -> &str {
     if it.country == v1::COUNTRY_UNKNOWN { "(unknown)" } else { &it.country }
 }
 
-/// `7: personal, transferred to the city manchester`.
+/// Formats a note such as `7: personal, transferred to the city manchester`.
 fn note(copy: &v1::OutsideCopy) -> String {
     let class = copy.data_class.as_ref().map(|class| format!("{class}, ")).unwrap_or_default();
     let erased = copy.erasure_confirmed_by.as_ref().map(|by| format!("; erasure confirmed by {by}"));

@@ -122,7 +122,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
             let client = app.client().await?;
             let image =
                 match client.get_image(name, app.within(name).as_deref()).await.map_err(CliError::from) {
-                    // It may be another project's, and public.
+                    // The image may be a public one of another project.
                     Err(error) if error.exit == Exit::NotFound => client.get_image(name, None).await?,
                     other => other?,
                 };
@@ -210,7 +210,7 @@ async fn add(app: &App, given: &Path, about: v1::ImageUpload) -> Result<()> {
     upload(app, &parts, given, about).await
 }
 
-/// Only its name tells a truncated fixed VHD from a raw disk.
+/// Only its name distinguishes a truncated fixed VHD from a raw disk.
 fn has_vhd_footer(file: &Path, given: &Path) -> Result<()> {
     if !given.extension().is_some_and(|ending| ending.eq_ignore_ascii_case("vhd")) {
         return Ok(());
@@ -270,7 +270,7 @@ pub(super) async fn send(
     Ok(result?)
 }
 
-/// `given` is what the user calls the file.
+/// Uploads an image. `given` is the user's name for the file.
 async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpload) -> Result<()> {
     let client = app.client().await?;
     let mut image = send(app, parts, &files::shown(given), &about).await?;
@@ -294,7 +294,7 @@ async fn upload(app: &App, parts: &[FilePart], given: &Path, about: v1::ImageUpl
     app.out.data(&image, show)
 }
 
-/// Who lacks an image, by name for those who may see nodes.
+/// Describes the nodes that lack an image, by name if the user may see nodes.
 async fn later(client: &Client) -> String {
     let nodes = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await.unwrap_or_default();
     let down: Vec<_> =
@@ -331,7 +331,7 @@ async fn pull(app: &App, from: &str, name: Option<&str>, public: bool) -> Result
 /// Endings that browsers and other programs give to a file for as long as it is being downloaded.
 const UNFINISHED: [&str; 6] = ["part", "partial", "crdownload", "download", "filepart", "aria2"];
 
-/// That nobody is still writing the file: half an image may look like a whole one.
+/// Checks that no program is still writing the file: half an image may look like a complete one.
 pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     let shown = file.display();
     if !meta.is_file() {
@@ -351,7 +351,8 @@ pub(super) fn is_whole(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     }
 }
 
-/// A writer can be invisible: on another machine, of another user, or one that reopens the file for each block.
+/// Fails if the file is still being written. A writer can be invisible: on another machine, of another user,
+/// or one that reopens the file for each block.
 async fn is_at_rest(file: &Path, meta: &std::fs::Metadata) -> Result<()> {
     match writer::changes(file, meta).await.map_err(|error| CliError::file(file, &error))? {
         false => Ok(()),

@@ -118,7 +118,7 @@ pub struct Server {
 
 impl Server {
     fn daemon(&self, app: &App) -> Result<Daemon> {
-        // scpd runs in another folder than whoever types.
+        // `scpd` runs in a different working directory from the user's.
         let absolute = |path: &Option<PathBuf>| {
             let path = path
                 .as_deref()
@@ -148,7 +148,7 @@ impl Server {
         Ok((local, status))
     }
 
-    /// Says where the server is, if it runs with the options that are given.
+    /// Prints the server's address, if it runs with the given options.
     pub fn confirm_address(&self, app: &App, status: &LocalStatus) -> Result<()> {
         self.daemon(app)?.is_followed_by(status)?;
         daemon::say_address(app.out, status);
@@ -156,7 +156,8 @@ impl Server {
     }
 }
 
-/// Other servers know this one by its address: a name would be looked up by each of them.
+/// Parses the server's own address. A name is not accepted, because each other server would resolve it
+/// separately.
 fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
     let found = address::read(text);
     let text = found.server.trim_matches(['[', ']']);
@@ -165,7 +166,7 @@ fn own_address(text: &str) -> std::result::Result<IpAddr, String> {
     })
 }
 
-/// Its own HTTPS is up when a node has begun a city; a token is a convenience and not worth a long wait.
+/// A node's HTTPS is up once it has founded a city. A token is a convenience, and not worth a long wait.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(5);
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
@@ -192,7 +193,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let made = local.init(&order).await;
     spinner.finish_and_clear();
     let made = made?;
-    // Before anything else can fail: the password and the token are not told again.
+    // Print before anything else can fail: the password and the token are never shown again.
     let code = RecoveryCode::generate();
     app.out.data(&WithCode { answer: &made, recovery_code: Some(code.reveal()) }, |it| {
         show(&made, it.recovery_code.as_deref())
@@ -260,7 +261,7 @@ pub fn join_command(made: &LocalInitialised) -> String {
     format!("scpctl join {} {}", made.join_address, made.join_token)
 }
 
-/// A server is in one city at most.
+/// Fails if the server is already in a city, since it can be in only one.
 pub fn not_in_a_city(status: &LocalStatus) -> Result<()> {
     let Some(city) = &status.city else { return Ok(()) };
     let name = status.node_name.as_ref().unwrap_or(&status.node);

@@ -40,9 +40,11 @@ pub struct Args {
 }
 
 const POLL: Duration = Duration::from_millis(200);
-/// An answer takes a round trip to the leader, on a link that is busy with the images that a new node fetches.
+/// Timeout of a response, which takes a round trip to the leader on a link that is busy with the images that
+/// a new node fetches.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that has all the state but is not known to the group by then follows the log as a subscriber.
+/// How long to wait for a Raft role. A node that has all the state but is not known to the group by then
+/// follows the log as a subscriber.
 const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(args: &Args, app: &App) -> Result<()> {
@@ -62,11 +64,11 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     spinner.finish_and_clear();
     let mut joined = match joined {
         Ok(joined) => joined,
-        // In a city already, and not by this token: what stands in the way is that.
+        // If the server is already in a city, and not through this token, report that as the obstacle.
         Err(error) => return init::not_in_a_city(&status).and(Err(error)),
     };
     if joined.node_name.is_empty() {
-        // Its own admission has not reached it yet.
+        // The node's own admission has not reached it yet.
         joined.node_name = joined.node.clone();
     }
     for warning in &joined.warnings {
@@ -90,14 +92,14 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// Of a link to a node's console only the host counts: servers meet at another port.
+/// Only the host of a link to a node's console is used, because servers connect at another port.
 pub fn mesh_address(text: &str) -> String {
     let found = address::read(text);
     let port = found.port.filter(|_| !found.is_link);
     Address { port, ..found }.with_port(MESH_PORT)
 }
 
-/// Until this node answers a linearizable read (it has every write acknowledged before) and the city
+/// Waits until this node answers a linearizable read (it has every write acknowledged before) and the city
 /// counts it as up.
 async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
     let client = Client::unix(app.socket())?.with_deadline(ANSWER_TIMEOUT);
@@ -116,7 +118,7 @@ async fn caught_up(app: &App, joined: &LocalJoined) -> Result<()> {
                 }
             }
             Ok(_) => {}
-            // Asked again, it would say the same.
+            // A retry would get the same response.
             Err(error @ ClientError::BadAnswer { .. }) => {
                 spinner.finish_and_clear();
                 let mut error = CliError::from(error);

@@ -111,7 +111,7 @@ async fn create(app: &App, name: &str, public: Option<&Path>, private: Option<&P
     let keypair = match (made, private) {
         (Ok(keypair), _) => keypair,
         (Err(error), Some(path)) => {
-            // Nobody knows the public half: the private one is of no use to anybody.
+            // The public key was not registered, so the private key is useless.
             let _ = std::fs::remove_file(path);
             return Err(error);
         }
@@ -123,7 +123,7 @@ async fn create(app: &App, name: &str, public: Option<&Path>, private: Option<&P
     app.out.data(&keypair, show)
 }
 
-/// Makes a pair, writes the private half to a file that did not exist, and gives the public one.
+/// Generates a key pair, writes the private key to a new file, and returns the public key.
 fn generate(path: &Path, name: &str) -> Result<String> {
     if path.exists() {
         return Err(CliError::usage(format!("{} exists already and is not overwritten", path.display())));

@@ -31,16 +31,16 @@ impl Filter {
     }
 }
 
-/// `team=water`; without a value where one is to be taken away.
+/// Parses a label such as `team=water`. One without a value is to be removed.
 pub fn label(text: &str) -> std::result::Result<(String, Option<String>), String> {
-    // kubectl takes one away with `team-`.
+    // kubectl removes a label with `team-`.
     let pair = text.split_once('=').or_else(|| Some((text.strip_suffix('-')?, "")));
     let (key, value) = pair.ok_or("is a name and a value, such as team=water")?;
     Name::new(key).map_err(|error| error.to_string())?;
     Ok((key.to_owned(), (!value.is_empty()).then(|| value.to_owned())))
 }
 
-/// Labels something of a kind, as the API names that, and shows it.
+/// Sets the labels of an object whose kind is named as in the API, and shows the object.
 pub async fn set<T: DeserializeOwned + Serialize>(
     app: &App,
     kind: &str,
@@ -53,7 +53,7 @@ pub async fn set<T: DeserializeOwned + Serialize>(
     app.out.data(&labelled, show)
 }
 
-/// What `show` tells of them, where there are some.
+/// The labels row for `show`, if there are any labels.
 pub fn row(labels: &BTreeMap<String, String>) -> Option<(&'static str, String)> {
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     (!pairs.is_empty()).then(|| ("labels", pairs.join(", ")))

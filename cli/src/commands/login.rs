@@ -51,10 +51,10 @@ pub struct Args {
     browser: bool,
 }
 
-/// A chain of certificates is far smaller.
+/// Maximum size of a CA file. A chain of certificates is far smaller.
 const CA_FILE_BYTES_MAX: usize = 256 << 10;
 
-/// What a login gives, without the token itself.
+/// The result of a login, without the token itself.
 #[derive(serde::Serialize)]
 struct LoggedIn {
     context: String,
@@ -68,7 +68,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     let mut store = app.store()?;
     let wanted = app.global.context.as_deref().or(store.contexts.current.as_deref()).map(str::to_owned);
     let known = wanted.as_ref().and_then(|name| store.contexts.contexts.get(name)).cloned();
-    // A new address with a new authority is a new city, not the current one.
+    // A new address with a new CA is a new city, not the current one.
     let fresh = app.global.context.is_none() && app.global.node.is_some() && args.ca.is_some();
     let mut context = if fresh { Context::default() } else { known.unwrap_or_default() };
     if let Some(path) = &args.ca {
@@ -100,7 +100,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         (None, true) => city.clone(),
         (None, false) => wanted.unwrap_or_else(|| city.clone()),
     };
-    // From here on this is the user, not root on a server.
+    // From here on the context is the user's, not that of root on a server.
     context.socket = None;
     context.user = Some(user.clone());
     context.token = Some(token.token);
@@ -155,7 +155,8 @@ async fn through_console(client: &Client, context: &Context) -> Result<(String, 
     Ok((client.clone().with_token(&token.token).whoami().await?.name, token))
 }
 
-/// The token stays in the context until the city has ended it, so that a failed logout can be repeated.
+/// Logs out. The token stays in the context until the city has revoked it, so that a failed logout can be
+/// repeated.
 pub async fn log_out(app: &App) -> Result<()> {
     let mut store = app.store()?;
     let found = store.find(app.global.context.as_deref())?;
@@ -226,7 +227,8 @@ fn refused(mut error: CliError, user: &str) -> CliError {
     error
 }
 
-/// Further nodes to ask when the first is gone. Those who may not see machines keep what they have.
+/// Learns further nodes to contact when the first is gone. Users who may not see machines keep their current
+/// list.
 async fn learn_nodes(client: &Client, context: &mut Context) {
     if let Ok(nodes) = collect(v1::ListQuery::default(), |query| client.list_nodes(query)).await {
         for node in nodes {

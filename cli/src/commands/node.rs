@@ -163,12 +163,12 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
                 app.out.talk(consequences.trim_end());
             }
             let question = format!("Drain {name}?");
-            // Programs that drained before there was a question go on doing so.
+            // Ask only on a terminal, so that scripts from before this question keep working.
             if (preview.vms > 0 || is_blocked(&preview)) && terminal::is_there() {
                 terminal::confirm(&question, yes)?;
             }
         }
-        // A server of an older release cannot tell.
+        // A server of an older release has no preview.
         Err(error) if error.code() == "method_not_allowed" => {}
         Err(error) => return Err(error.into()),
     }
@@ -192,7 +192,7 @@ async fn drain(app: &App, client: &Client, name: &str, yes: bool) -> Result<()> 
     Ok(())
 }
 
-/// What the forced removal of a node loses.
+/// Describes what the forced removal of a node loses.
 pub fn losses(name: &str, preview: &v1::DrainPreview) -> String {
     let disks = preview.disks_lost.iter().map(|vm| format!("the ephemeral disk of {}", vm.name));
     let lost: Vec<String> = preview.only_copies.iter().cloned().chain(disks).collect();
@@ -202,12 +202,12 @@ pub fn losses(name: &str, preview: &v1::DrainPreview) -> String {
     }
 }
 
-/// Whether something cannot move.
+/// Whether any workload cannot move.
 pub fn is_blocked(preview: &v1::DrainPreview) -> bool {
     !(preview.staying.is_empty() && preview.staying_databases.is_empty() && preview.staying_apps.is_empty())
 }
 
-/// What a drain does, before it is begun.
+/// Describes the consequences of a drain before it starts.
 pub fn consequences(name: &str, preview: &v1::DrainPreview) -> String {
     let mut lines = Vec::new();
     if preview.live > 0 {
@@ -290,7 +290,7 @@ pub fn rows(nodes: &[v1::Node]) -> String {
     rows_as_seen(nodes, |_| true)
 }
 
-/// The same, with those that do not answer the node that was asked.
+/// Formats the rows, marking the nodes that do not respond to the serving node.
 pub fn rows_as_seen(nodes: &[v1::Node], answers: impl Fn(&v1::Node) -> bool) -> String {
     table(
         [
@@ -334,7 +334,7 @@ fn load(live: Option<&v1::NodeLive>) -> String {
     load.map(|percent| format!("{}.{:02}", percent / 100, percent % 100)).unwrap_or_default()
 }
 
-/// What it says of itself at the moment.
+/// Formats the live data that a node reports about itself.
 fn live(node: &v1::Node) -> String {
     let Some(said) = &node.live else { return "no heartbeat was received".into() };
     let free = |amount: Option<u64>| amount.map(mib).unwrap_or_else(|| "?".into());
@@ -390,7 +390,7 @@ pub fn show(node: &v1::Node) -> String {
     fields(about.into_iter().chain(label::row(&node.labels)))
 }
 
-/// In words: why it is down and by whose witness, or why it takes no VMs, and what to do.
+/// Explains why a node is down and which observers report that, or why it accepts no VMs, and what to do.
 fn explain(node: &v1::Node, all: &[v1::Node]) -> String {
     let name = &node.name;
     let mut lines = Vec::new();

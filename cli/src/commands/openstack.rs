@@ -22,7 +22,7 @@ use crate::{
     quantity,
 };
 
-/// A new server requests its certificate every five seconds.
+/// How long to wait for the certificate, which a new server requests every five seconds.
 const CERTIFICATE_WAIT_S: u32 = 30;
 
 /// Use the city with OpenStack's clients: openstack, Terraform, Ansible
@@ -163,7 +163,8 @@ fn save(path: &Path, certificate: &[u8]) -> Result<String> {
     write().map_err(|error| CliError::file(path, &error))
 }
 
-/// The shell creates a redirection's file with the user's umask, which usually lets others read the secret.
+/// Makes a redirected standard output private. The shell creates the file with the user's umask, which
+/// usually lets others read the secret.
 fn protect_stdout() {
     let Ok(file) = std::io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
     if file.metadata().is_ok_and(|metadata| metadata.is_file()) {

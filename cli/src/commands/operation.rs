@@ -86,7 +86,7 @@ async fn list(query: v1::ListQuery, app: &App) -> Result<Vec<Operation>> {
     Ok(all)
 }
 
-/// A name stands for the running operation of that name, or else for the latest one.
+/// Finds an operation. A name stands for the running operation of that name, or else for the latest one.
 async fn find(which: &Which, app: &App) -> Result<Operation> {
     let name = &which.name;
     if uuid::Uuid::try_parse(name).is_ok() {
@@ -139,7 +139,7 @@ pub(crate) async fn follow_through_outages(operation: Operation, app: &App) -> R
         .await
 }
 
-/// Adds what has become of the operation.
+/// Adds the operation's outcome to an error.
 fn explained(mut error: CliError, operation: &Operation) -> CliError {
     if operation.phase == OperationPhase::Running {
         if error.exit != Exit::Timeout {
@@ -159,12 +159,12 @@ fn explained(mut error: CliError, operation: &Operation) -> CliError {
     }
 }
 
-/// A bar with rate and remaining time, where somebody watches.
+/// A progress bar with rate and remaining time, if the output is a terminal.
 pub(crate) fn progress(out: Out, length: u64) -> ProgressBar {
     if out.animated() { bar(length) } else { ProgressBar::hidden() }
 }
 
-/// What has been printed of an operation.
+/// Tracks what has been printed of an operation.
 struct Shown<'a> {
     app: &'a App,
     bar: Option<ProgressBar>,

@@ -76,7 +76,7 @@ fn promises_too_much(node: &v1::NodeBrief) -> bool {
         || allocated.disk_mib > offered.disk_mib
 }
 
-/// In one line.
+/// Formats the ratios in one line.
 pub fn ratios(it: &v1::Overcommit) -> String {
     format!("vCPUs {} %, memory {} %, disk {} %", it.vcpus_percent, it.memory_percent, it.disk_percent)
 }

@@ -78,7 +78,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 
 type Field = (&'static str, fn(&v1::ProcessingActivity) -> String);
 
-/// What both formats have of an activity.
+/// The fields of an activity that both formats show.
 const FIELDS: [Field; 13] = [
     ("Project", |it| it.project.name.clone()),
     ("Department", |it| it.department.clone()),
@@ -122,7 +122,7 @@ fn page(record: &v1::ProcessingRecord) -> String {
     page.into_string()
 }
 
-/// RFC 4180, with a byte order mark so that spreadsheets read UTF-8.
+/// Formats the record as RFC 4180 CSV, with a byte order mark so that spreadsheets read UTF-8.
 fn csv(record: &v1::ProcessingRecord) -> String {
     let row = |cells: Vec<String>| cells.iter().map(|text| cell(text)).collect::<Vec<_>>().join(",") + "\r\n";
     let names = ["City", "Controller", "As of"].into_iter().chain(FIELDS.map(|(name, _)| name));
@@ -135,7 +135,7 @@ fn csv(record: &v1::ProcessingRecord) -> String {
     text
 }
 
-/// A spreadsheet would execute a text that begins like a formula.
+/// Escapes a cell, because a spreadsheet would execute a text that begins like a formula.
 fn cell(text: &str) -> String {
     let guard = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
     format!("\"{guard}{}\"", text.replace('"', "\"\""))

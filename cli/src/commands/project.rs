@@ -135,7 +135,7 @@ pub struct Limits {
     keypairs: Option<u64>,
 }
 
-/// `floating-ip=5`
+/// Parses a limit such as `floating-ip=5`.
 fn limit(text: &str) -> std::result::Result<(String, u64), String> {
     let (kind, number) = text.split_once('=').ok_or("KIND=NUMBER is needed, as in floating-ip=5")?;
     Ok((kind.trim().to_lowercase(), quantity::limit(number)?))
@@ -156,7 +156,7 @@ impl Limits {
 }
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
-    // Its --dry-run needs no city.
+    // An import's `--dry-run` needs no city.
     if let Command::Import(args) = command {
         return exit::import::run(args, app).await;
     }
@@ -198,7 +198,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// A quota as people say it.
+/// Formats a quota for display.
 fn most(quota: u64, shown: impl Fn(u64) -> String) -> String {
     if quota >= v1::QUOTA_MAX { "unlimited".into() } else { shown(quota) }
 }

@@ -57,7 +57,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     for node in lost {
         match client.remove_node(&node.node, true).await {
             Ok(_) => app.out.talk(format!("{} is no longer a member.", node.node_name)),
-            // The rest goes on without it, too.
+            // The city also works if this removal fails.
             Err(error) => app.out.talk(format!(
                 "{0} is still a member: {error}. Then: scpctl node remove {0} --force",
                 node.node_name
@@ -71,7 +71,8 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// The secret is not dealt again while a lost server is still a member of a small city.
+/// Returns advice on the city's secret, which is not dealt again while a lost server is still a member of a
+/// small city.
 fn advice_on_keys(encryption: &scp_client::v1::Encryption) -> Option<&'static str> {
     let servers = &encryption.servers;
     let shares_left = servers.iter().filter(|server| server.holds_share && server.unlocked.is_some()).count();

@@ -82,13 +82,13 @@ async fn is_here(server: &v1::Node, app: &App) -> bool {
     local.status().await.is_ok_and(|status| status.node == server.id)
 }
 
-/// The reboot in a city that cannot run operations. Servers of release 0.3 have no boot id.
+/// Reboots a server in a city that cannot run operations. Servers of release 0.3 have no boot ID.
 pub async fn reboot(server: &v1::Node, restart: &NodeRestart, app: &App) -> Result<Reboot> {
     let (client, name, is_here) = (app.client().await?, &server.name, is_here(server, app).await);
     let ordered = Instant::now();
     match client.restart_node(&server.id, restart.leave_vms).await.map_err(CliError::from) {
         Ok(_) => app.out.talk(ordered_note(name)),
-        // A server may go down before it has answered. Its uptime will tell.
+        // A server may go down before it has responded. Its uptime will show that.
         Err(error) if !is_here && server.phase != NodePhase::Down && error.exit == Exit::Unavailable => {
             app.out.talk(format!("{name} did not confirm the restart ({}). Waiting for it.", error.what));
         }

@@ -74,7 +74,7 @@ fn is_own(peer: SocketAddr, port: u16) -> bool {
     let (from, to) = (printed(*peer.ip(), peer.port()), printed(Ipv4Addr::LOCALHOST, port));
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
     let owner = tables.iter().flat_map(|table| table.lines()).find_map(|line| {
-        // Only while it is established (01): a closed socket is listed as root's.
+        // Match only established sockets (01): a closed socket is listed as root's.
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, local, remote, "01", _, _, _, uid, ..] if local.ends_with(&from) && remote.ends_with(&to) => {
                 uid.parse::<u32>().ok()

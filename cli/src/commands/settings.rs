@@ -67,7 +67,7 @@ pub enum Maintenance {
     End,
 }
 
-/// The API refuses a duration that is too long, and names the range.
+/// Parses a duration. The API rejects one that is too long, and names the range.
 fn duration(text: &str) -> std::result::Result<u32, String> {
     quantity::seconds(text).map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX))
 }

@@ -19,7 +19,8 @@ use crate::{
     error::{CliError, Exit, Result},
 };
 
-/// Images are mostly named after their distribution, whose cloud images have a user of that name.
+/// Default users by distribution. Images are mostly named after their distribution, whose cloud images have a
+/// user of that name.
 const USERS: [(&str, &str); 12] = [
     ("debian", "debian"),
     ("ubuntu", "ubuntu"),
@@ -35,10 +36,10 @@ const USERS: [(&str, &str); 12] = [
     ("freebsd", "freebsd"),
 ];
 
-/// After that a guest does not listen at all.
+/// A guest that does not listen after this time is assumed not to listen at all.
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
-/// A node tries each address of a silent guest for seconds before it answers. With the usual deadline, that would look
-/// like a node that cannot be reached.
+/// Deadline for connecting. A node tries each address of a silent guest for seconds before it responds, which
+/// with the usual deadline would look like an unreachable node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -72,7 +73,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
         .map_err(|error| CliError::failed(format!("the path of scpctl cannot be determined: {error}")))?;
     let mut ssh = Command::new("ssh");
     ssh.arg("-o").arg(format!("ProxyCommand={}", proxy(&program.to_string_lossy(), app, &vm, args.port)));
-    // A name may be given again to another VM, whose key is another: keys are remembered by id.
+    // Remember host keys by ID, because a name may be reused for another VM with another key.
     ssh.arg("-o").arg(format!("HostKeyAlias={}", vm.id)).args(["-o", "StrictHostKeyChecking=accept-new"]);
     let known_keys = contexts::path()?.with_file_name("known_hosts");
     ssh.arg("-o").arg(format!("UserKnownHostsFile=\"{}\"", known_keys.display()));
@@ -92,7 +93,7 @@ pub async fn run(args: &Args, app: &App) -> Result<()> {
     })
 }
 
-/// A guest that was just started takes some time to listen.
+/// Connects with retries, because a guest that was just started takes some time to listen.
 async fn connected(vm: &str, port: u16, app: &App) -> Result<Console> {
     let client = app.client().await?;
     let vm = client.get_vm(vm, app.within(vm).as_deref()).await?;
@@ -131,12 +132,12 @@ fn proxy(program: &str, app: &App, vm: &Vm, port: u16) -> String {
     words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// A word as a shell takes it, behind ssh's own `%`.
+/// Quotes a word for a shell, and escapes ssh's own `%`.
 fn quoted(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''").replace('%', "%%"))
 }
 
-/// Bytes both ways until one side has ended.
+/// Relays bytes in both directions until one side ends.
 async fn carry(connection: Console) -> Result<()> {
     let Console { mut input, mut output } = connection;
     let (mut stdin, mut stdout) = (tokio::io::stdin(), tokio::io::stdout());

@@ -15,7 +15,8 @@ use crate::{
     output::{clean, mib, table},
 };
 
-/// A server replies before a slow service has answered. After this time the service has answered, or counts as down.
+/// How long to wait for probe results. A server replies before a slow service has responded. After this time
+/// the service has responded, or counts as down.
 const VERDICT_WITHIN: Duration = Duration::from_secs(9);
 const VERDICT_POLL: Duration = Duration::from_millis(500);
 
@@ -50,10 +51,10 @@ fn awaits_probes(status: &v1::Status) -> bool {
         && problems.any(|problem| problem.state == v1::ServiceState::Unchecked)
 }
 
-/// The status as fresh as the city can give it.
+/// Fetches the freshest status that the city can give.
 async fn ask(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
     match client.status().await {
-        // The node answered from what it has; the rest of what is asked must not wait for a majority.
+        // The node responded from its local state, so the remaining requests must not wait for a quorum.
         Ok(status) if status.health == v1::Health::Unavailable => {
             Ok((status, client.clone().with_consistency(v1::Consistency::Stale)))
         }
@@ -74,7 +75,7 @@ async fn ask(app: &App, client: &Client) -> Result<(v1::Status, Client)> {
     }
 }
 
-/// The sentence, after a command that changed what the city survives. Worth no error of its own.
+/// Prints which failures the city survives, after a command that changed that. Errors are ignored.
 pub async fn say(app: &App) {
     if let Ok(client) = Client::unix(app.socket())
         && let Ok(status) = client.status().await
@@ -145,7 +146,7 @@ pub fn render(status: &v1::Status, nodes: &[v1::Node]) -> String {
     text
 }
 
-/// The ratios, for who may see them.
+/// Formats the overcommit ratios, if the user may see them.
 fn overcommitted(ratios: Option<&v1::Overcommit>) -> String {
     match ratios {
         Some(ratios) => format!("; overcommit: {}", overcommit::ratios(ratios)),

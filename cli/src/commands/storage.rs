@@ -130,7 +130,7 @@ fn say_added(app: &App, disk: &v1::Disk) {
     ));
 }
 
-/// The lasting name of a disk that the server has already.
+/// Returns the persistent name of a disk that the server already has.
 async fn confirm_device(client: &Client, order: &Add, word: &str) -> Result<String> {
     let (node, yes) = (&order.node, order.yes);
     let devices = client.list_devices(node).await?.items;
@@ -154,7 +154,7 @@ fn format_question(node: &str, device: &v1::Device) -> String {
     )
 }
 
-/// What somebody has on a disk is theirs to remove.
+/// Refuses a disk that is in use: only its owner may remove the data.
 fn is_unused(node: &str, device: &v1::Device) -> Result<()> {
     let Some(what) = &device.in_use else { return Ok(()) };
     let error = CliError::new(Exit::Refused, "disk_in_use", format!("{} of {node} {what}", device.path));
@@ -173,7 +173,7 @@ async fn remove(app: &App, client: &Client, node: &str, word: &str) -> Result<()
         |disk: &&v1::Disk| disk.id.as_deref() == Some(word) || disk.id.is_some() && is_name(&disk.name, word);
     let id = match here.find(is_meant) {
         Some(disk) => disk.id.clone(),
-        // Only its server knows what it calls it today.
+        // Only the disk's server knows its current device name.
         None => find(&client.list_devices(node).await?.items, word).and_then(|device| device.disk.clone()),
     };
     let id = id.ok_or_else(|| {
@@ -201,7 +201,7 @@ fn find<'a>(devices: &'a [v1::Device], word: &str) -> Option<&'a v1::Device> {
     devices.iter().find(|device| is_name(&device.name, word) || is_name(&device.path, word))
 }
 
-/// `sdb` for `/dev/sdb`, `/dev/disk/by-id/ata-X` for `ata-X`.
+/// Whether `word` names the device, as `sdb` names `/dev/sdb` and `ata-X` names `/dev/disk/by-id/ata-X`.
 fn is_name(name: &str, word: &str) -> bool {
     let bare = |text: &str| text.trim_start_matches("/dev/").trim_start_matches("disk/by-id/").to_owned();
     bare(name) == bare(word)

@@ -90,7 +90,7 @@ async fn make_api_token(name: &str, create: &Create, app: &App) -> Result<()> {
         id: Some(uuid::Uuid::now_v7().to_string()),
         name: name.to_owned(),
         user: create.user.clone(),
-        // Not the context's: that says where people work, not what a program may.
+        // Ignore the context's project: it says where a person works, not what a client may do.
         project: app.global.project.clone(),
         role: create.role.map(Into::into),
         read_only: create.read_only,
@@ -124,14 +124,14 @@ async fn list(only_api: bool, filter: &label::Filter, app: &App) -> Result<()> {
     if only_api || filter.selector.is_some() {
         return app.out.data(&api, |api| shown(api, &[]));
     }
-    // Only who adds servers sees join tokens.
+    // Only users who may add servers see join tokens.
     let join = collect(v1::ListQuery::default(), |query| client.list_join_tokens(query)).await;
     let join = unless(Exit::Denied, join.map_err(CliError::from))?;
-    // Programs that add servers, and tidy up after themselves, know join tokens alone.
+    // Scripts that add servers and clean up afterwards expect only join tokens here.
     app.out.data(&join, |join| shown(&api, join))
 }
 
-/// Nothing, where it ends in that way.
+/// Returns an empty list if the call failed with `exit`.
 fn unless<T>(exit: Exit, found: Result<Vec<T>>) -> Result<Vec<T>> {
     match found {
         Err(error) if error.exit == exit => Ok(Vec::new()),
@@ -159,7 +159,7 @@ fn shown(api: &[v1::ApiToken], join: &[v1::JoinToken]) -> String {
     }
 }
 
-/// In words, beside what its owner may.
+/// Describes the token's limits, relative to its owner's permissions.
 fn rights(token: &v1::ApiToken) -> String {
     let role = token.role.map(|role| match role {
         v1::ProjectRole::Reader => "reader",
@@ -178,7 +178,7 @@ fn rights(token: &v1::ApiToken) -> String {
     }
 }
 
-/// Ids of both kinds look alike; names are those of API tokens.
+/// Revokes a join token or an API token. Their IDs look alike, and only API tokens have names.
 async fn revoke(token: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     if uuid::Uuid::try_parse(token).is_ok() {

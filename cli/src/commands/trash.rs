@@ -131,7 +131,7 @@ async fn project(app: &App) -> Result<String> {
     }
 }
 
-/// The newest last.
+/// Lists the entries, newest last.
 async fn list(app: &App, query: v1::ListQuery) -> Result<Vec<TrashEntry>> {
     let client = app.client().await?;
     let mut entries = app.all(query, |query| client.list_trash(query), |it| &it.name).await?;
@@ -219,7 +219,8 @@ async fn purge(app: &App, entries: &[TrashEntry], yes: bool) -> Result<()> {
     Ok(())
 }
 
-/// Deletes a project, which purges its trash. A terminal is asked first if there is anything in it.
+/// Deletes a project, which purges its trash. At a terminal, asks for confirmation first if the trash is not
+/// empty.
 pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     let client = app.client().await?;
     let id = client.get_project(project).await?.id;
@@ -237,7 +238,7 @@ pub async fn delete_project(app: &App, project: &str, yes: bool) -> Result<()> {
     Ok(())
 }
 
-/// `vm web, volume archive`, or how many there are.
+/// Formats entries as `vm web, volume archive`, or as their number.
 fn named(entries: &[TrashEntry]) -> String {
     const NAMED_MAX: usize = 5;
     match entries.len() {

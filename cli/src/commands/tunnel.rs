@@ -16,7 +16,7 @@ pub struct Tunnel {
 }
 
 impl Tunnel {
-    /// At that port, or any free one for 0.
+    /// Listens on `port`, or on any free port if it is 0.
     pub async fn open(port: u16) -> Result<Self> {
         let failed = |error| CliError::failed(format!("port {port} of this machine cannot be used: {error}"));
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;

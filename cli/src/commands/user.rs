@@ -170,7 +170,7 @@ impl From<ProjectRole> for v1::ProjectRole {
     }
 }
 
-/// `PROJECT=ROLE`.
+/// Parses `PROJECT=ROLE`.
 fn grant(text: &str) -> std::result::Result<v1::Grant, String> {
     let teach = || {
         format!("{text:?} is not PROJECT=ROLE: write for example library=member (reader, member, manager)")
@@ -261,7 +261,7 @@ async fn enable(app: &App, name: &str, enabled: bool) -> Result<()> {
     Ok(())
 }
 
-/// Adds or takes a city role, keeping the others.
+/// Grants or revokes a city role, keeping the others.
 async fn city_role(app: &App, name: &str, role: v1::CityRole, granted: bool) -> Result<()> {
     let client = app.client().await?;
     let user = client.get_user(name).await?;
@@ -275,7 +275,7 @@ async fn city_role(app: &App, name: &str, role: v1::CityRole, granted: bool) -> 
     Ok(())
 }
 
-/// Typed twice, or from a file.
+/// Reads a new password, typed twice or from a file.
 fn new_password(user: &str, given: &Secret, out: Out) -> Result<String> {
     let file = given.password_file.as_deref();
     let password = terminal::password(&format!("New password of {user}"), file, out)?;
@@ -348,7 +348,8 @@ fn rows(users: &[v1::User]) -> String {
     )
 }
 
-/// For the names of those in which a user has a role. Where they cannot be listed, ids are shown.
+/// Lists projects, for the names of those in which a user has a role. If they cannot be listed, ids are
+/// shown.
 async fn projects(app: &App) -> Result<Vec<v1::Project>> {
     let client = app.client().await?;
     Ok(collect(v1::ListQuery::default(), |query| client.list_projects(query)).await.unwrap_or_default())

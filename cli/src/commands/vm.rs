@@ -211,7 +211,7 @@ async fn list(app: &App, all_projects: bool, phase: Option<&str>, label: &label:
     app.out.data(&vms, |vms| rows(vms))
 }
 
-/// What to do with VMs that are there.
+/// An action on existing VMs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     Start,
@@ -223,7 +223,7 @@ enum Change {
 
 async fn change(app: &App, names: &[String], change: Change) -> Result<()> {
     let client = app.client().await?;
-    // The ids first: all of them exist, or nothing is done.
+    // Resolve all IDs first, so that nothing is done unless all VMs exist.
     let mut vms = Vec::new();
     for name in names {
         vms.push(client.get_vm(name, app.within(name).as_deref()).await?);
@@ -286,7 +286,7 @@ pub fn phase(phase: v1::VmPhase) -> &'static str {
     }
 }
 
-/// Nobody knows what a VM does while its server is down.
+/// A VM's phase is unknown while its server is down.
 pub fn known_phase(vm: &v1::Vm) -> &'static str {
     match vm.phase {
         v1::VmPhase::Starting | v1::VmPhase::Running | v1::VmPhase::Stopping if vm.node_down => "unknown",
@@ -324,7 +324,7 @@ pub fn rows(vms: &[v1::Vm]) -> String {
     )
 }
 
-/// `1 vCPU, 2 GiB memory, 10 GiB disk`.
+/// Formats a size as `1 vCPU, 2 GiB memory, 10 GiB disk`.
 pub fn size(it: &v1::Resources) -> String {
     let vcpus = count(usize::try_from(it.vcpus).unwrap_or(usize::MAX), "vCPU");
     format!("{vcpus}, {} memory, {} disk", mib(it.memory_mib), mib(it.disk_mib))
@@ -381,7 +381,7 @@ pub fn show(vm: &v1::Vm) -> String {
     )
 }
 
-/// Where it is reached by a port of an address that leads to others, too.
+/// The forwarded ports of shared floating IPs at which the VM is reached.
 fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
     let told = |it: &v1::VmForward| {
         format!("{} {}", it.address, super::resource::floating_ip::forward(&it.port, it.to, ""))
@@ -391,7 +391,7 @@ fn forwards(vm: &v1::Vm) -> Option<(&'static str, String)> {
 }
 
 fn usage(stats: &v1::VmStats) -> String {
-    // A guest that runs has used some of everything: what is 0 was not measured.
+    // A running guest has used some of everything, so 0 means not measured.
     let amount = |number: u64| if number == 0 { String::new() } else { bytes(number) };
     fields([
         ("cpu time", duration_ms(stats.cpu_time_ms)),
@@ -403,7 +403,8 @@ fn usage(stats: &v1::VmStats) -> String {
     ])
 }
 
-/// What a VM uses. One that does not run uses nothing, and its node would know of none.
+/// Prints a VM's resource usage. A VM that is not running uses nothing, and its node has no statistics for
+/// it.
 async fn stats(name: &str, app: &App) -> Result<()> {
     let client = app.client().await?;
     let vm = client.get_vm(name, app.within(name).as_deref()).await?;

@@ -57,7 +57,7 @@ pub async fn resize(order: &Resize, app: &App) -> Result<()> {
     app.out.data(&vm, show)
 }
 
-/// Stopped in order first: where its server has room, it stays there.
+/// Restarts a VM after a graceful stop. It stays on its server if that has capacity.
 async fn restart(vm: &v1::Vm, app: &App, client: &Client) -> Result<v1::Vm> {
     let name = &vm.name;
     let start = format!("scpctl vm start {name}");
@@ -90,7 +90,7 @@ pub async fn protect(name: &str, is_protected: bool, app: &App) -> Result<()> {
     deletion::protect(app, "vms", &vm.id, &vm.name, is_protected).await
 }
 
-/// Whether it boots from a volume of its own, which would come first among its volumes.
+/// Whether the VM boots from a volume of its own, which would come first among its volumes.
 async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
     let Some(first) = vm.volumes.first().filter(|_| !vm.has_boot_volume) else { return Ok(false) };
     Ok(client.get_resource::<v1::Volume>(&first.id, None).await?.spec.boots)
@@ -99,7 +99,7 @@ async fn has_lasting_disk(client: &Client, vm: &v1::Vm) -> Result<bool> {
 pub async fn delete(names: &[String], options: deletion::Options, app: &App) -> Result<()> {
     const NOUN: Noun = Noun { collection: "vms", loss: "all data on its disk", needs_yes: false };
     let client = app.client().await?;
-    // All of them exist, or nothing is done.
+    // Resolve all names first, so that nothing is done unless all VMs exist.
     let mut vms = Vec::new();
     for name in names {
         vms.push(client.get_vm(name, app.within(name).as_deref()).await?);

@@ -42,7 +42,7 @@ pub enum Command {
     Migrate(super::vm_migrate::Args),
 }
 
-/// In seconds. None: the city's setting.
+/// A timeout in seconds; `None` uses the city's setting.
 #[derive(Debug, Clone, Copy)]
 pub struct ShutdownTimeout(Option<u32>);
 

@@ -146,7 +146,7 @@ pub async fn run(order: &Import, app: &App) -> Result<()> {
     app.out.data(&vm, show)
 }
 
-/// Differences from the original that the user should know of before the upload.
+/// Warns of differences from the original that the user should know before the upload.
 fn warn(machine: &Machine, app: &App) {
     for name in &machine.omitted_disks {
         app.out
@@ -241,7 +241,7 @@ fn describe(machine: &Machine) -> String {
     )
 }
 
-/// All but the flavor and the images.
+/// Builds the import request, without the flavor and the images.
 fn request(order: &Import, machine: &Machine, app: &App) -> Result<v1::VmImport> {
     let cards = machine.cards.len().max(1);
     if order.network.len() > cards {
@@ -302,7 +302,7 @@ async fn flavor(order: &Import, machine: &Machine, app: &App) -> Result<String> 
         .await
 }
 
-/// Changes when the medium's files do.
+/// Returns a fingerprint that changes when the medium's files do.
 fn fingerprint(medium: &Medium) -> Result<String> {
     let mut hash = Sha256::new();
     for member in &medium.data {
@@ -339,7 +339,7 @@ async fn upload(medium: &Medium, name: &str, digests: &Digests, app: &App) -> Re
     Ok(image)
 }
 
-/// What an export does not carry over, and the next step.
+/// Prints what an export does not carry over, and the next step.
 fn remark(order: &Import, machine: &Machine, vm: &v1::Vm, app: &App) {
     if machine.tpm && vm.hardware.tpm {
         app.out.talk("warning: its TPM is new and empty; an encrypted disk will ask for its recovery key");

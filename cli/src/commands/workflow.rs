@@ -29,7 +29,7 @@ pub async fn run_here<T: DeserializeOwned>(request: &Request, app: &App) -> Resu
     result(request.run(app).await?)
 }
 
-/// Returns the workflow's result. `project` stores its files.
+/// Runs a workflow and returns its result. `project` stores its files.
 pub async fn perform<T: DeserializeOwned>(
     mut request: Request,
     project: Option<String>,
@@ -121,7 +121,7 @@ fn needs_postgres_17(path: &Path) -> bool {
     is_read && header.starts_with(b"PGDMP") && header[5..] >= [1, 15][..]
 }
 
-/// Has `fill` write a private temporary file, which replaces `path` only if that succeeds.
+/// Lets `fill` write a private temporary file, which replaces `path` only if that succeeds.
 pub async fn write_file(path: &Path, fill: impl AsyncFnOnce(&Path) -> Result<()>) -> Result<()> {
     let failed = |error: std::io::Error| CliError::file(path, &error);
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -145,7 +145,7 @@ pub async fn download(id: &str, path: &Path, app: &App) -> Result<()> {
     let open = |offset| client.read_file(id, offset);
     copies::receive(0, open, &mut |bytes| file.write_all(bytes).map_err(failed), app).await?;
     file.sync_all().map_err(failed)?;
-    // The city deletes it after a day otherwise.
+    // Errors are ignored, because the city deletes the file after a day anyway.
     let _ = client.delete_file(id).await;
     Ok(())
 }

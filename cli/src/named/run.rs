@@ -43,7 +43,8 @@ fn named_in(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// What the rows of a table, or its shell functions, run. Expected output and comments do not count.
+/// The commands that the rows of a table, or its shell functions, run. Expected output and comments do not
+/// count.
 fn run_by_table(text: &str) -> Vec<String> {
     let is_expectation =
         |line: &str| ["#", "out ", "err ", "not "].iter().any(|it| line.trim_start().starts_with(it));
@@ -63,7 +64,7 @@ fn run_by_table(text: &str) -> Vec<String> {
     text.lines().filter(|line| !is_expectation(line)).flat_map(run).collect()
 }
 
-/// The demo has a command's words as an array of strings.
+/// Lists the commands that the demo runs. It has each command's words as an array of strings.
 fn run_by_demo(source: &str) -> Vec<String> {
     let arrays = source
         .split("[\"")

@@ -12,7 +12,7 @@ fn of(project: Option<&str>) -> OneQuery {
 }
 
 impl Client {
-    /// Without a project: the city's.
+    /// Returns a project's two-person rule, or the city's if `project` is `None`.
     pub async fn get_two_person_rule(&self, project: Option<&str>) -> Result<TwoPersonRule> {
         self.json(Call::new(Method::GET, &["v1", "two-person-rule"]).query(&of(project))).await
     }
@@ -49,7 +49,7 @@ impl Client {
         self.get(&["v1", "erasures", project]).await
     }
 
-    /// The certificate: see [`crate::signed`].
+    /// Returns the signed erasure certificate; see [`crate::signed`].
     pub async fn get_erasure_signed(&self, project: &str) -> Result<SignedText> {
         self.get(&["v1", "erasures", project, "signed"]).await
     }

@@ -58,7 +58,7 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "catalog"])).await
     }
 
-    /// A document for [`crate::signed::verify`].
+    /// Returns a document for [`crate::signed::verify`].
     pub async fn signed_catalog_entry(&self, name: &str) -> Result<String> {
         let signed: SignedText =
             self.json(Call::new(Method::GET, &["v1", "catalog", name, "signed"])).await?;
@@ -92,7 +92,8 @@ impl Client {
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"])).await
     }
 
-    /// The same CA, valid only for the applications' domain, these further domains, and the city's servers.
+    /// The city's CA, restricted to the applications' domain, these additional domains, and the city's
+    /// servers.
     pub async fn browser_authority(&self, domains: &[String]) -> Result<Bytes> {
         let query = crate::v1::AuthorityQuery { browsers: true, domains: domains.join(",") };
         self.bytes(Call::new(Method::GET, &["v1", "app-settings", "ca"]).query(&query)).await

@@ -92,7 +92,7 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "backups", "prove"]).body(request)).await
     }
 
-    /// A stream of [records](crate::v1::FileRecord).
+    /// Returns a stream of [records](crate::v1::FileRecord).
     pub async fn backup_files(&self, query: &BackupFilesQuery) -> Result<impl AsyncBufRead + Unpin + use<>> {
         let (_, bytes) = self.download(&["v1", "backups", "files"], pairs(query)).await?;
         Ok(StreamReader::new(Box::pin(bytes.map_err(std::io::Error::other))))

@@ -25,15 +25,15 @@ use super::{
 };
 use crate::v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change};
 
-/// Changes in progress that travel alone.
+/// Maximum number of unbatched changes in flight.
 const ALONE_MAX: usize = 16;
-/// Batches in progress: one is carried out while another travels.
+/// Maximum number of batches in flight: one is executed while another is in transit.
 const BATCHES_MAX: usize = 2;
-/// Of one change, beside its body: method, path, key, and their names.
+/// Space for one change in addition to its body: method, path, key, and their field names.
 const CHANGE_ROOM_BYTES: usize = 512;
-/// A larger change goes alone: it would crowd out the others.
+/// A larger change is sent alone, because it would crowd out the others.
 const CHANGE_BYTES_MAX: usize = 64 << 10;
-/// Nothing more is heard of a batch after so long a silence.
+/// A batch is given up after this long without data.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Batcher {
@@ -45,7 +45,7 @@ pub(super) struct Batcher {
 struct Gathering {
     waiting: Vec<Waiting>,
     batches: usize,
-    /// Where the last batch was carried out, or would have been with one way fewer.
+    /// The node that executed the last batch, or would have executed it with one hop fewer.
     leader: Option<String>,
 }
 
@@ -61,7 +61,7 @@ impl Default for Batcher {
 }
 
 impl Batcher {
-    /// A place among those that travel alone, while there is one and nobody travels together.
+    /// A permit to send a change unbatched, if one is free and no batch is in flight.
     pub(super) fn alone(&self) -> Option<SemaphorePermit<'_>> {
         let place = self.alone.try_acquire().ok()?;
         (self.lock().batches == 0).then_some(place)
@@ -71,7 +71,7 @@ impl Batcher {
         self.gathering.lock().expect("no one panics while holding it")
     }
 
-    /// Waits for a batch; whether the caller has to begin one.
+    /// Queues a change for a batch, and returns whether the caller has to start one.
     fn join(&self, waiting: Waiting) -> bool {
         let mut gathering = self.lock();
         gathering.waiting.push(waiting);
@@ -80,7 +80,8 @@ impl Batcher {
         begins
     }
 
-    /// What the next batch has: as many as fit. None: nobody waits, and the batches are one fewer.
+    /// The changes for the next batch: as many as fit. `None` if nothing is queued, which ends one batch
+    /// sender.
     fn next(&self) -> Option<Vec<Waiting>> {
         let mut gathering = self.lock();
         let mut room = BODY_BYTES_MAX;
@@ -99,7 +100,7 @@ impl Batcher {
 }
 
 impl Client {
-    /// The change as one of a batch; none: it has to go alone.
+    /// Converts a call into a change for a batch; `None` if it has to be sent alone.
     pub(super) fn change(&self, call: &Call<'_>, url: &Url, key: RequestId) -> Option<Change> {
         let body = call.body.as_deref().unwrap_or_default();
         if body.len() + url.as_str().len() > CHANGE_BYTES_MAX {
@@ -114,7 +115,7 @@ impl Client {
         Some(Change { method: call.method.to_string(), path, idempotency_key: Some(key.to_string()), body })
     }
 
-    /// Has the change carried out in the company of others.
+    /// Sends the change in a batch with others.
     pub(super) async fn in_company(&self, change: Change) -> Attempted {
         let (answer, answered) = oneshot::channel();
         if self.batcher.join(Waiting { change, answer }) {
@@ -123,10 +124,11 @@ impl Client {
         answered.await.unwrap_or_else(|_| Err(Attempt::Lost("the batch was not answered".into())))
     }
 
-    /// Sends batch after batch, until nobody waits.
+    /// Sends batch after batch, until nothing is queued.
     async fn carry(self) {
         loop {
-            // Callers that were answered together ask again batcher: each gets its turn before the batch leaves.
+            // Callers that were answered together send again together. Yield, so that each gets its turn
+            // before the batch leaves.
             tokio::task::yield_now().await;
             let Some(batch) = self.batcher.next() else { return };
             let (changes, callers) = batch.into_iter().map(|it| (it.change, Some(it.answer))).unzip();
@@ -147,12 +149,12 @@ impl Client {
             Err(refused) => refused,
         };
         for caller in callers.iter_mut().filter_map(Option::take) {
-            // Whoever asked may have gone.
+            // The caller may have gone away.
             let _ = caller.send(Err(refused.clone()));
         }
     }
 
-    /// The address of the node that leads, when the answer names one of ours.
+    /// The leader's address, if the response names one of our nodes.
     fn leader(&self, answer: &Response) -> Option<String> {
         let leader = answer.headers().get(v1::LEADER)?.to_str().ok()?;
         (0..self.address_count()).map(|round| self.address(round)).find(|address| address == leader)
@@ -166,8 +168,8 @@ impl Client {
         let response = timeout(SILENCE_MAX, self.transmit(request, address)).await;
         let response =
             response.unwrap_or_else(|_| Err(Attempt::Lost(format!("{address}: no answer in time"))))?;
-        // Nothing of a batch is carried out that is refused as a whole: by a node that is busy, or of an older
-        // release.
+        // If a batch is refused as a whole, by a busy node or one of an older release, none of it is
+        // executed.
         let status = response.status();
         let refused = || Attempt::Refused(format!("{address}: it takes no batches now: {status}"));
         status.is_success().then_some(response).ok_or_else(refused)
@@ -182,7 +184,8 @@ struct Line<'a> {
     body: Option<&'a RawValue>,
 }
 
-/// Tells each caller what became of its change. Who is not told when the answer ends hears that it was lost.
+/// Delivers each change's result to its caller. Callers without a result when the response ends get a
+/// lost-request error.
 async fn tell(mut answer: Response, mut callers: Vec<Option<oneshot::Sender<Attempted>>>) {
     let mut text = BytesMut::new();
     while let Ok(Ok(Some(more))) = timeout(SILENCE_MAX, answer.chunk()).await {

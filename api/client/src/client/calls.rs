@@ -20,10 +20,10 @@ use crate::v1::{
     TreatyOffer, TreatyOffered, Vm, VmChange, VmCreate, VmStats, Whoami,
 };
 
-/// As long as a node gives any request.
+/// The longest time that a node allows for any request.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// All pages of a list: `collect(ListQuery::default(), |query| client.list_vms(query)).await`.
+/// Fetches all pages of a list: `collect(ListQuery::default(), |query| client.list_vms(query)).await`.
 pub async fn collect<T, F, Answer>(mut query: ListQuery, mut page: F) -> Result<Vec<T>>
 where
     F: FnMut(ListQuery) -> Answer,
@@ -44,7 +44,7 @@ fn within(project: Option<&str>) -> OneQuery {
     OneQuery { project: project.map(Into::into), consistency: None }
 }
 
-/// The id that was given, or a new one: made once a call, so that retries are the same request.
+/// The given id, or a new one. It is generated once per call, so that retries are the same request.
 pub(super) fn made(id: &Option<String>) -> Option<String> {
     Some(id.clone().unwrap_or_else(|| Uuid::now_v7().to_string()))
 }
@@ -68,14 +68,14 @@ impl Client {
         self.json(Call::new(Method::GET, &["v1", "audit"]).query(query)).await
     }
 
-    /// The same, signed by the asked node.
+    /// Lists audit entries, signed by the node that serves the request.
     pub async fn list_audit_signed(&self, query: &AuditQuery) -> Result<SignedText> {
         let mut call = Call::new(Method::GET, &["v1", "audit", "signed"]).query(query);
         call.attempt_timeout = AUDIT_TIMEOUT;
         self.json(call).await
     }
 
-    /// Reads whole files: give it a deadline that allows for that.
+    /// Verifies the audit log. This reads entire files, so set a deadline that allows for that.
     pub async fn check_audit(&self, query: &AuditCheckQuery) -> Result<AuditChecks> {
         let mut call = Call::new(Method::GET, &["v1", "audit", "check"]).query(query);
         call.attempt_timeout = AUDIT_TIMEOUT;
@@ -87,13 +87,13 @@ impl Client {
         self.create(&["v1", "treaties", "offer"], request).await
     }
 
-    /// Keeps a treaty that the other city signed.
+    /// Stores a treaty that the other city signed.
     pub async fn accept_treaty(&self, request: &TreatyAccept) -> Result<Resource<Treaty>> {
         let request = TreatyAccept { id: made(&request.id), ..request.clone() };
         self.create(&["v1", "treaties"], &request).await
     }
 
-    /// Prometheus text.
+    /// Returns the metrics in Prometheus text format.
     pub async fn metrics(&self) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["metrics"])).await
     }
@@ -103,7 +103,7 @@ impl Client {
     }
 }
 
-/// What the city promises beyond what it has.
+/// Overcommit ratios.
 impl Client {
     pub async fn get_overcommit(&self) -> Result<Overcommit> {
         self.get(&["v1", "overcommit"]).await
@@ -125,17 +125,17 @@ impl Client {
         self.get(&["v1", "nodes", node]).await
     }
 
-    /// No new placements go there.
+    /// Cordons a node, so that it gets no new placements.
     pub async fn cordon_node(&self, node: &str) -> Result<Node> {
         self.act(&["v1", "nodes", node, "cordon"], None).await
     }
 
-    /// New placements may go there again; ends a drain.
+    /// Lets a node get new placements again, and ends a drain.
     pub async fn uncordon_node(&self, node: &str) -> Result<Node> {
         self.act(&["v1", "nodes", node, "uncordon"], None).await
     }
 
-    /// Has backups made, whenever the next ones are due.
+    /// Starts backups now, regardless of the schedule.
     pub async fn run_backups(
         &self,
         schedule: &str,
@@ -149,17 +149,17 @@ impl Client {
         self.get(&["v1", "backup-schedules", schedule, "backups"]).await
     }
 
-    /// Sends a warning on trial.
+    /// Sends a test warning.
     pub async fn test_alert(&self, alert: &str) -> Result<AlertTest> {
         self.act(&["v1", "alerts", alert, "test"], None).await
     }
 
-    /// What would become of what is there.
+    /// Previews what a drain would do with the node's workloads.
     pub async fn preview_drain(&self, node: &str) -> Result<DrainPreview> {
         self.get(&["v1", "nodes", node, "drain"]).await
     }
 
-    /// Restarts the server. What runs there is ended with it.
+    /// Restarts the server, which stops everything that runs on it.
     pub async fn restart_node(&self, node: &str, leave_vms: bool) -> Result<Node> {
         let query = NodeRestartQuery { leave_vms, consistency: None };
         self.json(Call::new(Method::POST, &["v1", "nodes", node, "restart"]).query(&query)).await
@@ -170,7 +170,7 @@ impl Client {
         self.json(Call::new(Method::POST, &["v1", "shutdown"]).body(request)).await
     }
 
-    /// Moves away what is there.
+    /// Moves all workloads off a node.
     pub async fn drain_node(&self, node: &str) -> Result<Node> {
         self.act(&["v1", "nodes", node, "drain"], None).await
     }
@@ -240,7 +240,7 @@ impl Client {
     }
 }
 
-/// Networks and whatever else has the same routes: `client.get_resource::<v1::Network>("lan", None)`.
+/// Networks and all other resources with the same routes: `client.get_resource::<v1::Network>("lan", None)`.
 impl Client {
     pub async fn list_resources<T: ResourceKind>(&self, query: ListQuery) -> Result<List<Resource<T>>> {
         self.list(&["v1", T::PATH], &query).await
@@ -258,7 +258,7 @@ impl Client {
         self.create(&["v1", T::PATH], request).await
     }
 
-    /// Changes what is given and leaves the rest.
+    /// Changes the given fields and leaves the others unchanged.
     pub async fn change_resource<T: ResourceKind>(
         &self,
         name: &str,
@@ -269,7 +269,7 @@ impl Client {
         self.json(Call::new(Method::PATCH, &path).query(&within(project)).body(change)).await
     }
 
-    /// Sets labels of something of any kind that has them, and takes those away that have no value:
+    /// Sets the labels of an object of any kind, and removes those that have no value:
     /// `client.label::<v1::Vm>("vms", ("web", None), &labels)`.
     pub async fn label<T: DeserializeOwned>(
         &self,
@@ -283,18 +283,18 @@ impl Client {
         self.json(if project.is_some() { call.query(&within(project)) } else { call }).await
     }
 
-    /// Whether something would be let through, and why.
+    /// Reports whether a packet would be let through, and why.
     pub async fn network_trace(&self, query: &NetworkTraceQuery) -> Result<NetworkTrace> {
         self.json(Call::new(Method::GET, &["v1", "network-trace"]).query(query)).await
     }
 
-    /// How many of a kind, for example `floating_ip`, a project may have.
+    /// Sets how many resources of a kind, for example `floating_ip`, a project may have.
     pub async fn set_resource_quota(&self, project: &str, kind: &str, limit: u64) -> Result<QuotaUsage> {
         let path = ["v1", "projects", project, "quota", kind];
         self.json(Call::new(Method::PUT, &path).body(&ResourceQuotaSet { limit })).await
     }
 
-    /// The authority, in PEM, that clients of a database have to trust.
+    /// The CA, in PEM, that clients of a database have to trust.
     pub async fn database_authority(&self, database: &str, query: &OneQuery) -> Result<Bytes> {
         self.bytes(Call::new(Method::GET, &["v1", "databases", database, "ca"]).query(query)).await
     }
@@ -315,12 +315,12 @@ impl Client {
         self.json(Call::new(Method::PATCH, &["v1", "database-extensions"]).body(change)).await
     }
 
-    /// What the members of a database are busy with.
+    /// Returns the current activity of a database's members.
     pub async fn database_activity(&self, database: &str, query: &OneQuery) -> Result<Vec<DatabaseActivity>> {
         self.json(Call::new(Method::GET, &["v1", "databases", database, "activity"]).query(query)).await
     }
 
-    /// For volumes and databases.
+    /// Explains the placement of a volume's or database's replicas.
     pub async fn explain_copies<T: ResourceKind>(
         &self,
         name: &str,
@@ -329,7 +329,8 @@ impl Client {
         self.get_within(&["v1", T::PATH, name, "explain"], project).await
     }
 
-    /// Sends a real request to an application, database, share or VM. None: the server's release has no probes.
+    /// Sends a real request to an application, database, share or VM. Returns `None` if the server's release
+    /// has no probes.
     pub async fn probe(&self, collection: &str, id: &str) -> Result<Option<crate::v1::ProbeResult>> {
         match self.clone().with_slow_answers().get(&["v1", collection, id, "probe"]).await {
             Err(super::ClientError::Problem(problem)) if problem.code == "route_unknown" => Ok(None),
@@ -337,7 +338,7 @@ impl Client {
         }
     }
 
-    /// Has another member of a database take writes.
+    /// Makes another member of a database the primary.
     pub async fn switch_over(&self, database: &str) -> Result<()> {
         self.bytes(Call::new(Method::POST, &["v1", "databases", database, "switchover"])).await.map(drop)
     }
@@ -374,7 +375,7 @@ impl Client {
         self.operate(Call::new(Method::POST, &["v1", "vm-imports"]).body(request)).await
     }
 
-    /// Changes what is given and leaves the rest.
+    /// Changes the given fields and leaves the others unchanged.
     pub async fn change_vm(&self, vm: &str, project: Option<&str>, change: &VmChange) -> Result<Vm> {
         let path = ["v1", "vms", vm];
         self.json(Call::new(Method::PATCH, &path).query(&within(project)).body(change)).await
@@ -453,7 +454,7 @@ impl Client {
         self.bytes(Call::new(Method::DELETE, path).query(&within(project))).await.map(drop)
     }
 
-    /// An id for something new, to be given in its creation.
+    /// Generates an id for a new image, to be passed at its creation.
     pub fn new_image_id() -> ImageId {
         ImageId(Uuid::now_v7())
     }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::v1::{self, ConnectQuery, Consistency, OneQuery};
 
-/// Console messages are small; a larger one is not a console's.
+/// Message size limit. Console messages are small, so a larger one does not come from a console.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 const READ_BYTES: usize = 32 << 10;
@@ -64,10 +64,10 @@ impl Console {
     }
 }
 
-/// To the guest.
+/// The half of a console that writes to the guest.
 pub struct ConsoleInput(SplitSink<Socket, Message>);
 
-/// From the guest.
+/// The half of a console that reads from the guest.
 pub struct ConsoleOutput(SplitStream<Socket>);
 
 impl ConsoleInput {
@@ -81,7 +81,7 @@ impl ConsoleInput {
 }
 
 impl ConsoleOutput {
-    /// What the guest wrote; `None` when the console was closed in order.
+    /// Returns the guest's next output; `None` if the console was closed gracefully.
     pub async fn receive(&mut self) -> Result<Option<Bytes>> {
         loop {
             match self.0.next().await {
@@ -126,7 +126,7 @@ impl Client {
         self.socket(&["v1", "databases", database, "connect"], &pairs(&query)).await
     }
 
-    /// The same for loading a dump, which is not recorded as an export.
+    /// Opens a connection to a database for loading a dump, which is not recorded as an export.
     pub async fn connect_for_import(&self, database: &str) -> Result<Console> {
         let query = [("import".to_owned(), "true".to_owned())];
         match self.socket(&["v1", "databases", database, "connect"], &query).await {

@@ -19,7 +19,7 @@ impl Client {
         self.get(&["v1", "nodes", node, "devices"]).await
     }
 
-    /// Formats an unused disk, and has volumes on it: give it a deadline that allows for that.
+    /// Formats an unused disk for volumes. Set a deadline that allows for that.
     pub async fn add_disk(&self, node: &str, request: &DiskAdd) -> Result<Disk> {
         let path = ["v1", "nodes", node, "disks"];
         let mut call = Call::new(Method::POST, &path).body(request);
@@ -27,7 +27,7 @@ impl Client {
         self.json(call).await
     }
 
-    /// Has a disk emptied, and let go of.
+    /// Moves all replicas off a disk, then releases it.
     pub async fn remove_disk(&self, node: &str, disk: &str) -> Result<Disk> {
         self.json(Call::new(Method::DELETE, &["v1", "nodes", node, "disks", disk])).await
     }

@@ -12,7 +12,7 @@ use crate::local::{
     LocalLocate, LocalRecovered, LocalStatus,
 };
 
-/// Founding or joining a city: network checks, keys, the first election.
+/// Timeout for founding or joining a city, which includes network checks, keys and the first election.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Client {

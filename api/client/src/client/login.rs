@@ -8,7 +8,7 @@ use crate::v1::{
 };
 
 impl Client {
-    /// As [`Client::login`], also for a user with TOTP.
+    /// Like [`Client::login`], but also works for a user with TOTP.
     pub async fn login_with_code(&self, request: &TokenRequestWithCode) -> Result<Token> {
         self.create(&["v1", "tokens"], request).await
     }

@@ -64,7 +64,7 @@ pub use self::{
 };
 use crate::v1::{Consistency, Problem};
 
-/// How long a call may take in all, retries included, unless set otherwise.
+/// Default total time for a call, including retries.
 pub const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A connection to a city. Cheap to clone.
@@ -85,9 +85,9 @@ pub struct Client {
 struct Shared {
     http: reqwest::Client,
     door: Door,
-    /// Which address answered last.
+    /// Index of the address that responded last.
     preferred: AtomicUsize,
-    /// How old the state was that the last answer was read from.
+    /// Age of the state from which the last response was read.
     age_ms: AtomicU64,
 }
 
@@ -96,31 +96,31 @@ enum Door {
     Unix { path: PathBuf },
 }
 
-/// Why a call gave no answer.
+/// Why a call got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The server said no, and why.
+    /// The server refused the request, with this problem.
     #[error("{0}")]
     Problem(Box<Problem>),
-    /// Nothing was sent.
+    /// No node was reachable, so nothing was sent.
     #[error("no node could be reached: {}", tried.join("; "))]
     Unreachable { tried: Vec<String> },
     /// Sent, but not answered before the deadline: it may or may not have happened. Repeating it with
     /// [`Client::with_request`] and this id is safe.
     #[error("the answer was lost: {why}")]
     Lost { why: String, request: Option<RequestId> },
-    /// What answered does not speak this protocol.
+    /// The peer does not speak this protocol.
     #[error("the response is invalid: {why}")]
     BadAnswer { why: String },
     #[error("{why}")]
     Config { why: String },
-    /// A local file.
+    /// An error on a local file.
     #[error("{doing}: {source}")]
     Io { doing: String, source: std::io::Error },
 }
 
 impl ClientError {
-    /// Whether another node, or the same one later, may answer better.
+    /// Whether another node, or the same one later, may succeed.
     fn is_transient(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Lost { .. } => true,
@@ -129,7 +129,7 @@ impl ClientError {
         }
     }
 
-    /// The server's account, where there is one.
+    /// The server's problem details, if any.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Self::Problem(problem) => Some(problem),
@@ -141,7 +141,7 @@ impl ClientError {
         }
     }
 
-    /// The problem's code, or a word for what went wrong on the way.
+    /// The problem's code, or a code for the transport error.
     pub fn code(&self) -> &str {
         match self {
             Self::Problem(problem) => &problem.code,
@@ -157,7 +157,7 @@ impl ClientError {
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
 impl Client {
-    /// Over HTTPS to any of `addresses` (`host:port`), trusting only `ca_certificate` (PEM).
+    /// Connects over HTTPS to any of `addresses` (`host:port`), trusting only `ca_certificate` (PEM).
     pub fn https<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         ca_certificate: &str,
@@ -165,7 +165,7 @@ impl Client {
         Self::over(addresses, client_config(ca_certificate)?)
     }
 
-    /// The same, in a city whose clock is not the operating system's: simulations and tests of time.
+    /// Like `https`, for a city whose clock is not the operating system's: simulations and tests of time.
     pub fn https_at<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         ca_certificate: &str,
@@ -182,14 +182,14 @@ impl Client {
         if addresses.is_empty() {
             return Err(ClientError::Config { why: "the address of at least one node is needed".into() });
         }
-        // Consoles speak HTTP/1.1 only, over the configuration as it is.
+        // Consoles speak only HTTP/1.1, and use the unmodified configuration.
         let mut both = (*tls).clone();
         both.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = send::builder().tls_backend_preconfigured(both);
         Self::open(http, Door::Https { addresses, tls })
     }
 
-    /// Over this server's unix socket, as the city's administrator.
+    /// Connects over this server's Unix socket, as the city's administrator.
     pub fn unix(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref().to_owned();
         let http = send::builder().tls_backend_preconfigured(tls::nobody()?).unix_socket(path.clone());
@@ -215,19 +215,19 @@ impl Client {
         })
     }
 
-    /// Asks as the owner of this access token.
+    /// Authenticates requests with this access token.
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.into());
         self.batcher = Arc::default();
         self
     }
 
-    /// How old the state may have been that the last answer was read from: 0 unless it was a stale read.
+    /// Maximum age of the state from which the last response was read; 0 unless it was a stale read.
     pub fn last_age_ms(&self) -> u64 {
         self.shared.age_ms.load(Ordering::Relaxed)
     }
 
-    /// Reads are as fresh as this.
+    /// Sets the consistency of reads.
     pub fn with_consistency(mut self, consistency: Consistency) -> Self {
         self.consistency = consistency;
         self.batcher = Arc::default();
@@ -239,7 +239,7 @@ impl Client {
         self.city.is_some()
     }
 
-    /// Asks another city, through this one: there has to be a treaty.
+    /// Sends queries to another city through this one, which requires a treaty.
     pub fn with_city(mut self, city: &str) -> Self {
         self.city = Some(city.into());
         self.batcher = Arc::default();
@@ -252,14 +252,14 @@ impl Client {
         self
     }
 
-    /// How long a call may take in all.
+    /// Sets the total time that a call may take.
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// Writes carry this idempotency key instead of one of their own: to repeat a call of which the
-    /// answer was lost. For one call.
+    /// Makes writes carry this idempotency key instead of a new one, in order to repeat a call whose response
+    /// was lost. Use it for one call only.
     pub fn with_request(mut self, request: RequestId) -> Self {
         self.request = Some(request);
         self

@@ -14,7 +14,7 @@ impl Client {
         self.get(&["v1", "projects", project, "export"]).await
     }
 
-    /// A document for [`crate::signed::verify`].
+    /// Returns a document for [`crate::signed::verify`].
     pub async fn sign_project_export(&self, project: &str, query: &ExportSignQuery) -> Result<SignedText> {
         self.json(Call::new(Method::GET, &["v1", "projects", project, "export", "signed"]).query(query)).await
     }
@@ -34,7 +34,7 @@ impl Client {
             .map(drop)
     }
 
-    /// The bytes from `offset` on of a volume in such a snapshot, and their number.
+    /// Reads a volume of an export snapshot from `offset` on, and returns the bytes and their number.
     pub async fn read_export_snapshot(
         &self,
         volume: &str,

@@ -21,7 +21,8 @@ impl Client {
         self.json(Call::new(Method::PUT, &["v1", "projects", project, "data-class"]).body(class)).await
     }
 
-    /// Of each country in which the city has nodes, and of those that an administrator has set.
+    /// Lists the legal basis of each country in which the city has nodes, and those that an administrator has
+    /// set.
     pub async fn list_legal_bases(&self) -> Result<List<LegalBasis>> {
         self.get(&["v1", "legal-bases"]).await
     }

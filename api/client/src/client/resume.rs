@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{problem::Code, v1};
 
-/// Bytes read from the file at once.
+/// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
 /// An upload has no deadline. Its node hangs if it takes no bytes and answers no probe this many times in a row.
 const SILENT_PROBES_MAX: u32 = 6;
@@ -72,7 +72,7 @@ impl Piece {
         Ok(ReaderStream::with_capacity(file.take(self.length()), READ_BYTES))
     }
 
-    /// An error when somebody has written to it since: what was read is then of no use.
+    /// Fails if the file has been written to since, which makes the data that was read useless.
     fn check(&self) -> io::Result<()> {
         let now = std::fs::metadata(&self.file)?;
         let of = |meta: &Metadata| (meta.len(), meta.modified().ok());
@@ -98,7 +98,7 @@ fn body(pieces: &[Piece], sent: Arc<AtomicU64>, progress: Progress) -> Body {
     Body::wrap_stream(stream::iter(rest).then(Piece::read).try_flatten().and_then(move |chunk| {
         let sent = sent.fetch_add(chunk.len() as u64, Ordering::Relaxed) + chunk.len() as u64;
         progress(sent, total);
-        // Without its last bytes the node takes in nothing.
+        // The node accepts nothing until it has the last bytes.
         let checked = if sent < total { Ok(()) } else { all.iter().try_for_each(Piece::check) };
         std::future::ready(checked.map(|()| chunk))
     }))
@@ -122,7 +122,7 @@ impl Client {
         .await
     }
 
-    /// The same for one node, because the first node's work could overlap that of the next.
+    /// Like `upload`, but tries only one node, because the first node's work could overlap that of the next.
     pub(super) async fn upload_once(
         &self,
         call: Call<'_>,
@@ -176,7 +176,8 @@ impl Client {
         }
     }
 
-    /// Waits until the node answers again. None: it has lost the upload, or another node has to take over.
+    /// Waits until the node responds again. Returns `None` if it has lost the upload, or another node has to
+    /// take over.
     async fn received_bytes(&self, address: &str, id: &str) -> Option<u64> {
         let Door::Https { addresses, .. } = &self.shared.door else { return None };
         let (url, mut pauses) = (self.url(address, &["v1", "uploads", id]).ok()?, Pauses::default());

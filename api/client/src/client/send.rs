@@ -19,16 +19,17 @@ use uuid::Uuid;
 use super::{Client, ClientError, Door, Result};
 use crate::v1::{self, Consistency, Problem};
 
-/// A node that does not take the connection within this time is passed over.
+/// A node that does not accept the connection within this time is skipped.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node that took the request and is silent for this long (stalled, cut off) is passed over.
+/// A node that accepted the request and is silent for this long (stalled, cut off) is skipped.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than a node gives any request.
+/// Longer than a node allows for any request.
 pub(super) const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(40);
-/// Without pings, new requests would keep using a connection that died when the client's address changed.
+/// Ping interval. Without pings, new requests would keep using a connection that died when the client's
+/// address changed.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 const BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
-/// No answer is larger: a page of 1000 VMs with all their keys.
+/// Size of the largest possible response: a page of 1000 VMs with all their keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn builder() -> reqwest::ClientBuilder {
@@ -59,7 +60,7 @@ pub(super) struct Call<'a> {
     pub path: &'a [&'a str],
     pub query: Vec<(String, String)>,
     pub body: Option<Bytes>,
-    /// Longer than the usual, for what takes its time on the server.
+    /// Timeout of one attempt; longer than usual for calls that are slow on the server.
     pub attempt_timeout: Duration,
 }
 
@@ -96,7 +97,7 @@ pub(super) fn pairs(query: &impl Serialize) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The pauses between tries. Their random half keeps clients from returning all at once.
+/// The pauses between attempts. Half of each is random, so that clients do not all retry at once.
 #[derive(Default)]
 pub(super) struct Pauses(Option<Duration>);
 
@@ -108,22 +109,22 @@ impl Pauses {
     }
 }
 
-/// Why one try gave no answer.
+/// Why one attempt got no response.
 #[derive(Clone)]
 pub(super) enum Attempt {
-    /// Never reached the node.
+    /// The request never reached the node.
     Refused(String),
-    /// May have reached it.
+    /// The request may have reached the node.
     Lost(String),
 }
 
-/// What one try gave.
+/// The result of one attempt.
 pub(super) type Attempted = std::result::Result<(StatusCode, Bytes), Attempt>;
 
-/// Of an answer that cannot be understood, what is told.
+/// Length of the excerpt that is shown of an unintelligible response.
 const TOLD_CHARACTERS: usize = 120;
 
-/// An answer's JSON; otherwise what is wrong with it, and how it begins.
+/// Parses a response's JSON. The error says what is wrong with it, and how it begins.
 pub(super) fn understood<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body).map_err(|error| {
         let text = String::from_utf8_lossy(body);
@@ -133,13 +134,13 @@ pub(super) fn understood<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 }
 
 impl Client {
-    /// Sends the call and reads its answer as JSON.
+    /// Sends the call and parses its response as JSON.
     pub(super) async fn json<T: DeserializeOwned>(&self, call: Call<'_>) -> Result<T> {
         let body = self.bytes(call).await?;
         understood(&body)
     }
 
-    /// Sends the call and reads its answer, whatever it is.
+    /// Sends the call and returns the raw response.
     pub(super) async fn bytes(&self, call: Call<'_>) -> Result<Bytes> {
         if let Some(routes) = &self.routes {
             let mut url = self.url("", call.path)?;
@@ -192,7 +193,7 @@ impl Client {
         Err(failures.into_error(key))
     }
 
-    /// A first try of a change goes in company, where there is some.
+    /// Makes one attempt. The first attempt of a change is batched if other changes are in flight.
     async fn attempt(&self, call: &Call<'_>, url: Url, round: usize, key: Option<RequestId>) -> Attempted {
         let place = key.and_then(|_| self.batcher.alone());
         let first = key.filter(|_| round == 0 && place.is_none());
@@ -231,7 +232,7 @@ impl Client {
         }
     }
 
-    /// Remembers how old the state was that the answer was read from.
+    /// Records the age of the state from which the response was read.
     fn note_age(&self, response: &Response) {
         let age = response.headers().get(v1::AGE_MS).and_then(|age| age.to_str().ok()?.parse().ok());
         if let Some(age_ms) = age {
@@ -250,7 +251,7 @@ impl Client {
         })
     }
 
-    /// One try at one node, unread: for streams. Errors are judged like everywhere.
+    /// Makes one attempt at one node without reading the body, for streams. Errors are classified as usual.
     pub(super) async fn stream(&self, request: RequestBuilder, address: &str) -> Result<Response> {
         let response = match self.transmit(request, address).await {
             Ok(response) => response,
@@ -285,7 +286,7 @@ impl Client {
             Door::Unix { .. } => "http://localhost/".to_owned(),
         };
         let bad = |why: String| ClientError::Config { why: format!("{address:?} is not an address: {why}") };
-        // The URL standard drops such segments, and the request would be another one.
+        // The URL standard drops such segments, which would change the request.
         if let Some(part) = path.iter().find(|part| matches!(**part, "" | "." | "..")) {
             return Err(ClientError::Config { why: format!("{part:?} is neither an id nor a name") });
         }
@@ -312,7 +313,7 @@ impl Client {
         }
     }
 
-    /// The address of that round answered: it comes first from now on.
+    /// Makes the address of that round, which has responded, the first to try from now on.
     pub(super) fn prefer(&self, round: usize) {
         if round > 0 {
             self.shared.preferred.fetch_add(round % self.address_count(), Ordering::Relaxed);
@@ -328,7 +329,7 @@ struct Failures {
 }
 
 impl Failures {
-    /// The one that tells most: the server's word, then that something was sent.
+    /// The most informative error: the server's problem, or else the fact that a request was sent.
     fn into_error(mut self, request: Option<RequestId>) -> ClientError {
         match (self.problem, self.lost) {
             (Some(problem), _) => ClientError::Problem(Box::new(problem)),
@@ -342,12 +343,12 @@ impl Failures {
     }
 }
 
-/// Another node, or the same one later, may answer better.
+/// Whether another node, or the same one later, may succeed.
 pub(super) fn worth_repeating(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
 }
 
-/// The problem in an answer; one of our own making when it carries none.
+/// The problem in a response, or a synthesised one if it carries none.
 pub(super) fn problem(status: StatusCode, body: &[u8]) -> Problem {
     serde_json::from_slice(body).unwrap_or_else(|_| Problem {
         type_uri: "/errors/http".into(),

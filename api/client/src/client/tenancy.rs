@@ -47,7 +47,7 @@ impl Client {
         self.get(&["v1", "projects", project, "quota"]).await
     }
 
-    /// Changes what is given and leaves the rest.
+    /// Changes the given limits and leaves the others unchanged.
     pub async fn set_quota(&self, project: &str, quota: &QuotaSet) -> Result<QuotaUsage> {
         self.json(Call::new(Method::PUT, &["v1", "projects", project, "quota"]).body(quota)).await
     }
@@ -73,7 +73,7 @@ impl Client {
         self.delete(&["v1", "users", user], None).await
     }
 
-    /// Every access token of the user ends with it.
+    /// Sets a user's password, which ends all of the user's access tokens.
     pub async fn set_password(&self, user: &str, request: &PasswordSet) -> Result<User> {
         self.json(Call::new(Method::PUT, &["v1", "users", user, "password"]).body(request)).await
     }

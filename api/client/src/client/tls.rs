@@ -20,12 +20,12 @@ use rustls::{
 
 use super::ClientError;
 
-/// TLS configuration that trusts only the authority in `ca_certificate` (PEM).
+/// TLS configuration that trusts only the CA in `ca_certificate` (PEM).
 pub fn client_config(ca_certificate: &str) -> Result<Arc<ClientConfig>, ClientError> {
     client_config_at(ca_certificate, Arc::new(DefaultTimeProvider))
 }
 
-/// The same, where certificates are judged by another clock than the operating system's.
+/// Like `client_config`, but checks certificates against another clock than the operating system's.
 pub(super) fn client_config_at(
     ca_certificate: &str,
     clock: Arc<dyn TimeProvider>,
@@ -43,8 +43,8 @@ pub(super) fn client_config_at(
     trusting(roots, clock).map(Arc::new)
 }
 
-/// Trusts nobody: for the local socket, where there is no TLS. Without a configuration of its own the
-/// HTTP client would look for a process-wide provider and panic.
+/// A configuration that trusts nobody, for the local socket, which has no TLS. Without a configuration of its
+/// own, the HTTP client would look for a process-wide provider and panic.
 pub(super) fn nobody() -> Result<ClientConfig, ClientError> {
     trusting(RootCertStore::empty(), Arc::new(DefaultTimeProvider))
 }
@@ -61,7 +61,7 @@ fn trusting(roots: RootCertStore, clock: Arc<dyn TimeProvider>) -> Result<Client
     Ok(config)
 }
 
-/// Accepts what the city's authority signed, under any name.
+/// Accepts any certificate that the city's CA signed, under any name.
 #[derive(Debug)]
 struct CityVerifier {
     roots: RootCertStore,

@@ -13,8 +13,8 @@ impl Client {
         self.list(&["v1", "api-tokens"], &query).await
     }
 
-    /// The token is told once and kept nowhere. When the answer that told it was lost, that token is revoked and another made
-    /// in its place.
+    /// The token is returned once and stored nowhere. If that response is lost, the token is revoked and
+    /// another is created in its place.
     pub async fn create_api_token(&self, request: &ApiTokenCreate) -> Result<ApiTokenCreated> {
         let request = ApiTokenCreate { id: made(&request.id), ..request.clone() };
         match self.create(&["v1", "api-tokens"], &request).await {
@@ -26,20 +26,20 @@ impl Client {
         self.create(&["v1", "api-tokens"], &request).await
     }
 
-    /// By id, or by name: the asker's own first.
+    /// Revokes a token by id or name. The caller's own tokens are matched first.
     pub async fn revoke_api_token(&self, token: &str) -> Result<()> {
         self.delete(&["v1", "api-tokens", token], None).await
     }
 }
 
-/// For servers.
+/// Calls that servers make.
 impl Client {
     pub async fn list_join_tokens(&self, query: ListQuery) -> Result<List<JoinToken>> {
         self.list(&["v1", "join-tokens"], &query).await
     }
 
-    /// The token's secret is told once and kept nowhere. When the answer that told it was lost, that
-    /// token is revoked and another made in its place.
+    /// The token's secret is returned once and stored nowhere. If that response is lost, the token is revoked
+    /// and another is created in its place.
     pub async fn create_join_token(&self, request: &JoinTokenCreate) -> Result<JoinTokenCreated> {
         let request = JoinTokenCreate { id: made(&request.id), ..request.clone() };
         match self.create(&["v1", "join-tokens"], &request).await {

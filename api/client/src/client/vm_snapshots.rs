@@ -68,7 +68,7 @@ impl Client {
         self.json(Call::new(Method::POST, &path).query(&within(project)).body(&accept)).await
     }
 
-    /// Zeroes up to 256 blocks that no replica has intact. To be repeated until it returns none.
+    /// Zeroes up to 256 blocks that no replica has intact. Repeat it until it returns none.
     pub async fn zero_damaged_blocks(&self, volume: &str, project: Option<&str>) -> Result<v1::ZeroedBlocks> {
         let path = ["v1", "volumes", volume, "zero-damaged"];
         self.json(Call::new(Method::POST, &path).query(&within(project))).await

@@ -13,19 +13,19 @@ use super::{
 };
 use crate::v1::{Event, EventQuery, Ready, Resync, SSE_EVENT, SSE_READY, SSE_RESYNC};
 
-/// The server says something every 15 s; after three times that it is gone.
+/// The server sends something every 15 s; after three times that interval it counts as gone.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// No frame of the stream is larger.
+/// Maximum size of a frame of the stream.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// What a watch tells.
+/// An item that a watch yields.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Watched {
-    /// From here on everything is seen: look at the state *after* this and no change is missed. Told
+    /// From here on every event is delivered: read the state *after* this item, and no change is missed. Sent
     /// again after every reconnection.
     Ready(Ready),
     Event(Event),
-    /// Events were missed: look at the state again.
+    /// Events were missed: read the state again.
     Resync(Resync),
 }
 
@@ -50,8 +50,8 @@ impl Client {
 }
 
 impl Watch {
-    /// The next thing that happened. An error is final for this call only: calling again goes on trying.
-    /// It comes when no node can be watched within the client's deadline, or when the server refuses.
+    /// Returns the next item. An error occurs when no node can be watched within the client's deadline, or
+    /// when the server refuses. It is final for this call only: calling again keeps trying.
     pub async fn next(&mut self) -> Result<Watched> {
         let mut deadline = Instant::now() + self.client.deadline;
         loop {
@@ -115,7 +115,7 @@ impl Watch {
                 self.position = Some(resync.sequence);
                 Watched::Resync(resync)
             }
-            // Newer servers may say more.
+            // Newer servers may send other kinds of frame.
             _ => return Ok(None),
         };
         Ok(Some(watched))
@@ -129,7 +129,7 @@ struct Frame {
     data: String,
 }
 
-/// Cuts a byte stream into frames, as the HTML standard says, bounded.
+/// Splits a byte stream into frames of bounded size, as the HTML standard specifies.
 struct Frames<S> {
     source: S,
     line: Vec<u8>,
@@ -146,7 +146,7 @@ where
         Self { source, line: Vec::new(), frame: Frame::default(), ready: VecDeque::new() }
     }
 
-    /// Cancelling it loses nothing.
+    /// Cancel-safe: dropping the future loses no data.
     async fn next(&mut self) -> std::result::Result<Frame, String> {
         loop {
             if let Some(frame) = self.ready.pop_front() {

@@ -8,18 +8,19 @@ pub struct Address {
     /// A name or an IPv4 address, or an IPv6 address in brackets.
     pub server: String,
     pub port: Option<u16>,
-    /// It was a link (`https://…`): its port is that of HTTPS, whatever else the server listens on.
+    /// The address was a link (`https://…`), so its port is that of HTTPS, whatever else the server listens
+    /// on.
     pub is_link: bool,
 }
 
 impl Address {
-    /// `server:port`, with that port where none was given.
+    /// Formats `server:port`, using `port` if none was given.
     pub fn with_port(&self, port: u16) -> String {
         format!("{}:{}", self.server, self.port.unwrap_or(port))
     }
 }
 
-/// The address in a text. What can be none is kept as it is, for whoever looks it up to say so.
+/// Parses an address. Text that cannot be an address is kept unchanged, so that the lookup reports it.
 pub fn read(text: &str) -> Address {
     let text = plain(text);
     let link = text.split_once("://");

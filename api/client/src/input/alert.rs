@@ -13,7 +13,7 @@ pub enum Destination {
     Hook(Url),
 }
 
-/// What can be sent to, or why the text is none, with what was probably meant.
+/// Parses a destination. The error says why the text is invalid, and what was probably meant.
 pub fn read(text: &str) -> Result<Destination, String> {
     let text = plain(text);
     let Some((scheme, rest)) = text.split_once(':').filter(|(scheme, _)| !scheme.contains(['@', '/', '.']))
@@ -73,20 +73,20 @@ fn hook(text: &str, rest: &str) -> Result<Url, String> {
     let server = server_of(&url);
     let address = server.trim_matches(['[', ']']).parse::<IpAddr>();
     let is_here = server == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    // A program on the servers themselves may pass warnings on; nobody reads them on the way there.
+    // Plain HTTP is allowed to a relay program on the servers themselves, where nobody can eavesdrop.
     if url.scheme() == "http" && !is_here {
         return Err(format!("everybody on the way could read it; did you mean https:{rest}?"));
     }
     Ok(url)
 }
 
-/// Without user and port.
+/// The URL's host, without user and port.
 fn server_of(url: &Url) -> String {
     let place = url.authority().rsplit('@').next().unwrap_or_default();
     address::read(place).server
 }
 
-/// What an alert is called that nobody gave a name: `ops-town.example`.
+/// Derives the default name of an alert, such as `ops-town.example`.
 pub fn name_of(address: &str) -> String {
     let part = match read(address) {
         Ok(Destination::Mail(mail)) => mail,
@@ -106,7 +106,7 @@ pub fn origin(text: &str) -> Option<String> {
     Some(format!("{}://{}:{}", url.scheme(), url.host_str()?, url.port_or_known_default().unwrap_or(22)))
 }
 
-/// The address of a mail server that takes mail, checked; without the password that may be in it.
+/// Validates the address of a mail relay, and returns it without any password.
 pub fn relay(text: &str) -> Result<String, String> {
     let url = Url::parse(&plain(text))
         .map_err(|error| format!("it is no address like smtp://mail.town.example: {error}"))?;
@@ -117,7 +117,7 @@ pub fn relay(text: &str) -> Result<String, String> {
     }
 }
 
-/// The same without the password in it: for people to see.
+/// The address without its password, for display.
 pub fn without_password(text: &str) -> String {
     let Ok(mut url) = Url::parse(text) else { return text.to_owned() };
     if url.password().is_some() && url.set_password(Some("***")).is_err() {

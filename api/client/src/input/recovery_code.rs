@@ -35,7 +35,7 @@ impl RecoveryCode {
         PublicKey(SigningKey::from_bytes(&self.seed()).verifying_key().to_bytes())
     }
 
-    /// As people see it. It is no `Display`, so that it cannot reach a log by mistake.
+    /// The code as users see it. This is not `Display`, so that it cannot reach a log by mistake.
     pub fn reveal(&self) -> String {
         let text = BASE32_NOPAD.encode(&[&self.0[..], &self.public_key().0[..CHECK_BYTES]].concat());
         let groups: Vec<&str> = (0..CHARACTERS).step_by(GROUP).map(|at| &text[at..at + GROUP]).collect();
@@ -80,7 +80,8 @@ pub fn key_text(key: PublicKey) -> String {
     Digest(key.0).to_string()
 }
 
-/// Refuses what no code can belong to: a secret that is sealed to it would be lost, or open to all.
+/// Parses a key, and refuses one that no code can belong to: a secret that is sealed to it would be lost, or
+/// open to all.
 pub fn parse_key(text: &str) -> Result<PublicKey, String> {
     let bytes = text.parse::<Digest>().ok().map(|digest| digest.0);
     let valid = bytes.filter(|bytes| VerifyingKey::from_bytes(bytes).is_ok_and(|key| !key.is_weak()));

@@ -15,7 +15,7 @@ use ssh_key::{
 
 use super::text::{beginning, plain};
 
-/// What OpenSSH 9 takes in `authorized_keys`.
+/// Key types that OpenSSH 9 accepts in `authorized_keys`.
 const TYPES: [&str; 7] = [
     "ssh-ed25519",
     "ecdsa-sha2-nistp256",
@@ -26,16 +26,16 @@ const TYPES: [&str; 7] = [
     "ssh-rsa",
 ];
 
-/// The shortest RSA key that OpenSSH lets in (`RequiredRSASize`).
+/// The shortest RSA key that OpenSSH accepts (`RequiredRSASize`).
 const RSA_BITS_MIN: usize = 1024;
 
-/// With which every key begins in base64: the length of its type.
+/// Base64 prefix of every key, which encodes the length of its type.
 const KEY_BEGIN: &str = "AAAA";
 
-/// Words with which an option in front of a key begins, where it has no value.
+/// Prefixes of the valueless options that may precede a key.
 const OPTIONS: [&str; 4] = ["no-", "restrict", "cert-authority", "agent-forwarding"];
 
-/// Why a text is no public key. As a sentence about it: "it …".
+/// Why a text is not a public key. Each message completes the sentence "it …".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("it is empty")]
@@ -65,7 +65,7 @@ pub enum KeyError {
 }
 
 impl KeyError {
-    /// What whoever has this file does next.
+    /// Advice on what to do next with this file.
     pub fn remedy(&self, file: &str) -> String {
         match self {
             Self::Pem(kind) => {
@@ -119,16 +119,17 @@ pub fn read(text: &str) -> Result<String, KeyError> {
     }
 }
 
-/// Several keys, or one that a window has wrapped.
+/// Parses several lines: several keys, or one key that a window has wrapped.
 fn of_lines(lines: &[String]) -> Result<String, KeyError> {
     let begins =
         |line: &&String| line.split(' ').any(|word| TYPES.contains(&word) || word.starts_with(KEY_BEGIN));
     let keys = lines.iter().filter(begins).count();
-    // What is wrapped may go on with the letters with which keys begin; then its first line is none.
+    // A wrapped key may continue with the letters that keys begin with; its first line is then not a valid
+    // key.
     if keys > 1 && lines.iter().any(|line| of_line(line).is_ok()) {
         return Err(KeyError::Several(keys));
     }
-    // Where it was wrapped at a space, that space is gone.
+    // If the key was wrapped at a space, that space is missing.
     of_line(&lines.concat()).or_else(|_| of_line(&lines.join(" "))).or_else(|_| of_line(&lines[0]))
 }
 
@@ -142,7 +143,7 @@ fn of_line(line: &str) -> Result<String, KeyError> {
     finished(Some(first), key, comment.trim_start())
 }
 
-/// Why a line does not begin with a type of keys.
+/// Explains why a line does not start with a key type.
 fn not_first(line: &str, first: &str) -> KeyError {
     if line.split(' ').any(|word| TYPES.contains(&word)) {
         let is_option = first.contains('=') || OPTIONS.iter().any(|option| first.starts_with(option));
@@ -152,7 +153,7 @@ fn not_first(line: &str, first: &str) -> KeyError {
     if has_key { KeyError::Type(beginning(first)) } else { KeyError::Other(beginning(line)) }
 }
 
-/// RFC 4716: headers, then the key in base64 over several lines.
+/// Parses the format of RFC 4716: headers, then the key in base64 over several lines.
 fn of_putty(lines: &[String]) -> Result<String, KeyError> {
     let mut comment = "";
     let mut key = String::new();
@@ -172,7 +173,7 @@ fn of_putty(lines: &[String]) -> Result<String, KeyError> {
     finished(None, &key, comment)
 }
 
-/// The line, when the key's inside is one of its type.
+/// Builds the key's line, if its contents match its type.
 fn finished(said: Option<&str>, key: &str, comment: &str) -> Result<String, KeyError> {
     let bytes = BASE64.decode(key.as_bytes()).map_err(|_| KeyError::Damaged)?;
     let inner =

@@ -12,7 +12,7 @@ const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The byte order mark, as a character.
 const MARK: char = '\u{feff}';
 
-/// Why bytes are no text.
+/// Why bytes are not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     #[error("it is not text")]
@@ -40,15 +40,15 @@ fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let (good, rest) = bytes.split_at(error.valid_up_to());
         let byte = rest.first().copied().unwrap_or_default();
-        // Letters of Western Europe, in the encoding that Windows and old Unix programs wrote.
+        // Recognise Western European letters in the encoding that Windows and old Unix programs wrote.
         let is_text = bytes.iter().all(|byte| *byte >= b' ' || byte.is_ascii_whitespace());
         let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
         if is_text { TextError::OtherEncoding { line, byte } } else { TextError::Binary }
     })
 }
 
-/// The text, when it is UTF-16: with its mark, or without one where every other byte of the beginning is zero, which
-/// holds of no text in another encoding.
+/// Decodes UTF-16, which is recognised by its byte order mark, or by every other byte at the beginning being
+/// zero. No text in another encoding has that pattern.
 fn utf16(bytes: &[u8]) -> Option<Result<String, TextError>> {
     let (little, rest) = match bytes {
         [0xff, 0xfe, rest @ ..] => (true, rest),
@@ -67,9 +67,10 @@ fn utf16(bytes: &[u8]) -> Option<Result<String, TextError>> {
     })
 }
 
-/// One value that was typed or pasted: what nobody sees is gone, and each space is an ordinary one.
+/// Cleans a value that was typed or pasted: removes invisible characters, and turns each space into an
+/// ordinary one.
 pub fn plain(text: &str) -> String {
-    // Most are, which their bytes tell at a fraction of what reading characters costs.
+    // Fast path: most texts are plain ASCII, and checking bytes costs a fraction of decoding characters.
     if text.bytes().fold(true, |plain, byte| plain & (b' '..=b'~').contains(&byte)) {
         return text.trim().to_owned();
     }
@@ -83,8 +84,8 @@ fn is_invisible(c: char) -> bool {
     matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2064}' | MARK)
 }
 
-/// A password in the one form in which it is hashed and compared (RFC 8265, OpaqueString): letters composed, other
-/// spaces as ordinary ones. Ordinary spaces count, wherever they stand.
+/// Normalises a password for hashing and comparison (RFC 8265, OpaqueString): composes letters, and turns
+/// other spaces into ordinary ones. Ordinary spaces are significant everywhere.
 pub fn password(text: &str) -> String {
     if text.is_ascii() {
         return text.to_owned();
@@ -93,7 +94,7 @@ pub fn password(text: &str) -> String {
     spaced.map(|c| if c.is_whitespace() && !c.is_control() { ' ' } else { c }).nfc().collect()
 }
 
-/// Text from a file as it may stand in a message: the beginning, with what is not printable escaped.
+/// The beginning of a file's text, with unprintable characters escaped, for use in a message.
 pub fn beginning(text: &str) -> String {
     const CHARACTERS_MAX: usize = 40;
     let mut out = String::new();

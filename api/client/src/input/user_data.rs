@@ -5,21 +5,21 @@
 
 use super::text;
 
-/// Of a file that was compressed: passed on as it is.
+/// Magic number of a gzip file, which is passed on unchanged.
 const GZIP: &[u8] = b"\x1f\x8b";
 const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-/// With which a script begins, as cloud-init tells it.
+/// Prefixes by which cloud-init recognises a script.
 const SCRIPTS: [&str; 3] = ["#!", "#cloud-boothook", "#part-handler"];
 
 /// User data as cloud-init reads it, and what had to be fixed for that.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserData {
     pub bytes: Vec<u8>,
-    /// For people: "its …".
+    /// Human-readable list of the repairs made; each completes the phrase "its …".
     pub mended: Vec<&'static str>,
 }
 
-/// Reads user data; what is fixed already stays as it is.
+/// Reads user data. Data that is already fixed stays unchanged.
 pub fn read(bytes: Vec<u8>) -> UserData {
     let mut mended = Vec::new();
     if bytes.starts_with(GZIP) {

@@ -134,7 +134,7 @@ impl Problem {
         }])
     }
 
-    /// Something of that kind does not exist, or the asker may not know that it does.
+    /// An object of that kind does not exist, or the caller may not know that it does.
     pub fn not_found(kind: &str, asked: &str) -> Self {
         let word = kind.replace('_', " ");
         let command = match kind {
@@ -148,7 +148,7 @@ impl Problem {
     }
 }
 
-/// What the command line calls a kind.
+/// The command line's name for a kind.
 fn noun(kind: &str) -> String {
     match kind.replace(['_', ' '], "-").as_str() {
         "backup-schedule" => "backup".to_owned(),
@@ -158,7 +158,7 @@ fn noun(kind: &str) -> String {
     }
 }
 
-/// Text from outside, safe in a message: short, quoted, control characters escaped.
+/// Makes untrusted text safe for a message: short, quoted, with control characters escaped.
 pub fn shown(text: &str) -> String {
     const CHARACTERS_MAX: usize = 80;
     let short: String = text.chars().take(CHARACTERS_MAX).collect();

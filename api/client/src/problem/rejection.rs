@@ -131,7 +131,7 @@ fn where_to_install(node_is_older: bool) -> String {
     format!("Install the city's release on the {server}.")
 }
 
-/// The command with which an administrator gives a project as much as that.
+/// The command with which an administrator raises a project's quota to `amount`.
 pub fn quota_command(project: &str, resource: QuotaResource, amount: u64) -> String {
     let option = match resource {
         QuotaResource::Vms => format!("--vms {amount}"),
@@ -165,7 +165,7 @@ fn rename(kind: &str, name: &str) -> String {
     }
 }
 
-/// How something is freed so that it can be deleted.
+/// Describes how to free an object so that it can be deleted.
 fn release(subject: &Subject) -> String {
     let id = subject.id();
     match subject {

@@ -7,11 +7,11 @@ use super::{Severity, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Alert {
-    /// `mailto:ops@town.example` or `https://hook.example/…`.
+    /// Destination, such as `mailto:ops@town.example` or `https://hook.example/…`.
     pub address: String,
-    /// The mail server that takes mail for it; absent: the sending server's own `sendmail`.
+    /// The mail server to send through; if absent, the sending server's own `sendmail` is used.
     pub relay: Option<String>,
-    /// Warnings that were sent there and are still so, by their ids.
+    /// Ids of the warnings that were sent to this address and are still active.
     pub told: Vec<String>,
 }
 
@@ -21,38 +21,38 @@ pub struct AlertCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub name: String,
-    /// Belongs to the city: leave it out.
+    /// Alerts belong to the city, so omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// `mailto:ops@town.example` or `https://hook.example/…`.
+    /// Destination, such as `mailto:ops@town.example` or `https://hook.example/…`.
     pub address: String,
-    /// `smtp://mail.town.example`, where the servers have no `sendmail`.
+    /// A mail relay such as `smtp://mail.town.example`, for servers that have no `sendmail`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
 }
 
-/// How a warning on trial arrived.
+/// The result of sending a test warning.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AlertTest {
-    /// Why it was not taken; absent: it was.
+    /// Why the test message was not accepted; absent if it was.
     pub failure: Option<String>,
 }
 
-/// What a hook gets, as JSON.
+/// The JSON body that a webhook receives.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Notice {
     pub city: String,
-    /// The same for a warning and its end.
+    /// The id, which is the same for a warning and its end.
     pub id: String,
     pub event: NoticeEvent,
     pub severity: Severity,
     pub text: String,
     pub since: Time,
-    /// What to do, as a sentence.
+    /// The suggested remedy, as a sentence.
     pub remedy: Option<String>,
-    /// The command in it.
+    /// The command that the remedy contains.
     pub command: Option<String>,
-    /// The node that sent it.
+    /// The node that sent the notice.
     pub sent_by: String,
 }
 
@@ -61,6 +61,6 @@ pub struct Notice {
 pub enum NoticeEvent {
     Begun,
     Ended,
-    /// Nothing is the matter: somebody tries whether it arrives.
+    /// A delivery test; nothing is wrong.
     Test,
 }

@@ -14,65 +14,68 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct App {
     pub phase: AppPhase,
-    /// Why it is not running as it should, or what its rollout waits for.
+    /// Why the application is not running as it should, or what its rollout waits for.
     pub message: Option<String>,
     /// The runtime with its version, such as `php8.2`. Absent for `static` and `oci`.
     #[serde(default)]
     pub runtime_version: Option<String>,
-    /// Further Debian packages of that runtime.
+    /// Additional Debian packages of that runtime.
     #[serde(default)]
     pub packages: Vec<String>,
     /// The runtime that the city is building, and that the next release waits for.
     #[serde(default)]
     pub awaited_runtime: Option<String>,
-    /// Where it answers; absent for a worker, and without a route.
+    /// The application's URL; absent for a worker, or if there is no route.
     pub url: Option<String>,
-    /// All of its host names, with their paths: its own routes, and then its name below the city's domain.
+    /// All host names with their paths: the application's own routes, and then its name below the city's
+    /// domain.
     pub routes: Vec<String>,
-    /// Its name below the city's domain is served.
+    /// Whether the application's name below the city's domain is served.
     pub default_route: bool,
     /// The addresses to which those names have to resolve.
     pub router_addresses: Vec<String>,
     /// Plain HTTP is served too.
     pub allow_http: bool,
-    /// Absent: it is public.
+    /// Absent if the application is public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staff_only: Option<StaffOnly>,
     /// The release that gets requests.
     pub release: Option<u64>,
     /// The release that is being rolled out.
     pub next_release: Option<u64>,
-    /// As `php` or `php7.4`.
+    /// The runtime, such as `php` or `php7.4`.
     pub runtime: String,
     pub warnings: Vec<String>,
-    /// The id of its package.
+    /// The id of the application's package.
     pub package: String,
-    /// Of a package that was installed from another city.
+    /// Present if the package was installed from another city.
     pub origin: Option<AppOrigin>,
     /// The release that is in the catalog.
     pub published_release: Option<u64>,
     pub program: AppProgram,
-    /// Absent: private files are served, as in release 0.3.
+    /// If absent, private files are served, as in release 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<AppServing>,
     /// The settings that pushes have stated, by their keys in `scp.toml`, each with the name of its file; empty for a flag.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub stated: BTreeMap<String, String>,
-    /// The names of its variables. Members of the project read the values at `/v1/apps/{name}/env`.
+    /// The names of the application's variables. Members of the project read the values at
+    /// `/v1/apps/{name}/env`.
     pub env: Vec<String>,
-    /// Of each instance; with services, of each one that has no limit of its own.
+    /// Memory of each instance; with services, of each service that has no limit of its own.
     pub memory_mib: u64,
     pub vcpus: u64,
     pub min_instances: u8,
     pub max_instances: u8,
     pub wanted_instances: u8,
     pub instances: Vec<AppInstance>,
-    /// Its containers, or its web process and workers.
+    /// The application's containers, or its web process and workers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<AppServiceStatus>,
     pub databases: Vec<AppDatabase>,
     pub mounts: Vec<AppMount>,
-    /// The share with everything that a persistent application writes. Absent: only its mounts outlast an instance.
+    /// The share with everything that a persistent application writes. If absent, only the application's
+    /// mounts outlast an instance.
     #[serde(default)]
     pub persistent_share: Option<String>,
     /// Directories of a persistent application that are mounted from the top of its share, if the share has them.
@@ -81,9 +84,9 @@ pub struct App {
     pub network: Option<Reference>,
     pub security_groups: Vec<Reference>,
     pub cron: BTreeMap<String, CronJob>,
-    /// The oldest first.
+    /// Releases, oldest first.
     pub releases: Vec<AppRelease>,
-    /// The oldest first.
+    /// Tasks, oldest first.
     pub tasks: Vec<AppTask>,
 }
 
@@ -94,9 +97,9 @@ pub enum AppPhase {
     Deploying,
     /// All instances of the live release are healthy.
     Running,
-    /// Some are, or a service does not work.
+    /// Only some instances are healthy, or a service does not work.
     Degraded,
-    /// None is.
+    /// No instance is healthy.
     Unavailable,
     /// No release has become live.
     Failed,
@@ -124,7 +127,8 @@ impl AppPhase {
 pub struct AppProgram {
     /// `static`, `php`, `python`, `node`, `java`, `ruby` or `oci`.
     pub runtime: String,
-    /// The version that was selected, such as `php8.4`. Absent: the city's default at the first push.
+    /// The version that was selected, such as `php8.4`. If absent, the city's default at the first push
+    /// applies.
     pub root: Option<String>,
     pub needs_build: bool,
     pub build_command: Option<String>,
@@ -136,13 +140,13 @@ pub struct AppProgram {
     pub writable: Vec<String>,
     pub php_settings: BTreeMap<String, String>,
     pub inner_tls: bool,
-    /// A path, `port` or `process`; the first page when absent.
+    /// The health check: a path, `port` or `process`; the first page when absent.
     pub health_check: Option<String>,
-    /// 60 when absent.
+    /// Timeout of the health check, in seconds; 60 when absent.
     pub health_timeout_s: Option<u32>,
     /// The paths at which local files were laid over the package.
     pub overlays: Vec<String>,
-    /// They need a persistent application with one instance.
+    /// Services require a persistent application with one instance.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, AppService>,
     /// The host names at which services with images reach the bound databases.
@@ -232,9 +236,9 @@ impl TryFrom<&AppProgram> for Program {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct AppServing {
-    /// Served although they look private: files, directories and patterns such as `*.log`.
+    /// Files, directories and patterns such as `*.log` that are served although they look private.
     pub allowed: Vec<String>,
-    /// Further files to deny.
+    /// Additional files to deny.
     pub denied: Vec<String>,
     /// A file in the format of `htpasswd`. Every request to Apache needs one of its logins.
     pub login_file: Option<String>,
@@ -266,15 +270,15 @@ impl TryFrom<AppServing> for Serving {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppInstance {
-    /// As `web.0`, `build`, `stage`, `release` or `task.3`.
+    /// The instance's name, such as `web.0`, `build`, `stage`, `release` or `task.3`.
     pub name: String,
-    /// Unique in the city. Log lines have it too.
+    /// The instance's epoch, unique in the city. Log lines carry it too.
     pub epoch: u64,
     pub release: u64,
     pub node: Reference,
     /// `starting`, `healthy`, `degraded`, `unhealthy`, `failed`, `draining`, `running` (a build or task), or `unreachable` (its node is down).
     pub phase: String,
-    /// Of a healthy one: `low`, `normal` or `high`.
+    /// Load of a healthy instance: `low`, `normal` or `high`.
     pub load: Option<String>,
     pub message: Option<String>,
     pub since: Time,
@@ -286,11 +290,11 @@ pub struct AppRelease {
     pub number: u64,
     /// `building`, `preparing`, `starting`, `live`, `retired`, `failed` or `cancelled`.
     pub phase: String,
-    /// Why it failed.
+    /// Why the release failed.
     pub message: Option<String>,
-    /// How it differs from the release before, such as `package` or `env`.
+    /// How this release differs from the previous one, such as `package` or `env`.
     pub changes: Vec<String>,
-    /// The SHA-256 of its package.
+    /// The SHA-256 of the release's package.
     pub digest: String,
     pub created_at: Time,
 }
@@ -299,14 +303,14 @@ pub struct AppRelease {
 pub struct AppTask {
     pub number: u64,
     pub command: String,
-    /// The cron job that started it.
+    /// The cron job that started the task.
     pub cron: Option<String>,
     pub terminal: bool,
     /// `pending`, `running`, `succeeded` or `failed`.
     pub phase: String,
     pub message: Option<String>,
     pub exit_code: Option<i32>,
-    /// Of its instance, by which its log lines are found.
+    /// Epoch of the task's instance, which identifies its log lines.
     pub epoch: Option<u64>,
     pub created_at: Time,
 }
@@ -326,15 +330,15 @@ pub struct AppDatabase {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppBind {
-    /// Id or name.
+    /// Id or name of the database.
     pub database: String,
-    /// If the database is bound already, what is absent stays.
+    /// If the database is already bound, absent fields stay unchanged.
     pub user: Option<String>,
     pub password: Option<String>,
     pub schema: Option<String>,
-    /// At `localhost` in the sandbox any login stands for this one.
+    /// Whether any login at `localhost` in the sandbox is mapped to this one.
     pub any_login: Option<bool>,
-    /// Of `DATABASE_URL`; empty: the default.
+    /// URL scheme of `DATABASE_URL`; empty for the default.
     pub scheme: Option<String>,
 }
 
@@ -342,11 +346,11 @@ pub struct AppBind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AppMount {
-    /// Relative to the package, or absolute.
+    /// The directory's path in the instance: relative to the package, or absolute.
     pub path: String,
-    /// Id or name; answers have the name.
+    /// Id or name of the share; responses have the name.
     pub share: String,
-    /// Relative to the share; empty: all of it.
+    /// The directory relative to the share; empty for the entire share.
     #[serde(default)]
     pub directory: String,
 }
@@ -367,32 +371,33 @@ pub struct AppCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name; the project's own when absent.
+    /// Id or name of the network; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// With `package` and `program` at least.
+    /// Initial settings; must include at least `package` and `program`.
     pub settings: AppChange,
 }
 
-/// What is absent stays. A change of anything from `package` to `rollback` creates a release.
+/// Changes to an application. Absent fields stay unchanged. A change of any field from `package` to
+/// `rollback` creates a release.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppChange {
-    /// The id under which it was uploaded to `/v1/packages/{id}`.
+    /// The id under which the package was uploaded to `/v1/packages/{id}`.
     pub package: Option<String>,
-    /// Of the package. Another package without an origin removes it.
+    /// Origin of the package. Setting another package without an origin removes it.
     pub origin: Option<AppOriginSet>,
     pub program: Option<AppProgram>,
     /// Send `{}` to deny private files. It has no effect until all servers have release 0.4.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serving: Option<AppServing>,
-    /// Which settings the user has stated, for later pushes. Replaces all.
+    /// The settings that the user stated explicitly, for later pushes. Replaces the previous set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stated: Option<BTreeMap<String, String>>,
     /// The version for a program without `root`, such as `php8.2`, in place of the city's default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime_version: Option<String>,
-    /// Further Debian packages of its runtime. Replaces all.
+    /// Additional Debian packages of the runtime. Replaces the previous list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<Vec<String>>,
     /// `null` removes a variable. One that is named `SERVICE/NAME` reaches only that service.
@@ -403,9 +408,9 @@ pub struct AppChange {
     pub service_memory_mib: BTreeMap<String, u64>,
     pub vcpus: Option<u64>,
     pub bind: Vec<AppBind>,
-    /// Ids or names of databases.
+    /// Ids or names of the databases to unbind.
     pub unbind: Vec<String>,
-    /// Replaces all.
+    /// Replaces all mounts.
     pub mounts: Option<Vec<AppMount>>,
     /// Id or name of a share: the application becomes persistent, by default with one instance. Empty: it becomes
     /// disposable, and its files stay on the share.
@@ -419,22 +424,22 @@ pub struct AppChange {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub conflicts: Option<String>,
     pub restart: bool,
-    /// Returns to the package, program and variables of this release; 0: of the previous one.
+    /// Returns to the package, program and variables of this release; 0 selects the previous release.
     pub rollback: Option<u64>,
     pub min_instances: Option<u8>,
     pub max_instances: Option<u8>,
     pub running: Option<bool>,
-    /// `HOST` or `HOST/PATH`.
+    /// Routes to add, as `HOST` or `HOST/PATH`.
     pub add_routes: Vec<String>,
     pub remove_routes: Vec<String>,
-    /// Whether its name below the city's domain is served.
+    /// Whether the application's name below the city's domain is served.
     pub default_route: Option<bool>,
     pub allow_http: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub staff_only: Option<StaffOnly>,
-    /// Ids or names; replaces all.
+    /// Ids or names of the security groups. Replaces the previous list.
     pub security_groups: Option<Vec<String>>,
-    /// Adds or replaces jobs.
+    /// Cron jobs to add or replace.
     pub cron: BTreeMap<String, CronJob>,
     pub remove_cron: Vec<String>,
 }
@@ -448,13 +453,13 @@ pub struct AppEnv {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AppTaskCreate {
-    /// Run by `sh -c`.
+    /// The command, which is run by `sh -c`.
     pub command: String,
-    /// It waits for a connection to `/v1/apps/{name}/tasks/{task}/terminal`.
+    /// If true, the task waits for a connection to `/v1/apps/{name}/tasks/{task}/terminal`.
     #[serde(default)]
     pub terminal: bool,
-    /// The service whose image, variables and mounts it gets; by default the one with the route.
-    /// A terminal that names a running service enters its container.
+    /// The service whose image, variables and mounts the task gets; by default the one with the route. A
+    /// terminal that names a running service enters its container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
 }
@@ -465,7 +470,7 @@ pub struct AppTaskCreate {
 pub struct AppLogQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// The newest so many lines, 1 to 5000; 200 when absent.
+    /// Number of newest lines to return, 1 to 5000; 200 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lines: Option<u64>,
     /// Only lines after this time, in microseconds since 1970.
@@ -484,7 +489,7 @@ pub struct AppLogQuery {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppLog {
-    /// Of all nodes, in the order of time.
+    /// Lines from all nodes, in time order.
     pub lines: Vec<AppLogLine>,
     /// Nodes whose lines are missing, because they did not answer.
     pub unreachable: Vec<String>,
@@ -492,12 +497,12 @@ pub struct AppLog {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct AppLogLine {
-    /// By its node's clock, in microseconds since 1970.
+    /// Microseconds since 1970, by the clock of the node that logged the line.
     pub time_us: u64,
     pub node: String,
     /// An instance's name, `cron.JOB`, or `router`.
     pub source: String,
-    /// 0 for the router.
+    /// Release number; 0 for the router's lines.
     pub release: u64,
     pub epoch: u64,
     pub text: String,
@@ -507,11 +512,11 @@ pub struct AppLogLine {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct PackageUpload {
-    /// Of the application or runtime that it is for.
+    /// Name of the application or runtime that the package is for.
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// It is a runtime's root file system, which all projects may use.
+    /// Whether the package is a runtime's root file system, which all projects may use.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runtime: bool,
 }

@@ -26,31 +26,32 @@ const POLICIES: [(&str, RestartPolicy); 3] = [
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppService {
-    /// `REGISTRY/NAME:TAG`, with the runtime `oci`. Absent: a worker, which runs `command` with the application's code.
+    /// The image as `REGISTRY/NAME:TAG`, with the runtime `oci`. Absent for a worker, which runs `command`
+    /// with the application's code.
     pub image: Option<String>,
-    /// Also discards the image's command.
+    /// Overrides the image's entrypoint, and also discards the image's command.
     pub entrypoint: Option<Vec<String>>,
     pub command: Option<Vec<String>>,
-    /// `USER` or `USER:GROUP`.
+    /// The user to run as: `USER` or `USER:GROUP`.
     pub user: Option<String>,
     pub working_dir: Option<String>,
     /// The port that gets the application's requests. At most one service has it.
     pub http_port: Option<u16>,
-    /// Further host names.
+    /// Additional host names of the service.
     pub aliases: Vec<String>,
     /// Other services, each with `service_started`, `service_healthy` or `service_completed_successfully`.
     pub depends_on: BTreeMap<String, String>,
     pub healthcheck: AppServiceCheck,
     /// `always`, `no`, or by default `on-failure`.
     pub restart: Option<String>,
-    /// By their absolute paths in the sandbox.
+    /// Mounts, keyed by absolute path in the sandbox.
     pub mounts: BTreeMap<String, AppServiceMount>,
     pub read_only: bool,
     pub init: bool,
     pub stop_signal: Option<String>,
-    /// At most 30; 10 when absent.
+    /// Grace period for stopping, in seconds: at most 30; 10 when absent.
     pub stop_grace_s: Option<u32>,
-    /// Absent: the service's present limit, or else the application's `memory_mib`.
+    /// Memory limit. Defaults to the service's current limit, or else the application's `memory_mib`.
     pub memory_mib: Option<u64>,
 }
 
@@ -85,13 +86,13 @@ pub struct AppServiceStatus {
     /// has not reported it).
     pub phase: String,
     pub message: Option<String>,
-    /// Since its instance started.
+    /// Number of restarts since the service's instance started.
     pub restarts: u32,
-    /// With its digest, once the node has reported it.
+    /// The service's image, with its digest once the node has reported it.
     pub image: Option<String>,
     pub memory_mib: u64,
     pub memory_used_mib: Option<u64>,
-    /// The `source` of its lines in the application's log.
+    /// The `source` of the service's lines in the application's log.
     pub log_source: String,
 }
 

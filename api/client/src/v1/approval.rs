@@ -9,7 +9,7 @@ use super::{Reference, Time};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TwoPersonRule {
     pub enabled: bool,
-    /// The project whose own rule it is; none: it is the city's.
+    /// The project that owns the rule; absent for the city's rule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
     /// Two of these users must agree.
@@ -30,18 +30,18 @@ pub struct Approval {
     pub status: ApprovalStatus,
     /// `access`, `delete_backups`, `erase`, `grant`, `loosen_policy` or `change_rule`.
     pub action: String,
-    /// Exactly what it allows.
+    /// The exact action that the approval allows.
     pub what: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
-    /// Only this person can use it.
+    /// The only person who can use the approval.
     pub requester: String,
-    /// Empty if a refused request opened it.
+    /// The reason for the request; empty if a refused request opened it.
     pub reason: String,
     pub requested_at: Time,
     /// The approvers who have agreed.
     pub agreed: Vec<String>,
-    /// None: when two approvers have agreed.
+    /// Start of validity. If absent, the approval becomes valid when two approvers have agreed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid_from: Option<Time>,
     pub expires_at: Time,
@@ -53,7 +53,7 @@ pub enum ApprovalStatus {
     Waiting,
     Approved,
     Emergency,
-    /// No approver has closed it yet.
+    /// The emergency access has ended, and no approver has closed it yet.
     EmergencyEnded,
 }
 
@@ -61,9 +61,9 @@ pub enum ApprovalStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AccessRequest {
-    /// Id, name or department/name.
+    /// The project's id, name or department/name.
     pub project: String,
-    /// One line of at most 500 bytes. An emergency needs it.
+    /// The reason, as one line of at most 500 bytes. Required in an emergency.
     #[serde(default)]
     pub reason: String,
     /// Emergency access, without approval, for this many seconds: at most four hours.

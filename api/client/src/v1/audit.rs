@@ -5,64 +5,65 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{Reference, Subject, Time};
 
-/// Entries in one signed answer: some 20 MiB.
+/// Maximum number of entries in one signed response: some 20 MiB.
 pub const AUDIT_EXPORT_MAX: u64 = 50_000;
 
-/// Which entries, the newest ones.
+/// Selects the newest matching audit entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AuditQuery {
-    /// Only those that concern this project (id, name or department/name). Auditors can name a deleted one.
+    /// Only entries that concern this project (id, name or department/name). Auditors can name a deleted one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     /// `project` means the deleted projects of that name, even if another project has the name now.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
-    /// Only what this user did (id, or the name of then).
+    /// Only actions of this user (id, or the user's name at that time).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Only entries about this object (its id, or its name at that time).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub object: Option<String>,
-    /// Only what was done from this time on (RFC 3339).
+    /// Only actions at or after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// Only those with a lower index: the `before` of the page after.
+    /// Only entries with a lower index. For paging, pass the `before` of the newer page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,
-    /// At most this many: 1 to 1000, 100 when absent; of a signed answer 50,000.
+    /// Maximum number of entries: 1 to 1000, 100 when absent; 50,000 for a signed response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// Also what nodes do by themselves: placements, reports, repairs.
+    /// Include the nodes' own actions: placements, reports, repairs.
     #[serde(default)]
     pub nodes: bool,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,
 }
 
-/// Something that somebody did, tried to do, or looked at.
+/// A record of something that somebody did, attempted, or accessed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditEntry {
-    /// Its index in the city's log.
+    /// The entry's index in the city's log.
     pub index: u64,
     pub time: Time,
-    /// By the name of then.
+    /// The actor's name at that time.
     pub who: String,
-    /// Name of the API token that a program asked with.
+    /// Name of the API token used for the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_token: Option<String>,
-    /// Address that it was asked from; none: on a server itself, or not known.
+    /// The request's source address; absent if it came from a server itself, or is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// In words, with what changed after a colon: `create vm shop`, `change user ana: grant city role admin`.
+    /// A description, with what changed after a colon: `create vm shop`,
+    /// `change user ana: grant city role admin`.
     pub what: String,
     pub subject: Subject,
-    /// The project that it concerns, by its present name; none: the city.
+    /// The project concerned, by its current name; absent for the city.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
-    /// Why it was refused, or failed.
+    /// Why the request was refused or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
     /// Absent in answers and exports of release 0.2.
@@ -89,7 +90,7 @@ pub enum AuditOutcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditExport {
     pub requested_by: String,
-    /// Each condition that selected its entries, the requester's permissions among them.
+    /// Each condition that selected the export's entries, including the requester's permissions.
     pub filter: Vec<String>,
     /// The server that verified its files and signed.
     pub node: Reference,
@@ -98,9 +99,9 @@ pub struct AuditExport {
     pub verified_to: u64,
     /// The hash of the chain after `verified_to`.
     pub hash: String,
-    /// Entries that the server does not have, for people.
+    /// Human-readable list of the entries that the server does not have.
     pub missing: Vec<String>,
-    /// Only for auditors and administrators.
+    /// Countersignatures; shown only to auditors and administrators.
     pub countersignatures: Vec<AuditCountersignature>,
 }
 
@@ -116,12 +117,12 @@ pub struct AuditHash {
 pub struct AuditCountersignature {
     pub city: String,
     pub signed_at: Time,
-    /// Of this city's log, countersigned by the partner.
+    /// Hash of this city's log, countersigned by the partner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ours: Option<AuditHash>,
-    /// Of the partner's log, countersigned by this city.
+    /// Hash of the partner's log, countersigned by this city.
     pub theirs: AuditHash,
-    /// Which log lacks a countersigned hash, for people.
+    /// Human-readable note on which log lacks a countersigned hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflict: Option<String>,
     /// The partner's signed text, for `scpctl verify` with the partner's CA.
@@ -131,54 +132,54 @@ pub struct AuditCountersignature {
 /// What a city signs for a partner city.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditStatement {
-    /// Who answers for the personal data in the city, if that is set.
+    /// The city's data controller, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
     pub city: Reference,
     pub answered_at: Time,
-    /// Of the city's own log.
+    /// Latest hash of the city's own log.
     pub latest: AuditHash,
     pub partner: Reference,
     /// The latest hash of the partner's log that the city has received.
     pub countersigns: Option<AuditHash>,
-    /// A hash that the partner holds of the city's log, and that log does not have.
+    /// A hash that the partner holds of the city's log, and that this log does not contain.
     pub lacks: Option<AuditHash>,
 }
 
-/// The newest entries that were asked for, in their order.
+/// The newest matching entries, in log order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditList {
-    /// Who answers for the personal data in the city, if that is set.
+    /// The city's data controller, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
     pub city: Reference,
     pub answered_at: Time,
     pub items: Vec<AuditEntry>,
-    /// `before` for the page of older ones; absent when there are none.
+    /// The `before` value for the page of older entries; absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<u64>,
-    /// The asked node lacks some entries or cannot read them.
+    /// The responding node lacks some entries or cannot read them.
     pub is_incomplete: bool,
-    /// Of a signed answer.
+    /// Present in a signed response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export: Option<Box<AuditExport>>,
 }
 
-/// Whose audit log to look through.
+/// Selects the nodes whose audit logs are verified.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct AuditCheckQuery {
-    /// That of every node, and not of the asked one only.
+    /// Verify the log of every node, not only of the node that receives the request.
     #[serde(default)]
     pub all_nodes: bool,
 }
 
-/// What a look through the audit log of a node gave.
+/// The result of verifying one node's audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditCheck {
     pub node: Reference,
-    /// Every entry is what was applied, in its place.
+    /// Every entry matches what was applied, and is in its place.
     pub is_unchanged: bool,
     pub entries: u64,
     /// Index of the oldest entry.
@@ -186,24 +187,24 @@ pub struct AuditCheck {
     /// Time of the oldest entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_at: Option<Time>,
-    /// Index up to which the city's state vouches for them.
+    /// Index up to which the city's state vouches for the entries.
     pub to: u64,
-    /// What is not as it was applied, the oldest first.
+    /// Entries that differ from what was applied, oldest first.
     pub changed: Vec<AuditFault>,
-    /// What the node never had, for people.
+    /// Human-readable list of the entries that the node never had.
     pub missing: Vec<String>,
-    /// Why the node writes no entries, or why it was not looked at.
+    /// Why the node writes no entries, or why its log was not verified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
 
-/// A place of the audit log that was changed.
+/// A place in the audit log that was altered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditFault {
-    /// Index of the entry, where that can still be told.
+    /// Index of the entry, if it can still be determined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<u64>,
-    /// Index of the last good entry before it.
+    /// Index of the last intact entry before this place.
     pub after: u64,
     /// Path on the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -211,11 +212,12 @@ pub struct AuditFault {
     pub why: String,
 }
 
-/// One for each node.
+/// The verification results, one per node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AuditChecks {
     pub items: Vec<AuditCheck>,
-    /// Entries that were written and that no node has, for people. Known only when every node was checked.
+    /// Human-readable list of entries that were written and that no node has. Known only when every node was
+    /// checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

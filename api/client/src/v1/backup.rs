@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 use super::{Reference, SnapshotConsistency, Time};
 
-/// How often.
+/// The interval between backups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackupEvery {
@@ -17,40 +17,40 @@ pub enum BackupEvery {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupSchedule {
-    /// Absent: all volumes of the project.
+    /// The volume to back up; absent for all volumes of the project.
     pub volume: Option<Reference>,
-    /// It also saves the other volumes of that volume's VM.
+    /// Whether the schedule also saves the other volumes of that volume's VM.
     #[serde(default)]
     pub all_disks: bool,
     pub every: BackupEvery,
-    /// So many minutes after the beginning of each hour, day or week, in UTC; a week begins on Monday.
+    /// Minutes after the start of each hour, day or week, in UTC; a week starts on Monday.
     pub at_minute: u16,
-    /// The last backups of so many hours, days or weeks stay.
+    /// Number of hours, days or weeks whose last backup is retained.
     pub keep: u16,
     pub folder: String,
-    /// The server that makes backups at the moment.
+    /// The server that is currently making backups.
     pub running_on: Option<Reference>,
-    /// When somebody last asked for backups out of turn.
+    /// When an unscheduled backup was last requested.
     pub asked_at: Option<Time>,
     pub volumes: Vec<VolumeBackups>,
 }
 
-/// What became of the backups of one volume.
+/// Backup status of one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeBackups {
     pub volume: Reference,
-    /// The last backup has what was in the volume then; absent: there is none yet.
+    /// The time of the volume's contents in the last backup; absent if there is none yet.
     pub last: Option<Time>,
     pub written_by: Option<Reference>,
     pub size_bytes: Option<u64>,
-    /// What the last one takes in the folder beside those before it.
+    /// Space that the last backup adds to the earlier ones in the folder.
     pub added_bytes: Option<u64>,
-    /// When a backup was last read back and found to be what had been saved.
+    /// When a backup was last read back and verified.
     pub checked_at: Option<Time>,
-    /// Why the last try failed; absent: it did not.
+    /// Why the last attempt failed; absent if it succeeded.
     pub failure: Option<String>,
     pub failed_at: Option<Time>,
-    /// It failed, or is missing for longer than it should.
+    /// Whether the backup failed, or has been missing for too long.
     pub overdue: bool,
     /// The schedule no longer saves the volume, which was deleted or detached. Its backups stay until they expire.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -74,15 +74,16 @@ pub struct BackupScheduleCreate {
     pub all_disks: bool,
     #[serde(default)]
     pub every: BackupEvery,
-    /// So many minutes after the beginning of each hour, day or week, in UTC; 2 at night when absent, on Sundays.
+    /// Minutes after the start of each hour, day or week, in UTC. When absent: 2 a.m., on Sundays for weekly
+    /// backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_minute: Option<u16>,
-    /// 7 when absent.
+    /// Number of backups to retain; 7 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u16>,
-    /// A path on one server, or on several that see the same there.
+    /// A path on one server, or on several that see the same folder there.
     pub folder: String,
-    /// Opens the backups where there is no city any more. Needed for a folder that the city does not know yet.
+    /// Opens the backups if the city no longer exists. Required for a folder that the city does not know yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passphrase: Option<String>,
 }
@@ -111,13 +112,13 @@ pub struct BackupScheduleRestore {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Backup {
     pub id: String,
-    /// As it was called then; it may be gone.
+    /// The volume, under its name at the time of the backup. It may no longer exist.
     pub volume: Reference,
     pub at: Time,
     pub size_bytes: u64,
-    /// A VM booted from it.
+    /// A VM booted from the volume.
     pub boots: bool,
-    /// Absent: it was taken on its own, as after a power cut.
+    /// If absent, the backup was taken on its own, and is as after a power cut.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub set: Option<BackupSet>,
 }
@@ -125,7 +126,7 @@ pub struct Backup {
 /// Backups with the same VM and the same time were taken at one instant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupSet {
-    /// The VM's id; it may be gone.
+    /// The VM's id. The VM may no longer exist.
     pub vm: String,
     pub consistency: SnapshotConsistency,
     /// The folder has a backup of every volume that the VM had.
@@ -134,6 +135,6 @@ pub struct BackupSet {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupList {
-    /// The newest first.
+    /// Backups, newest first.
     pub items: Vec<Backup>,
 }

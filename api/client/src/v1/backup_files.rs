@@ -15,7 +15,7 @@ pub struct BackupFilesQuery {
     pub name: String,
     /// A file or a directory.
     pub path: String,
-    /// Where to look up the name.
+    /// The project in which to look up the name.
     pub project: Option<String>,
     /// The last restore point up to this time is used. Default: the newest.
     pub to: Option<Time>,
@@ -72,7 +72,7 @@ pub struct SavedFile {
     /// 0 unless it is a regular file.
     pub size_bytes: u64,
     pub mode: u32,
-    /// None: a directory that only leads to a mount point.
+    /// Absent for a directory that only leads to a mount point.
     pub modified_at: Option<Time>,
     /// The target of a symbolic link.
     #[serde(default, skip_serializing_if = "Option::is_none")]

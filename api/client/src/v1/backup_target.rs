@@ -29,7 +29,7 @@ pub struct BackupTarget {
     pub classes: Vec<String>,
     pub every_s: u64,
     pub next_run_at: Time,
-    /// For example `14d,8w,12m`.
+    /// Retention policy, for example `14d,8w,12m`.
     pub keep: String,
     pub paused: bool,
     /// Why no backups are made at all.
@@ -68,7 +68,7 @@ pub enum BackupProtection {
     OwnDisk,
     /// An intruder who controls a server can delete the backups.
     Deletable,
-    /// By object lock, or by a partner city.
+    /// Backups are protected by object lock, or by a partner city.
     Locked,
 }
 
@@ -83,7 +83,7 @@ pub struct BackupTargetServer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupTargetRun {
     pub items: u64,
-    /// Items that are due.
+    /// Number of items that are due.
     pub pending: u64,
     /// Items that the last requested run has yet to attempt.
     pub requested: u64,
@@ -91,7 +91,7 @@ pub struct BackupTargetRun {
     pub blocked: u64,
     /// Items whose last attempt failed.
     pub failed: u64,
-    /// The first 20.
+    /// The first 20 failures.
     pub failures: Vec<String>,
     /// Objects that get no backup, because their data is lost or is being restored. They are not among `items`.
     pub skipped: Vec<String>,
@@ -102,9 +102,9 @@ pub struct BackupTargetRun {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupItemProgress {
     pub item: String,
-    /// Without a total, only a counter that changes while the work continues.
+    /// Bytes processed. Without a total, this is only a counter that changes while the work continues.
     pub done_bytes: u64,
-    /// 0 if it is unknown.
+    /// Total bytes; 0 if unknown.
     pub total_bytes: u64,
 }
 
@@ -116,17 +116,17 @@ pub struct BackupTargetAddress {
     pub url: Option<String>,
     /// SFTP: each as `TYPE BASE64`. Default: the keys that the host presents at the first connection.
     pub host_keys: Vec<String>,
-    /// SFTP.
+    /// Password for SFTP.
     pub password: Option<String>,
     /// SFTP: a private key in OpenSSH's format, without a passphrase.
     pub ssh_key: Option<String>,
     /// S3: a private CA, in PEM.
     pub ca: Option<String>,
-    /// S3.
+    /// Region for S3.
     pub region: Option<String>,
-    /// S3.
+    /// Access key for S3.
     pub access_key: Option<String>,
-    /// S3.
+    /// Secret key for S3.
     pub secret_key: Option<String>,
 }
 
@@ -206,7 +206,7 @@ impl BackupTargetAddress {
     }
 }
 
-/// Also accepts a line of `ssh-keyscan` or of a `.pub` file.
+/// Parses a host key. Also accepts a line of `ssh-keyscan` or of a `.pub` file.
 fn host_key(line: &str) -> Result<String, Problem> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let key = words.windows(2).map(|it| it.join(" ")).find(|it| ssh_key::PublicKey::from_openssh(it).is_ok());
@@ -224,20 +224,20 @@ fn private_key(text: &str) -> Result<TargetCredentials, Problem> {
     Ok(TargetCredentials::SshKey(key))
 }
 
-/// An absent field keeps its value, or gets its default.
+/// Settings of a backup target. An absent field keeps its value, or gets its default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BackupTargetSet {
     pub address: BackupTargetAddress,
     /// Days, weeks and months, for example `14d,8w,12m`. Default: `30d`.
     pub keep: Option<String>,
-    /// Default: a day.
+    /// Interval between backups, in seconds. Default: one day.
     pub every_s: Option<u64>,
     /// The time of one run, in minutes after Monday 00:00 UTC. Default: 120.
     pub at_minute: Option<u16>,
-    /// Default for a folder or a private address: the city's.
+    /// The target's country. For a folder or a private address, it defaults to the city's.
     pub country: Option<String>,
-    /// Default: all.
+    /// Data classes to back up. Default: all.
     pub classes: Option<Vec<String>>,
     /// The city only reads a paused target.
     pub paused: Option<bool>,
@@ -264,13 +264,13 @@ pub struct BackupPassword {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ServiceBackupsQuery {
-    /// Only this project, which may be deleted.
+    /// Only this project, which may have been deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
     /// Only objects with this id, name or former name, and with their restore points.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
@@ -298,7 +298,7 @@ pub struct ServiceBackups {
     pub proven_at: Option<Time>,
     pub proof_duration_ms: Option<u64>,
     pub proof_failure: Option<String>,
-    /// The newest first. Only with `name`.
+    /// Restore points, newest first. Returned only with `name`.
     pub restore_points: Vec<RestorePoint>,
 }
 
@@ -308,10 +308,10 @@ pub struct RestorePoint {
     /// A database can be restored to any time from this one to `at`.
     pub from: Option<Time>,
     pub target: String,
-    /// restic's id.
+    /// restic's id of the snapshot.
     pub snapshot: String,
     pub size_bytes: u64,
-    /// Without holes.
+    /// Size excluding holes.
     pub data_bytes: u64,
     pub added_bytes: u64,
     pub consistency: Option<SnapshotConsistency>,
@@ -322,11 +322,11 @@ pub struct RestorePoint {
 pub struct BackupsForget {
     /// `app`, `vm`, `database`, `share`, `volume` or `project`. An application includes its deleted shares and databases.
     pub kind: String,
-    /// Or its id.
+    /// The object's name or id.
     pub name: String,
     #[serde(default)]
     pub project: Option<String>,
-    /// Default: all targets.
+    /// The target to delete the backups from. Default: all targets.
     #[serde(default)]
     pub from: Option<String>,
 }

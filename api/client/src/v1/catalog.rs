@@ -10,32 +10,32 @@ use super::{AppProgram, AppServing, CronJob, Time};
 /// A published release. It has no variable's value and no login.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CatalogEntry {
-    /// Who answers for the personal data in the city, if that is set.
+    /// The city's data controller, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
     pub city: String,
     pub name: String,
     pub description: String,
     pub release: u64,
-    /// The SHA-256 of its package.
+    /// The SHA-256 of the release's package.
     pub digest: String,
     pub size_bytes: u64,
     pub program: AppProgram,
     /// The runtime with the version that its publisher runs, such as `php8.2`.
     #[serde(default)]
     pub runtime_version: Option<String>,
-    /// Further Debian packages of that runtime.
+    /// Additional Debian packages of that runtime.
     #[serde(default)]
     pub packages: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<AppServing>,
     pub databases: Vec<CatalogDatabase>,
-    /// The paths of its shared directories.
+    /// The paths of the release's shared directories.
     pub shared: Vec<String>,
     /// The names of the variables that its publisher sets.
     pub variables: Vec<String>,
     pub cron: BTreeMap<String, CronJob>,
-    /// Of each instance.
+    /// Memory of each instance.
     pub memory_mib: u64,
     pub vcpus: u64,
     pub published_at: Time,
@@ -62,7 +62,7 @@ pub struct Catalog {
 pub struct AppPublish {
     /// The id under which the release's package, without data and secrets, was uploaded to `/v1/packages/{id}`.
     pub package: String,
-    /// It must be the live release.
+    /// The release to publish, which must be the live one.
     pub release: u64,
     #[serde(default)]
     pub description: String,
@@ -84,7 +84,7 @@ pub struct AppOrigin {
 pub struct AppOriginSet {
     /// A city with which there is a treaty.
     pub city: String,
-    /// That city's answer at `/v1/catalog/{name}/signed`.
+    /// The source city's response at `/v1/catalog/{name}/signed`.
     pub document: String,
 }
 
@@ -94,10 +94,10 @@ pub struct AppOriginSet {
 pub struct AppPackageQuery {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// The live release when absent.
+    /// The release; the live one when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<u64>,
-    /// With the dependencies that its build installed.
+    /// Include the dependencies that the package's build installed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub built: bool,
 }

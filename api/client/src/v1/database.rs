@@ -12,16 +12,16 @@ use super::{Consistency, Reference, Time};
 pub struct Database {
     /// `postgres` or `mysql`.
     pub engine: String,
-    /// What that is, with its version on the primary's server.
+    /// The engine's product name, with its version on the primary's server.
     #[serde(default)]
     pub product: String,
     /// The engine's major version.
     #[serde(default)]
     pub version: Option<String>,
-    /// The versions that it had before, the oldest first.
+    /// The database's former versions, oldest first.
     #[serde(default)]
     pub former_versions: Vec<DatabaseFormerVersion>,
-    /// The versions to which it can be upgraded.
+    /// The versions to which the database can be upgraded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub later_versions: Vec<String>,
     /// The current or the last major upgrade.
@@ -33,50 +33,50 @@ pub struct Database {
     /// Why that build has failed.
     #[serde(default)]
     pub build_failure: Option<String>,
-    /// On how many nodes it is to be.
+    /// Desired number of members, each on its own node.
     pub wanted_members: u8,
     pub members: Vec<DatabaseMember>,
-    /// Who takes writes; absent while one is chosen.
+    /// The primary's node; absent while a primary is being chosen.
     pub primary: Option<Reference>,
-    /// Why it has fewer members than wanted, if no server can take another one.
+    /// Why the database has fewer members than desired, if no server can take another.
     #[serde(default)]
     pub obstacle: Option<String>,
-    /// Whether it takes writes now, with everything that was asked for.
+    /// Whether the database accepts writes and has applied its entire spec.
     pub ready: bool,
-    /// Of each member.
+    /// Virtual CPUs of each member.
     pub vcpus: u64,
-    /// Of each member.
+    /// Memory of each member.
     pub memory_mib: u64,
-    /// Of each member.
+    /// Storage of each member.
     pub storage_mib: u64,
     pub durability: Durability,
     pub network: Option<Reference>,
-    /// By which VMs of its project reach it.
+    /// DNS name by which the project's VMs reach the database.
     pub dns_name: String,
-    /// Its addresses in its network.
+    /// The database's addresses in its network.
     pub addresses: Vec<String>,
     pub port: u16,
-    /// For reading only, from replicas where there are some.
+    /// Port for read-only connections, served by replicas if there are any.
     pub read_port: u16,
     pub users: Vec<String>,
-    /// Those of them whose former password is still valid.
+    /// Users whose former password is still valid.
     #[serde(default)]
     pub rotating_users: Vec<String>,
-    /// Names of the databases in it, the main one first.
+    /// Names of the logical databases, the main one first.
     pub databases: Vec<String>,
-    /// What each of them can do beyond its engine.
+    /// Extensions enabled in each logical database.
     #[serde(default)]
     pub extensions: Vec<String>,
-    /// Absent while there is none.
+    /// Backup status; absent until there is a backup.
     #[serde(default)]
     pub backup: Option<DatabaseBackup>,
-    /// How it is reached from outside; absent: not at all.
+    /// External access; absent if the database is not reachable from outside.
     #[serde(default)]
     pub public: Option<DatabaseOutside>,
-    /// By which it sorts text; absent: the engine's default.
+    /// Locale for sorting text; absent for the engine's default.
     #[serde(default)]
     pub locale: Option<String>,
-    /// Engine settings that its owner has set.
+    /// Engine settings that the owner has set.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
     #[serde(default)]
@@ -87,7 +87,7 @@ pub struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseExtensions {
     pub built_in: Vec<String>,
-    /// By an administrator.
+    /// Extensions that an administrator has added.
     pub added: Vec<String>,
 }
 
@@ -95,39 +95,39 @@ pub struct DatabaseExtensions {
 #[serde(deny_unknown_fields)]
 pub struct DatabaseExtensionChange {
     pub extension: String,
-    /// `false` removes one that was added. Where it is installed it stays.
+    /// `false` removes an extension that was added. Existing installations stay.
     pub allowed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseOutside {
     pub address: String,
-    /// Ranges from which clients may come.
+    /// Source ranges from which clients may connect.
     pub allow: Vec<String>,
 }
 
-/// That it is to be reached from outside, by an address of its own.
+/// Requests external access to a database, at an address of its own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DatabasePublic {
     /// Id or name of the external network that the address is in; when absent, any that has a free one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,
-    /// Ranges from which clients may come, for example `203.0.113.0/24`; from everywhere when empty.
+    /// Source ranges from which clients may connect, for example `203.0.113.0/24`; empty allows all.
     #[serde(default)]
     pub allow: Vec<String>,
 }
 
-/// What a member is busy with now.
+/// A member's current activity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseActivity {
     pub node: Reference,
-    /// Why the rest is not known; it is 0 then.
+    /// Why the activity is unknown. If present, the other values are 0.
     pub message: Option<String>,
     pub connections: u64,
-    /// So many there may be.
+    /// Maximum number of connections.
     pub connections_max: u64,
-    /// How old a replica's data is; absent: it is up to date as the primary, or follows nobody.
+    /// Age of a replica's data; absent for the primary, or for a member that follows nobody.
     pub behind_ms: Option<u64>,
     pub storage_used_mib: u64,
     pub storage_mib: u64,
@@ -135,24 +135,25 @@ pub struct DatabaseActivity {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseBackup {
-    /// When everything was backed up last.
+    /// Time of the last full backup.
     pub full_at: Time,
-    /// Up to when the database can be restored. It is told every five minutes.
+    /// The latest time to which the database can be restored. It is reported every five minutes.
     pub until: Time,
-    /// When it was restored on trial last, and was whole.
+    /// Time of the last successful test restore.
     #[serde(default)]
     pub checked_at: Option<Time>,
-    /// What lost primaries had and nobody else, the oldest first. `from` with the time of one as `aside` restores it.
+    /// Diverged transactions that only lost primaries had, oldest first. To restore a set, use `from` with
+    /// its time as `aside`.
     #[serde(default)]
     pub aside: Vec<DatabaseAside>,
-    /// What they take on each server that holds them, rounded up; 0: not known.
+    /// Size of the backups on each server that holds them, rounded up; 0 if unknown.
     #[serde(default)]
     pub size_mib: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseAside {
-    /// When the first of them was.
+    /// Time of the first diverged transaction.
     pub at: Time,
     pub transactions: u64,
 }
@@ -161,7 +162,7 @@ pub struct DatabaseAside {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseSetting {
     pub name: String,
-    /// Absent: it has its default.
+    /// Absent if the setting has its default.
     pub value: Option<String>,
     pub default: String,
     /// A description of the valid values.
@@ -182,23 +183,23 @@ impl Database {
         described.collect()
     }
 
-    /// Who clients are, and which of its databases they use, unless they say otherwise: those that it was created with.
+    /// The default user or logical database for clients: the one that the database was created with.
     pub fn main<'a>(&'a self, name: &'a str, of: &'a [String]) -> &'a str {
         let own = of.iter().find(|it| *it == name);
         own.or_else(|| of.first()).map_or(name, String::as_str)
     }
 }
 
-/// When a client is told that its transaction is safe.
+/// Determines when a commit is acknowledged to the client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// A second member has it too. While there is none, commits wait.
+    /// A second member must have the transaction too. While there is no second member, commits wait.
     #[default]
     Replicated,
-    /// The same; but while there is none, the primary alone suffices.
+    /// Like `replicated`, but while there is no second member, the primary alone suffices.
     Degrading,
-    /// The primary has it. A failover may lose the last ones.
+    /// The primary alone suffices. A failover may lose the latest transactions.
     Local,
 }
 
@@ -207,13 +208,13 @@ pub struct DatabaseMember {
     pub node: Reference,
     /// `starting`, `serving`, `following` or `failing`.
     pub phase: String,
-    /// Since when.
+    /// When the member entered this phase.
     pub since: Time,
-    /// Whether transactions are safe when it has them.
+    /// Whether this member's acknowledgement commits a transaction.
     pub confirmed: bool,
-    /// Whether its node is up.
+    /// Whether the member's node is up.
     pub up: bool,
-    /// What stands in the way.
+    /// What blocks the member, if anything.
     pub message: Option<String>,
     /// How far a replica is behind its primary.
     #[serde(default)]
@@ -227,7 +228,7 @@ pub struct DatabaseMember {
     /// Why a test write does not commit at the primary.
     #[serde(default)]
     pub write_error: Option<String>,
-    /// New resources or settings take effect when it restarts, which members do one at a time.
+    /// New resources or settings take effect when the member restarts. Members restart one at a time.
     #[serde(default)]
     pub needs_restart: bool,
 }
@@ -242,44 +243,45 @@ pub struct DatabaseCreate {
     pub project: Option<String>,
     /// `postgres` or `mysql`.
     pub engine: String,
-    /// The engine's major version; the city's default when absent. A restore has the version of its moment.
+    /// The engine's major version; the city's default when absent. A restore gets the version of its point in
+    /// time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// 1 to 3; 3 when absent.
+    /// Number of members, 1 to 3; 3 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<u8>,
-    /// 1 when absent.
+    /// Virtual CPUs of each member; 1 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vcpus: Option<u64>,
-    /// 1024 when absent.
+    /// Memory of each member; 1024 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u64>,
-    /// 10240 when absent.
+    /// Storage of each member; 10240 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_mib: Option<u64>,
     #[serde(default)]
     pub durability: Durability,
-    /// Id or name; the project's own when absent.
+    /// Id or name of the network; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// Of its first user, who is called as it is. At least 12 characters.
+    /// Password of the first user, who has the same name as the database. At least 12 characters.
     pub password: String,
-    /// Id or name of a database: the new one begins with what is in its backups, and has its users, too.
+    /// Id or name of a source database. The new database starts from its backups, and also gets its users.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// As that one was then; when absent, all that was saved.
+    /// Point in time to restore the source database to; when absent, everything saved is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Time>,
-    /// As a lost primary of that one had it: with what was set aside, by its time.
+    /// Restores the source as a lost primary had it, including the diverged transactions of this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aside: Option<Time>,
-    /// Absent: only VMs of its project reach it.
+    /// External access. If absent, only the project's VMs can reach the database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public: Option<DatabasePublic>,
-    /// By which it sorts text, for example `pt-PT`. It cannot be changed later.
+    /// Locale for sorting text, for example `pt-PT`. It cannot be changed later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
-    /// When absent, it is encrypted if the city has encryption enabled.
+    /// When absent, the database is encrypted if the city has encryption enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypted: Option<bool>,
 }
@@ -289,24 +291,24 @@ pub struct DatabaseCreate {
 pub struct DatabaseChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members: Option<u8>,
-    /// Members restart one at a time.
+    /// New number of vCPUs. Members restart one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vcpus: Option<u64>,
-    /// Members restart one at a time.
+    /// New memory size. Members restart one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u64>,
     /// Engine settings to change; `null` resets one to its default.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, Option<String>>,
-    /// It can only grow.
+    /// New storage size, which can only grow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_mib: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durability: Option<Durability>,
-    /// A user who is to be there with that password.
+    /// A user to create or update with this password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<DatabaseUser>,
-    /// A user who gets that password beside the present one.
+    /// A user who gets this password in addition to the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotate: Option<DatabaseUser>,
     /// A user who keeps the newer of two passwords.
@@ -315,35 +317,35 @@ pub struct DatabaseChange {
     /// A user who keeps the older of two passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cancel_rotation: Option<String>,
-    /// A user who is to go. What they made stays.
+    /// A user to remove. The objects that the user created stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_user: Option<String>,
-    /// A further database in it.
+    /// A logical database to add.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub database: Option<String>,
-    /// The last backup of everything is to be younger than that: otherwise one is made now.
+    /// Makes a full backup now unless the last one is newer than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_after: Option<Time>,
-    /// `true`: its engines restart, replicas first.
+    /// If `true`, the engines restart, replicas first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public: Option<DatabasePublic>,
-    /// `true`: it is not reached from outside any more, and gives its address back.
+    /// If `true`, ends external access and releases the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private: Option<bool>,
-    /// An extension of the engine that each database in it is to have, for example `postgis`.
+    /// An extension to enable in each logical database, for example `postgis`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extension: Option<String>,
-    /// An extension that is no longer asked for. Where it was made it stays.
+    /// An extension that is no longer requested. Existing installations stay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub without_extension: Option<String>,
-    /// Encrypt it: members restart one at a time. It cannot be taken back.
+    /// Encrypts the database; members restart one at a time. This cannot be undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypt: bool,
 }
 
-/// Of which member the log is wanted, and how much of it.
+/// Selects the member whose log is returned, and how much of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -351,7 +353,7 @@ pub struct DatabaseLogQuery {
     /// Id or name of the member's node; that of the primary when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// At most this many bytes from its end, up to 1 MiB; 64 KiB when absent.
+    /// Maximum number of bytes from the end of the log: up to 1 MiB; 64 KiB when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -374,7 +376,7 @@ pub struct DatabaseUser {
 pub struct DatabaseConnectQuery {
     /// Project in which the name is looked up; needed only where several projects have that name.
     pub project: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[param(inline)]
     pub consistency: Option<Consistency>,
     /// The connection loads a dump. It is not recorded as an export unless it returns much more than it is sent.
@@ -396,7 +398,7 @@ pub struct DatabaseUpgrade {
     /// `rehearsing`, `ready`, `converting`, `resyncing`, `done` or `failed`.
     pub phase: String,
     pub since: Time,
-    /// Why it has failed.
+    /// Why the upgrade failed.
     pub message: Option<String>,
 }
 
@@ -404,7 +406,7 @@ pub struct DatabaseUpgrade {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DatabaseUpgradeRequest {
-    /// A later major version.
+    /// The target version: a later major version.
     pub to: Option<String>,
     /// Return to the version and the data from before the last upgrade. Later writes remain only in the backups.
     pub revert: bool,

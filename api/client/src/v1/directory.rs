@@ -13,6 +13,6 @@ pub struct DirectoryEntry {
     /// `domain`, `region`, `service`, `endpoint`, `role`, `group`, `membership`, `assignment`, `policy` or `credential`.
     pub kind: String,
     pub id: String,
-    /// One line for people. It never has the blob of a policy or credential.
+    /// Human-readable summary in one line. It never contains the blob of a policy or credential.
     pub summary: String,
 }

@@ -5,47 +5,47 @@ use utoipa::ToSchema;
 
 use super::{ChapCredentials, Reference};
 
-/// One word for the condition of a disk that holds volumes.
+/// The condition of a disk that holds volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskPhase {
-    /// Its copies can be used, and new ones come.
+    /// The disk's replicas are usable, and it accepts new ones.
     InUse,
-    /// Its copies are moved away; then it is unused.
+    /// The disk's replicas are being moved away; afterwards it is unused.
     Leaving,
-    /// It is missing or fails: what is on it cannot be used.
+    /// The disk is missing or failing, so its contents cannot be used.
     Faulty,
 }
 
-/// A disk that holds copies of volumes.
+/// A disk that holds volume replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Disk {
-    /// Absent: the system disk of its node.
+    /// Absent for the node's system disk.
     pub id: Option<String>,
     pub node: Reference,
-    /// Maker, model and serial number, where the disk tells them.
+    /// Maker, model and serial number, if the disk reports them.
     pub name: String,
     pub phase: DiskPhase,
-    /// Why it cannot be used.
+    /// Why the disk cannot be used.
     pub fault: Option<String>,
     /// Present while the disk is slow or does not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
     pub size_mib: u64,
-    /// What may be promised, after reserve and overcommit, while it is in use.
+    /// Allocatable space after reserve and overcommit, while the disk is in use.
     pub offered_mib: u64,
     pub allocated_mib: u64,
-    /// What nothing was written to; absent: the answering node has not heard of it.
+    /// Space that has never been written to; absent if the responding node has no report of it.
     pub unused_mib: Option<u64>,
-    /// Copies of volumes that are there.
+    /// Number of volume replicas on the disk.
     pub copies: u64,
-    /// While it leaves, or is faulty: what is to become of copies that are there, at most 20.
+    /// While the disk is leaving or faulty: what has to happen to the replicas on it, at most 20.
     #[serde(default)]
     pub waits_for: Vec<String>,
-    /// Members of databases that are there.
+    /// Number of database members on the disk.
     #[serde(default)]
     pub database_members: u64,
-    /// The SAN that it is on. All disks of one SAN are one failure domain.
+    /// The SAN that the disk is on. All disks of one SAN are one failure domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub san: Option<String>,
 }
@@ -53,17 +53,17 @@ pub struct Disk {
 /// A disk of a server, whatever is on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Device {
-    /// What the server calls it until its next start.
+    /// Device path, valid until the server's next boot.
     pub path: String,
-    /// Maker, model and serial number, where the disk tells them; otherwise its path.
+    /// Maker, model and serial number, if the disk reports them; otherwise its path.
     pub name: String,
     pub model: String,
     pub size_mib: u64,
-    /// The disk that it is, if it holds volumes.
+    /// The id of the disk, if the device holds volumes.
     pub disk: Option<String>,
-    /// Why it cannot be added, as the end of a sentence about it; absent: it is unused.
+    /// Why the device cannot be added, as the end of a sentence about it; absent if it is unused.
     pub in_use: Option<String>,
-    /// What to type on its server to have it unused.
+    /// Command to run on the server to free the device.
     pub empty_with: Option<String>,
 }
 
@@ -74,7 +74,7 @@ pub struct DiskAdd {
     /// Name or path of an unused disk, or `iscsi://PORTAL/TARGET/LUN`. Everything on it is overwritten.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub device: String,
-    /// For a LUN whose target requires CHAP.
+    /// Credentials for a LUN whose target requires CHAP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chap: Option<ChapCredentials>,
     /// Formats a LUN that contains data of no known format. A known format is never overwritten.
@@ -82,7 +82,7 @@ pub struct DiskAdd {
     pub overwrite: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lvm: Option<LogicalVolume>,
-    /// The name of the SAN that it is on; absent: `default` for a new LUN, and no change otherwise.
+    /// The name of the disk's SAN. If absent, a new LUN gets `default`, and other disks are unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub san: Option<String>,
 }

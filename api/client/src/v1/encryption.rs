@@ -11,18 +11,19 @@ pub struct Encryption {
     pub enabled: bool,
     /// The public key of the recovery code that is in force, in hex.
     pub recovery_key: Option<String>,
-    /// One that was set, and is in force as soon as enough servers are up to deal the secret.
+    /// A recovery key that was set, and takes effect as soon as enough servers are up to deal the secret.
     pub pending_recovery_key: Option<String>,
     /// How often the city's secret has been dealt.
     pub generation: u64,
-    /// So many shares give the secret. With 1, each server's system disk has all of it.
+    /// Number of shares needed to reconstruct the secret. With 1, each server's system disk has all of it.
     pub threshold: u8,
     /// Shares on servers that have left the city. They are worthless after the next dealing.
     pub shares_outside: u64,
     pub servers: Vec<EncryptionServer>,
-    /// Shares and the trash included.
+    /// Volume counts, including shares and the trash.
     pub volumes: EncryptionCounts,
-    /// Encrypted volumes that began as a private image, such as a snapshot or a restored backup. The image is not encrypted.
+    /// Encrypted volumes that were created from a private image, such as a snapshot or a restored backup. The
+    /// image is not encrypted.
     #[serde(default)]
     pub volumes_on_private_images: u64,
     pub databases: EncryptionCounts,
@@ -31,12 +32,12 @@ pub struct Encryption {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EncryptionServer {
     pub node: Reference,
-    /// Whether it was given a share of the current secret.
+    /// Whether the server was given a share of the current secret.
     pub holds_share: bool,
     /// Why that share cannot be used: `missing`, `damaged`, or `unreadable` with the system's error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share_fault: Option<String>,
-    /// Whether it has the secret in memory; absent: it does not answer.
+    /// Whether the server has the secret in memory; absent if it does not respond.
     pub unlocked: Option<bool>,
 }
 
@@ -103,10 +104,11 @@ pub struct ExposureStep {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AuthorityQuery {
-    /// A certificate of the same CA that is valid only for the applications' domain, for `domains` and for the servers.
+    /// Requests a certificate of the same CA that is valid only for the applications' domain, for `domains`
+    /// and for the servers.
     #[serde(default)]
     pub browsers: bool,
-    /// Further domains of the town, separated by commas.
+    /// Additional domains of the town, separated by commas.
     #[serde(default)]
     pub domains: String,
 }

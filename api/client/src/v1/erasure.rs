@@ -5,7 +5,8 @@ use utoipa::ToSchema;
 
 use super::{Reference, Time};
 
-/// What is confirmed as erased, and what is left, at `answered_at`. Signed, it is the certificate.
+/// The data that is confirmed as erased, and the data that remains, at `answered_at`. When signed, this is
+/// the erasure certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProjectErasure {
     pub city: Reference,
@@ -18,10 +19,11 @@ pub struct ProjectErasure {
     /// Empty without a two-person rule.
     pub approved_by: Vec<String>,
     pub started_at: Time,
-    /// When the project left the city's state; none: not yet.
+    /// When the project was removed from the city's state; absent until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removed_at: Option<Time>,
-    /// When its encryption key left the city's state; none: not yet, or it had none.
+    /// When the project's encryption key was removed from the city's state; absent until then, or if it had
+    /// none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_destroyed_at: Option<Time>,
     pub answered_at: Time,
@@ -40,7 +42,7 @@ pub struct ErasedData {
     pub name: String,
     pub place: String,
     pub at: Time,
-    /// `node n1`, or the administrator who vouched for it.
+    /// Who confirmed the erasure: a node, as in `node n1`, or the administrator who vouched for it.
     pub confirmed_by: String,
 }
 
@@ -50,11 +52,11 @@ pub struct RemainingData {
     pub kind: String,
     pub name: String,
     pub place: String,
-    /// What ends it, starting with "until".
+    /// The condition that ends the retention, starting with "until".
     pub until: String,
-    /// None: no date is known.
+    /// Absent if no date is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_end: Option<Time>,
-    /// The city is removing it now.
+    /// The city is removing the data now.
     pub in_progress: bool,
 }

@@ -7,27 +7,27 @@ use super::{CodedMessage, Consistency, Time};
 
 /// Name of the SSE frame that carries an [`Event`].
 pub const SSE_EVENT: &str = "event";
-/// Name of the SSE frame that says from where on the watch sees everything: [`Ready`].
+/// Name of the SSE frame that announces from where on the watch sees everything: [`Ready`].
 pub const SSE_READY: &str = "ready";
-/// Name of the SSE frame that says that events were missed: [`Resync`].
+/// Name of the SSE frame that reports missed events: [`Resync`].
 pub const SSE_RESYNC: &str = "resync";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Event {
-    /// Counts up by one from the city's first event; the `id` of the SSE frame.
+    /// Consecutive number, counted from the city's first event; the `id` of the SSE frame.
     pub sequence: u64,
-    /// Raft index of the command that caused it.
+    /// Raft index of the command that caused the event.
     pub index: u64,
     pub time: Time,
-    /// `vm_created`, `node_down`, …
+    /// The kind of event, such as `vm_created` or `node_down`.
     pub kind: String,
     pub subject: Subject,
     pub actor: Actor,
-    /// Id of the project whose tenants may see it.
+    /// Id of the project whose users may see the event.
     pub project: Option<String>,
-    /// One sentence for people.
+    /// Human-readable description in one sentence.
     pub message: String,
-    /// What else is known, by name; depends on the kind.
+    /// Additional details by name. They depend on the kind.
     #[schema(value_type = Object)]
     pub details: serde_json::Map<String, serde_json::Value>,
     /// The changes that `message` lists, in translatable form, where they have one.
@@ -35,16 +35,16 @@ pub struct Event {
     pub messages: Vec<CodedMessage>,
 }
 
-/// What it is about.
+/// The object that an event is about.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Subject {
-    /// `vm`, `node`, …
+    /// The kind of object, such as `vm` or `node`.
     pub kind: String,
-    /// Empty for the city.
+    /// The object's id; empty for the city.
     pub id: String,
 }
 
-/// Who did it.
+/// The originator of an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Actor {
     /// `user`, `node`, `leader`, or `local`: root on a server.
@@ -52,28 +52,28 @@ pub struct Actor {
     pub id: String,
 }
 
-/// Which events. Oldest first; pages go by `after`.
+/// Selects events. They are returned oldest first, and paged with `after`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct EventQuery {
-    /// Only those with a higher sequence number. A watch without it begins with what happens next; a
-    /// watch's `Last-Event-ID` header goes before it.
+    /// Only events with a higher sequence number. Without it, a watch starts with the next event. A watch's
+    /// `Last-Event-ID` header takes precedence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after: Option<u64>,
-    /// Only those about this kind of thing: `vm`, `node`, …
+    /// Only events about this kind of object, such as `vm` or `node`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject_kind: Option<String>,
-    /// Only those about the thing with this id.
+    /// Only events about the object with this id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject_id: Option<String>,
-    /// Only those of this project.
+    /// Only events of this project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Lists only: at most this many, 1 to 1000; 100 when absent.
+    /// For lists only: the maximum number of events, 1 to 1000; 100 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// Lists only: the newest ones instead of the ones right after `after`.
+    /// For lists only: return the newest events instead of those right after `after`.
     #[serde(default)]
     pub newest: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,9 +85,9 @@ pub struct EventQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventList {
     pub items: Vec<Event>,
-    /// `after` for the next page, or for a watch that goes on from here.
+    /// The `after` value for the next page, or for a watch that continues from here.
     pub after: u64,
-    /// More are there already.
+    /// Whether more events are already available.
     pub more: bool,
     /// Sequence number of the oldest event that is still kept.
     pub oldest: u64,
@@ -99,8 +99,8 @@ pub struct Ready {
     pub sequence: u64,
 }
 
-/// Events between `asked` and `oldest` are kept no longer: list again what is watched; the watch goes on
-/// after `sequence`.
+/// Events between `asked` and `oldest` are no longer retained. List the watched objects again; the watch
+/// continues after `sequence`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resync {
     pub asked: u64,

@@ -12,10 +12,10 @@ pub struct Flavor {
     pub id: String,
     pub name: String,
     pub resources: Resources,
-    /// Whether VMs made with it can run virtual machines themselves.
+    /// Whether VMs of this flavor can run virtual machines themselves.
     #[serde(default)]
     pub nested_virtualisation: bool,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +30,7 @@ pub struct FlavorCreate {
     pub id: Option<String>,
     pub name: String,
     pub resources: Resources,
-    /// Whether VMs made with it can run virtual machines themselves.
+    /// Whether VMs of this flavor can run virtual machines themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nested_virtualisation: Option<bool>,
 }

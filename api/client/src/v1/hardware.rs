@@ -28,7 +28,7 @@ pub enum NicModel {
 pub enum GuestClock {
     #[default]
     Utc,
-    /// In the time zone of the VM's server.
+    /// The clock uses the time zone of the VM's server.
     Local,
 }
 
@@ -46,7 +46,7 @@ pub struct Hardware {
     pub disk_bus: DiskBus,
     pub nic_model: NicModel,
     pub secure_boot: bool,
-    /// Why some signed boot loaders do not start in it.
+    /// Why some signed boot loaders do not start in this VM.
     #[serde(default)]
     pub secure_boot_warning: Option<String>,
     pub tpm: bool,
@@ -60,19 +60,20 @@ pub struct Hardware {
     pub boot: BootDevice,
 }
 
-/// What is absent stays as it is, or has its default in a new VM. `firmware`, `secure_boot`, `tpm` and `disk_bus` change only
-/// while the VM is stopped. A CD changes immediately, and the rest at the guest's next start.
+/// Absent fields stay unchanged, or get their defaults in a new VM. `firmware`, `secure_boot`, `tpm` and
+/// `disk_bus` change only while the VM is stopped. A CD changes immediately, and the rest at the guest's next
+/// start.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HardwareChange {
-    /// By default that of the image. A change resets the UEFI variables.
+    /// Defaults to the image's firmware. A change resets the UEFI variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firmware: Option<Firmware>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_bus: Option<DiskBus>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nic_model: Option<NicModel>,
-    /// Selects UEFI. A change resets the UEFI variables.
+    /// Secure Boot, which selects UEFI. A change resets the UEFI variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secure_boot: Option<bool>,
     /// A TPM 2.0. Removing it destroys its keys.

@@ -78,17 +78,17 @@ impl HistoryRange {
 pub struct HistoryQuery {
     #[param(inline)]
     pub kind: HistoryKind,
-    /// Id or name. The city has none.
+    /// Id or name of the object; not needed for the city.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// Project in which the name is looked up; needed only where several projects have that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// `hour` when absent.
+    /// The time range; `hour` when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub range: Option<HistoryRange>,
-    /// `stale` when absent, so that the request needs no quorum.
+    /// Read consistency; `stale` when absent, so that the request needs no quorum.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
@@ -106,10 +106,10 @@ pub struct History {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct HistorySeries {
-    /// Such as `cpu` or `disk_read`; `docs/api.md` lists them for each kind.
+    /// The measure, such as `cpu` or `disk_read`; `docs/api.md` lists them for each kind.
     pub name: String,
     pub unit: HistoryUnit,
-    /// One for each step, the oldest first; `null` where nothing was recorded.
+    /// One value per step, oldest first; `null` where nothing was recorded.
     pub values: Vec<Option<f32>>,
 }
 

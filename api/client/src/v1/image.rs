@@ -10,10 +10,10 @@ use super::{Reference, Time};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Visibility {
-    /// Seen by its project.
+    /// Visible only to the owning project.
     #[default]
     Private,
-    /// Seen by every project of the city.
+    /// Visible to every project of the city.
     Public,
 }
 
@@ -35,32 +35,32 @@ pub enum ImageFormat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaState {
-    /// Being fetched.
+    /// The node is fetching the image.
     Assigned,
-    /// Whole and checked.
+    /// The replica is complete and verified.
     Held,
     Failed,
 }
 
-/// One node's copy.
+/// One node's replica of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Replica {
     pub node: Reference,
     pub state: ReplicaState,
-    /// Why it failed, and when.
+    /// Why the replica failed, and when.
     pub message: Option<String>,
     pub at: Option<Time>,
 }
 
-/// How far replication is.
+/// Progress of an image's replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ImagePhase {
-    /// Usable; on fewer nodes than it should be.
+    /// The image is usable, but has fewer replicas than it should.
     Replicating,
-    /// On as many nodes as it should be.
+    /// The image has the required number of replicas.
     Ready,
-    /// No node has it whole.
+    /// No node has the complete image.
     Unavailable,
 }
 
@@ -71,68 +71,71 @@ pub struct Image {
     pub project: Reference,
     pub visibility: Visibility,
     pub format: ImageFormat,
-    /// It is a CD or DVD; its `format` is `raw`.
+    /// Whether the image is a CD or DVD. Its `format` is then `raw`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_iso: bool,
-    /// Bytes of the file.
+    /// Size of the image file.
     pub size_bytes: u64,
-    /// Bytes of the disk that a guest sees.
+    /// Size of the disk that a guest sees.
     pub virtual_size_bytes: u64,
     /// SHA-256 of the file, in hex.
     pub digest: String,
-    /// SHA-256 of the list of its chunks, in hex.
+    /// SHA-256 of the list of the image's chunks, in hex.
     #[serde(default)]
     pub manifest: String,
     pub phase: ImagePhase,
-    /// How many nodes have it whole.
+    /// Number of nodes that have the complete image.
     pub replicas_held: u64,
-    /// How many should have it.
+    /// Number of nodes that should have the image.
     pub replicas_wanted: u64,
-    /// How many of those can have it now: without nodes that are down or draining. Release 0.2 does not report it.
+    /// How many of the desired replicas are possible now, excluding nodes that are down or draining. Release
+    /// 0.2 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas_possible: Option<u64>,
     pub replicas: Vec<Replica>,
     pub created_at: Time,
-    /// What its VMs start by.
+    /// The firmware that boots VMs of this image.
     #[serde(default)]
     pub firmware: Firmware,
-    /// Told when it was uploaded: why no VM starts from it.
+    /// Why no VM can boot from the image. Returned only by the upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot_obstacle: Option<String>,
-    /// `CITY:IMAGE`, when it is a copy of another city's.
+    /// `CITY:IMAGE`, if the image is a copy of another city's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// `public`, `internal`, `personal` or `special`. Release 0.2 does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_class: Option<String>,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<super::Annotations>,
-    /// Why it has no data: `queued`, `saving`, or `failed: ` and a reason. Its phase is `unavailable` then.
+    /// Why the image has no data: `queued`, `saving`, or `failed: ` and a reason. Its phase is `unavailable`
+    /// then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending: Option<String>,
-    /// It is a snapshot whose data is only in its volume's replicas. It has no file, digest or pieces until it is published or
-    /// made standalone.
+    /// The image is a snapshot whose data is only in its volume's replicas. It has no file, digest or pieces
+    /// until it is published or made standalone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_replicas: bool,
-    /// About how much space it takes in each of its volume's replicas. Data that snapshots share counts for one of them.
+    /// Approximate space that the snapshot uses in each of its volume's replicas. Data that snapshots share
+    /// counts for one of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_mib: Option<u64>,
-    /// It cannot be deleted.
+    /// A protected image cannot be deleted.
     #[serde(default)]
     pub protected: bool,
-    /// No new VM or volume is created from it.
+    /// No new VM or volume can be created from the image.
     #[serde(default)]
     pub deactivated: bool,
-    /// The smallest disk that is created from it.
+    /// Minimum size of a disk that is created from the image.
     #[serde(default)]
     pub min_disk_mib: u64,
-    /// The least memory of a VM that is created from it.
+    /// Minimum memory of a VM that is created from the image.
     #[serde(default)]
     pub min_memory_mib: u64,
-    /// Other projects that may use it, by id.
+    /// Ids of the other projects that may use the image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared_with: Vec<String>,
 }
@@ -144,7 +147,7 @@ pub struct ImageConversion {
     pub percent: Option<u8>,
 }
 
-/// What is absent stays.
+/// Changes to an image. Absent fields stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImageChange {
@@ -161,7 +164,7 @@ pub struct ImageChange {
     pub standalone: bool,
 }
 
-/// What goes with the bytes of `PUT /v1/images/{id}`, in the query.
+/// Query parameters of an upload with `PUT /v1/images/{id}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -174,19 +177,19 @@ pub struct ImageUpload {
     #[serde(default)]
     #[param(inline)]
     pub visibility: Visibility,
-    /// Id or name of a volume: the image is what is in it now, and there is no body.
+    /// Id or name of a volume whose current contents become the image. The request then has no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
     /// With `volume`: a complete copy, instead of a snapshot in the volume's replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub standalone: bool,
-    /// `CITY:IMAGE`: a copy of another city's public image, and there is no body.
+    /// `CITY:IMAGE`: another city's public image to copy. The request then has no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// `SCHEDULE:BACKUP`: the image is what was in a volume when it was backed up, and there is no body.
+    /// `SCHEDULE:BACKUP`: a volume backup whose contents become the image. The request then has no body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<String>,
-    /// What its VMs start by: `bios` or `uefi`. Found from the bytes when absent.
+    /// Firmware that boots the image's VMs: `bios` or `uefi`. Detected from the data when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub firmware: Option<Firmware>,

@@ -18,7 +18,7 @@ pub struct IscsiExport {
     pub lun: u16,
     /// The ranges from which initiators may connect.
     pub allow: Vec<String>,
-    /// The node that serves it; absent: none does at the moment.
+    /// The node that serves the export; absent if none does at the moment.
     pub served_by: Option<Reference>,
 }
 
@@ -34,10 +34,10 @@ pub struct IscsiExportCreate {
     pub volume: String,
     /// IPv4 ranges from which initiators may connect; at least one.
     pub allow: Vec<String>,
-    /// Id or name of the external network of the portal; absent: any with a free address.
+    /// Id or name of the portal's external network; if absent, any with a free address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,
-    /// The portal's address; absent: a free one.
+    /// The portal's address; if absent, a free one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct ChapCredentials {
     pub password: String,
 }
 
-/// Without the password.
+/// Omits the password.
 impl fmt::Debug for ChapCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ChapCredentials({:?})", self.user)

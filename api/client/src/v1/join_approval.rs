@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The city's setting.
+/// The city's setting for approving new servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinApproval {
     /// Whether a server that joins with an operator's token needs an administrator's approval.

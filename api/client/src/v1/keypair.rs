@@ -15,7 +15,7 @@ pub struct Keypair {
     pub public_key: String,
     /// `SHA256:…`, as OpenSSH prints it.
     pub fingerprint: String,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 /// A sentence as a stable code with parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CodedMessage {
-    /// `upgrade_in_progress`, `out_of_range`, …
+    /// The message code, such as `upgrade_in_progress` or `out_of_range`.
     pub code: String,
     /// The values in the sentence, by name.
     pub parameters: BTreeMap<String, String>,

@@ -84,35 +84,38 @@ pub use self::{
     vault::*, vm::*, vm_control::*, vm_import::*, vm_snapshot::*,
 };
 
-/// Page length when none is asked for.
+/// Default page length.
 pub const LIMIT_DEFAULT: u64 = 100;
-/// The longest page: the answer stays around a megabyte.
+/// Maximum page length, which keeps the response at around a megabyte.
 pub const LIMIT_MAX: u64 = 1000;
 /// The largest JSON body. The largest legitimate one is a VM with full user data in base64 (88 KiB).
 pub const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Names the request: a repeat with the same key is answered by the first's answer and done once.
-/// A UUID; without it the server makes one, and a repeat is another request.
+/// The header that identifies a request: a repeat with the same key gets the first response and takes effect
+/// once. The value is a UUID. Without it the server generates one, and a repeat is a new request.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Correlates logs: taken from the request when well-formed, made otherwise, and always in the answer.
+/// The header that correlates logs. It is taken from the request if well-formed, generated otherwise, and
+/// always included in the response.
 pub const REQUEST_ID: &str = "x-request-id";
-/// Raft index of the state that the answer was read from.
+/// The header with the Raft index of the state from which the response was read.
 pub const APPLIED_INDEX: &str = "x-scp-applied-index";
-/// How old that state may be, in milliseconds; 0 for linearizable reads.
+/// The header with the maximum age of that state, in milliseconds; 0 for linearizable reads.
 pub const AGE_MS: &str = "x-scp-age-ms";
-/// Where the API of the node is that leads, `host:port`; in the answer to a batch, when another node gave it.
+/// The header with the leader's API address, `host:port`. It is set in the response to a batch that another
+/// node served.
 pub const LEADER: &str = "x-scp-leader";
-/// `linearizable` (default) or `stale`; the query parameter `consistency` does the same.
+/// The header that selects `linearizable` (default) or `stale`; the query parameter `consistency` does the
+/// same.
 pub const CONSISTENCY: &str = "x-scp-consistency";
 
-/// Labels to set, and those to take away, which have no value or an empty one.
+/// Labels to set. A label with no value or an empty one is removed.
 pub type LabelsSet = BTreeMap<String, Option<String>>;
 
-/// Of what has labels and nothing else to change.
+/// A change to an object of which only the labels can be changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LabelsChange {
-    /// Those that are not named stay. `null` takes one away.
+    /// Labels to set. `null` removes a label; labels that are not named stay unchanged.
     pub labels: BTreeMap<String, Option<String>>,
 }
 
@@ -120,12 +123,12 @@ pub struct LabelsChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct List<T> {
     pub items: Vec<T>,
-    /// Give it as `page_token` to get the next page; absent on the last.
+    /// Pass this as `page_token` to get the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_token: Option<String>,
 }
 
-/// What of a list to give.
+/// Filters and paging for a list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
@@ -136,22 +139,22 @@ pub struct ListQuery {
     /// `next_page_token` of the page before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub page_token: Option<String>,
-    /// Only the one with this name.
+    /// Only the item with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Only those whose name contains this text, in any case of letters.
+    /// Only items whose name contains this text, ignoring case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub search: Option<String>,
-    /// Only those of this project (id, name or department/name).
+    /// Only items of this project (id, name or department/name).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Only those in this phase.
+    /// Only items in this phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
-    /// Only those with these labels: `team=water,env!=test`; `owner` for any value, `!owner` for none.
+    /// Only items with these labels: `team=water,env!=test`; `owner` for any value, `!owner` for none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
@@ -165,24 +168,24 @@ pub struct OneQuery {
     /// Project in which the name is looked up; needed only where several projects have that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
 }
 
-/// How fresh an answer must be.
+/// How fresh a response must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Consistency {
     /// Reflects every write acknowledged before, by any node.
     #[default]
     Linearizable,
-    /// What the asked node has, however old.
+    /// Reads the local state of the node that receives the request, however old it is.
     Stale,
 }
 
-/// An amount of what a node offers and a VM takes.
+/// An amount of the resources that a node offers and a VM uses.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Resources {

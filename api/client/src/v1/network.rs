@@ -14,12 +14,12 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Network {
-    /// Ranges of its subnets.
+    /// Address ranges of the network's subnets.
     pub ranges: Vec<String>,
-    /// What joins it to others and to the outside.
+    /// The router that connects the network to other networks and to the outside.
     pub router: Option<Reference>,
     pub ports: u64,
-    /// The external network to which it is bridged.
+    /// The external network to which this network is bridged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<Reference>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -60,11 +60,11 @@ pub struct SubnetCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name.
+    /// Id or name of the network.
     pub network: String,
     /// `10.1.0.0/24`, or a /64 of IPv6.
     pub range: String,
-    /// The first address when absent.
+    /// The gateway; the subnet's first address when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -74,11 +74,11 @@ pub struct SubnetCreate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Router {
     pub networks: Vec<Reference>,
-    /// Whether guests reach outside through it.
+    /// Whether guests can reach the outside through the router.
     pub way_out: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: RouterSettings,
-    /// The subnets in which it has an interface.
+    /// The subnets in which the router has an interface.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subnets: Vec<Reference>,
 }
@@ -91,10 +91,10 @@ pub struct RouterCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Ids or names.
+    /// Ids or names of the networks to connect.
     #[serde(default)]
     pub networks: Vec<String>,
-    /// Keeps guests inside.
+    /// If true, guests cannot reach the outside.
     #[serde(default)]
     pub no_way_out: bool,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -113,7 +113,7 @@ pub struct RouterChange {
     pub way_out: Option<bool>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub connect_subnets: Vec<RouterInterface>,
-    /// Ids or names.
+    /// Ids or names of the subnets to disconnect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disconnect_subnets: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -123,7 +123,7 @@ pub struct RouterChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkSettings {
-    /// False: none of its ports passes traffic.
+    /// If false, none of the network's ports passes traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The default for new ports that name no security groups.
@@ -141,12 +141,13 @@ pub struct NetworkChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SubnetSettings {
-    /// False: guests get no default route, and the address in `gateway` serves only DHCP, DNS and metadata.
+    /// If false, guests get no default route, and the address in `gateway` serves only DHCP, DNS and
+    /// metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_route: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dhcp: Option<bool>,
-    /// Empty: the router's own resolver, which knows the names of VMs.
+    /// DNS servers. If empty, the router's own resolver is used, which knows the names of VMs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns_servers: Option<Vec<String>>,
     /// The addresses that are allocated automatically, such as `10.1.0.100-10.1.0.199`. Empty: the whole range.
@@ -160,7 +161,7 @@ pub struct SubnetSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SubnetChange {
-    /// Possible while nothing has an address in the subnet.
+    /// The new gateway. It can be changed only while nothing has an address in the subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -170,7 +171,7 @@ pub struct SubnetChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouterSettings {
-    /// False: it forwards nothing.
+    /// If false, the router forwards nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// Id or name of the external network that OpenStack's API shows as its gateway. Empty: none is chosen.
@@ -185,7 +186,7 @@ pub struct RouterSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouterInterface {
-    /// Id or name.
+    /// Id or name of the subnet.
     pub subnet: String,
     /// Id or name of an unused port, whose address the router gets besides the gateway's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -195,13 +196,14 @@ pub struct RouterInterface {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortSettings {
-    /// False: it passes no traffic.
+    /// If false, the port passes no traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// False: no security group applies, and the guest may use every address of the project that is not the platform's.
+    /// If false, no security group applies, and the guest may use every address of the project that is not
+    /// the platform's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port_security: Option<bool>,
-    /// All of its addresses. The id or name of a subnet stands for any address of that subnet.
+    /// All of the port's addresses. The id or name of a subnet stands for any address of that subnet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fixed_ips: Option<Vec<String>>,
     /// Further addresses that the guest may use, such as `10.9.0.0/16` or `10.1.0.50=02:00:00:00:00:50`.
@@ -209,14 +211,14 @@ pub struct PortSettings {
     pub address_pairs: Option<Vec<String>>,
 }
 
-/// A rule of either direction. Rules are the same if they allow the same.
+/// A rule of either direction. Two rules are equal if they allow the same traffic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GroupRule {
-    /// In responses only. It derives from the group and from what the rule allows.
+    /// The rule's id, in responses only. It is derived from the group and from what the rule allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// It allows connections that the guest starts.
+    /// Whether the rule applies to connections that the guest opens.
     #[serde(default)]
     pub egress: bool,
     /// `tcp:22`, `udp:5000-5010`, `icmp`, `icmp:TYPE[/CODE]`, `ip:NUMBER`, a protocol such as `gre`, or `any`.
@@ -224,7 +226,7 @@ pub struct GroupRule {
     /// The source, or for egress the destination: a range, or the id or name of a security group. Absent: every address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<String>,
-    /// Absent: both families, or that of the range.
+    /// The address family. If absent, both families, or that of the range.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ipv6: Option<bool>,
     #[serde(default, skip_serializing_if = "String::is_empty")]

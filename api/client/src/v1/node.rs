@@ -7,12 +7,12 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{Consistency, Disk, Overcommit, Reference, Resources, Time};
 
-/// How long a join token is good for when nothing else is asked.
+/// Default lifetime of a join token.
 pub const JOIN_TOKEN_LIFETIME_S_DEFAULT: u64 = 3600;
-/// The longest a join token may be good for.
+/// Maximum lifetime of a join token.
 pub const JOIN_TOKEN_LIFETIME_S_MAX: u64 = 7 * 24 * 3600;
 
-/// One word for a node's condition, the gravest first.
+/// A node's condition, the most severe first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodePhase {
@@ -30,13 +30,13 @@ pub enum ComputeKind {
     Kvm,
     /// Emulation.
     Tcg,
-    /// Not at all, though it should.
+    /// The node cannot run VMs, although it should.
     None,
-    /// Not at all: switched off by its configuration.
+    /// The node's configuration disables VMs.
     Off,
 }
 
-/// A node's part in agreement.
+/// A node's role in consensus.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum NodeRole {
@@ -57,25 +57,25 @@ pub struct Node {
     pub role: NodeRole,
     pub schedulable: bool,
     pub draining: bool,
-    /// Why it was declared down; absent while it is up.
+    /// Why the node was declared down; absent while it is up.
     pub down: Option<NodeDown>,
     pub mesh_address: String,
     pub api_address: String,
     pub software: String,
     pub protocol: u32,
     pub compute: ComputeKind,
-    /// Why it runs no VMs.
+    /// Why the node runs no VMs.
     pub compute_reason: Option<String>,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// What the server has.
+    /// The server's physical resources.
     pub capacity: Resources,
-    /// Kept for the server and the platform.
+    /// Resources reserved for the server and the platform.
     pub reserved: Resources,
-    /// How much more than it has is promised; the same on every node.
+    /// The overcommit ratios, which are the same on every node.
     pub overcommit: Overcommit,
-    /// What may be promised in all, after reserve and overcommit.
+    /// Total allocatable resources, after reserve and overcommit.
     pub offered: Resources,
     pub allocated: Resources,
     pub free: Resources,
@@ -84,43 +84,43 @@ pub struct Node {
     /// Number of members of databases that are placed here.
     #[serde(default)]
     pub database_members: u64,
-    /// How many of them take the writes of their database, or are still handing that over.
+    /// Number of those members that are primaries, or are still handing that role over.
     #[serde(default)]
     pub database_primaries: u64,
-    /// Instances of applications that it runs, or has still to remove.
+    /// Number of application instances that the node runs, or has yet to remove.
     #[serde(default)]
     pub app_instances: u64,
-    /// The shares that it serves.
+    /// Number of shares that the node serves.
     #[serde(default)]
     pub shares_served: u64,
-    /// Engines for databases that it has, with their versions.
+    /// The node's database engines, with their versions.
     #[serde(default)]
     pub engines: Vec<String>,
-    /// Disks that were added to it for volumes.
+    /// Disks that were added to the node for volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<Disk>,
-    /// Instances that carry our mark but that nobody asked for. Never deleted by the platform.
+    /// Instances that carry our mark although nobody requested them. The platform never deletes them.
     pub orphans: Vec<Orphan>,
     pub public_key: String,
     pub joined_at: Time,
-    /// What it says of itself at the moment; absent: the answering node has not heard of it.
+    /// Live data that the node reports about itself; absent if the responding node has received none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<NodeLive>,
 }
 
-/// What a node says of itself, heard without the city's having to agree.
+/// Live data that a node reports about itself, available without consensus.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeLive {
-    /// How long ago something new was heard of it.
+    /// Time since the last news from the node.
     pub heard_ms_ago: u64,
     pub software: Option<String>,
-    /// Since its `scpd` was started.
+    /// Seconds since the node's `scpd` started.
     pub uptime_s: Option<u64>,
     /// Load average of the last minute, in percent of one core.
     pub load_percent: Option<u64>,
     pub memory_mib_free: Option<u64>,
     pub disk_mib_free: Option<u64>,
-    /// How far its server's clock is ahead of the city's time; 0 when it is good.
+    /// How far the server's clock is ahead of the city's time; 0 if it is accurate.
     #[serde(default)]
     pub clock_ahead_s: Option<i64>,
 }
@@ -128,7 +128,7 @@ pub struct NodeLive {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeDown {
     pub since: Time,
-    /// How long the leader had not heard of it.
+    /// How long the leader had not heard from the node.
     pub leader_silence_ms: u64,
     pub observers: Vec<Observer>,
 }
@@ -136,7 +136,7 @@ pub struct NodeDown {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Observer {
     pub node: String,
-    /// How long it had not heard of the node; absent: it did not answer itself.
+    /// How long the observer had not heard from the node; absent if the observer itself did not respond.
     pub silence_ms: Option<u64>,
 }
 
@@ -146,29 +146,29 @@ pub struct Orphan {
     pub detail: String,
 }
 
-/// What would become of what is on a node if it were drained now.
+/// What would happen to a node's workloads if it were drained now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DrainPreview {
-    /// VMs that are there.
+    /// Number of VMs on the node.
     pub vms: u64,
-    /// Those of them that find no place elsewhere: the drain does not end while they are there.
+    /// VMs that fit nowhere else. The drain does not end while they remain.
     pub staying: Vec<StayingVm>,
     /// Databases whose writes no other node can take over: the drain waits for them, too.
     #[serde(default)]
     pub staying_databases: Vec<StayingDatabase>,
-    /// Applications whose last healthy instance is there and fits on no other node, in words.
+    /// Descriptions of the applications whose last healthy instance is on the node and fits on no other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub staying_apps: Vec<String>,
-    /// VMs that move live.
+    /// Number of VMs that would migrate live.
     #[serde(default)]
     pub live: u64,
     /// VMs that are to be running and cannot move live: they are shut down, and started elsewhere.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarted: Vec<StayingVm>,
-    /// VMs whose disk is a file of this server: it is lost, and they restart from their images.
+    /// VMs whose disk is a file on this server. The disk is lost, and they restart from their images.
     pub disks_lost: Vec<Reference>,
-    /// What no other node has, in words: `volume archive`. It is copied if there is room elsewhere; what is not is away while
-    /// the server is off.
+    /// Data that no other node has, such as `volume archive`. It is copied if there is capacity elsewhere;
+    /// otherwise it is unavailable while the server is off.
     pub only_copies: Vec<String>,
 }
 
@@ -191,7 +191,7 @@ pub struct StayingDatabase {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct NodeRestartQuery {
-    /// VMs that are there wait for it, for five minutes at most, instead of starting elsewhere.
+    /// The node's VMs wait for it, for at most five minutes, instead of starting elsewhere.
     #[serde(default)]
     pub leave_vms: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -204,7 +204,7 @@ pub struct NodeRestartQuery {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct NodeRemoveQuery {
-    /// The node is down and will not come back: what was placed on it is placed elsewhere.
+    /// The node is down and will not return, so its workloads are placed elsewhere.
     #[serde(default)]
     pub force: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -216,11 +216,11 @@ pub struct NodeRemoveQuery {
 pub struct JoinToken {
     pub id: String,
     pub expires_at: Time,
-    /// The node that joined with it.
+    /// The node that joined with the token.
     pub used_by: Option<String>,
     pub used_at: Option<Time>,
     pub created_at: Time,
-    /// Whether a server needs an administrator's approval to join with it.
+    /// Whether a server needs an administrator's approval to join with the token.
     #[serde(default)]
     pub needs_approval: bool,
     /// The server that requested that approval.
@@ -233,17 +233,17 @@ pub struct JoinToken {
 pub struct JoinTokenCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Seconds that it is to be good for, at most 7 days; one hour when absent.
+    /// Lifetime in seconds, at most 7 days; one hour when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifetime_s: Option<u64>,
 }
 
-/// Told once: the secret inside is kept nowhere.
+/// A new join token. It is returned only once, because its secret is stored nowhere.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinTokenCreated {
     pub id: String,
     pub token: String,
-    /// `host:port` to give to `scpctl join` with it.
+    /// The `host:port` to pass to `scpctl join` with the token.
     pub join_address: String,
     pub expires_at: Time,
     /// Whether the server will need an administrator's approval.

@@ -22,7 +22,7 @@ pub enum OperationPhase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Operation {
     pub id: String,
-    /// Such as `vm_snapshot`, `push` or `dump_import`. Later releases add kinds.
+    /// The kind of operation, such as `vm_snapshot`, `push` or `dump_import`. Later releases add kinds.
     pub kind: String,
     /// The name of the result.
     pub name: String,
@@ -33,7 +33,7 @@ pub struct Operation {
     pub phase: OperationPhase,
     /// The node that runs the operation, or ran it last.
     pub runner: Reference,
-    /// More than 1 after an interruption.
+    /// Number of attempts; more than 1 after an interruption.
     pub attempts: u32,
     /// False once the result may be in use.
     pub may_cancel: bool,
@@ -74,7 +74,7 @@ pub struct OperationReport {
     pub notes: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<String>,
-    /// Its fields depend on the operation's kind.
+    /// The result. Its fields depend on the operation's kind.
     #[serde(skip_serializing_if = "serde_json::Value::is_null")]
     #[schema(value_type = Object)]
     pub result: serde_json::Value,

@@ -14,11 +14,11 @@ pub struct OutboundProxy {
     pub build_domains: Vec<String>,
 }
 
-/// An absent field keeps its value, and an empty one removes it.
+/// Changes to the outbound proxy. An absent field keeps its value, and an empty one removes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct OutboundProxyChange {
-    /// `http://HOST:PORT`. Another URL does not inherit the login.
+    /// The proxy's URL, `http://HOST:PORT`. A new URL does not inherit the login.
     pub url: Option<String>,
     /// `USER:PASSWORD`, for Basic authentication.
     pub login: Option<String>,
@@ -55,11 +55,11 @@ pub struct OutboundCheck {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct MailOauth {
-    /// An empty one removes the client.
+    /// The token endpoint. An empty value removes the client.
     pub token_url: String,
     pub client_id: String,
     pub client_secret: String,
-    /// Absent: the scope of Microsoft 365.
+    /// The scope; if absent, that of Microsoft 365.
     pub scope: Option<String>,
 }
 
@@ -67,7 +67,7 @@ pub struct MailOauth {
 pub struct MailQueue {
     /// The number of mails on the nodes that responded.
     pub total: u64,
-    /// At most 200 of each node, oldest first.
+    /// Queued mail, oldest first; at most 200 per node.
     pub mails: Vec<QueuedMail>,
     /// The nodes that did not respond.
     pub unreachable: Vec<String>,

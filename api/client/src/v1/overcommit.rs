@@ -9,8 +9,9 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 pub struct Overcommit {
     pub vcpus_percent: u32,
-    /// A guest that is short of real memory is killed: leave it at 100 unless the nodes have swap for it.
+    /// Memory overcommit. A guest that is short of real memory is killed, so leave this at 100 unless the
+    /// nodes have swap for it.
     pub memory_percent: u32,
-    /// A root disk takes its space as the guest writes it; a full disk of the node stops all its guests.
+    /// Disk overcommit. A root disk uses space as the guest writes; a node's full disk stops all its guests.
     pub disk_percent: u32,
 }

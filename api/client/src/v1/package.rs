@@ -21,11 +21,11 @@ pub const STAGED_BYTES_MAX: u64 = 1 << 30;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct PackageStage {
-    /// Such as `shop-2.1.zip`. It gives the application's default name.
+    /// The archive's file name, such as `shop-2.1.zip`. It gives the application's default name.
     pub file_name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// The application that it is for, if that is known.
+    /// The application that the package is for, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// The Compose file to run, in an archive that also has code.
@@ -38,9 +38,10 @@ pub struct PackageStage {
 pub struct StagedPackage {
     pub id: String,
     pub project: Reference,
-    /// It is deleted then.
+    /// When the staged package is deleted.
     pub expires_at: Time,
-    /// From the request, `scp.toml`, `manifest.yml` or the file's name; absent if none of them gives a valid name.
+    /// The application's name, from the request, `scp.toml`, `manifest.yml` or the file's name; absent if
+    /// none of them gives a valid name.
     pub name: Option<String>,
     /// The application of that name, which would get a new release.
     pub existing: Option<Reference>,
@@ -49,16 +50,17 @@ pub struct StagedPackage {
     pub advice: Advice,
     /// What a deployment under that name would use. Absent if there is a `refusal`.
     pub settings: Option<PackageSettings>,
-    /// Why it cannot be deployed as it is. A stated `runtime` or `command` may help.
+    /// Why the package cannot be deployed as it is. A stated `runtime` or `command` may help.
     pub refusal: Option<String>,
-    /// About the archive and its configuration files, such as files that are left out.
+    /// Warnings about the archive and its configuration files, such as files that are left out.
     pub warnings: Vec<String>,
-    /// Its files that may be dumps, for `packaged_dump`.
+    /// Files of the package that may be dumps, for `packaged_dump`.
     #[serde(default)]
     pub dumps: Vec<String>,
 }
 
-/// The package's stated settings, over those that an existing application keeps, over the detected ones.
+/// The effective settings. Those that the package states override those of an existing application, which
+/// override the detected ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PackageSettings {
     pub program: AppProgram,
@@ -72,15 +74,15 @@ pub struct PackageSettings {
     /// The application is persistent, or becomes so in a deployment with `persistent`. A new one then ignores `shared`.
     #[serde(default)]
     pub persistent: bool,
-    /// The names of its variables.
+    /// The names of the application's variables.
     pub env: Vec<String>,
     pub routes: Vec<String>,
-    /// Absent: the existing application's, or the default.
+    /// If absent, the existing application's value or the default applies.
     pub min_instances: Option<u8>,
     pub max_instances: Option<u8>,
     pub memory_mib: Option<u64>,
     pub vcpus: Option<u64>,
-    /// How it differs from the existing application, in sentences.
+    /// Differences from the existing application, as sentences.
     pub changes: Vec<String>,
 }
 
@@ -89,15 +91,15 @@ pub struct PackageSettings {
 pub struct Advice {
     pub path: AdvicePath,
     pub reasons: Vec<String>,
-    /// Absent: no runtime fits.
+    /// The detected runtime; absent if none fits.
     pub runtime: Option<String>,
     pub database: Option<AdviceDatabase>,
     pub effort: AdviceLevel,
     pub risk: AdviceLevel,
     pub capacity: AdviceCapacity,
-    /// The most severe first.
+    /// Findings, the most severe first.
     pub findings: Vec<AdviceFinding>,
-    /// What the analysis cannot tell.
+    /// What the analysis cannot determine.
     pub unknown: Vec<String>,
 }
 
@@ -126,7 +128,7 @@ pub struct AdviceDatabase {
     /// `mysql` or `postgres`; absent for an engine that is not managed here, and if `product` is `unknown`.
     pub engine: Option<String>,
     pub product: String,
-    /// PostgreSQL's.
+    /// Required PostgreSQL extensions.
     pub extensions: Vec<String>,
 }
 
@@ -136,7 +138,7 @@ pub struct AdviceCapacity {
     pub vcpus: u64,
     pub memory_mib: u64,
     pub storage_mib: u64,
-    /// What it is estimated from.
+    /// The basis of the estimate.
     pub basis: String,
 }
 
@@ -146,36 +148,38 @@ pub struct AdviceFinding {
     /// `private-files`, `files`, `mail`, `cron`, `prefix`, `https` or `settings`.
     pub topic: String,
     pub severity: AdviceSeverity,
-    /// It is a guess, or about code that may never run. It affects neither the path nor the effort.
+    /// The finding is a guess, or is about code that may never run. It affects neither the path nor the
+    /// effort.
     #[serde(default)]
     pub suspected: bool,
     pub message: String,
-    /// Empty if there is nothing to do.
+    /// The recommended action; empty if there is nothing to do.
     pub advice: String,
-    /// Absent: it is about the whole package.
+    /// Absent if the finding is about the entire package.
     pub file: Option<String>,
     pub line: Option<u64>,
-    /// How often it was found. `file` and `line` show the first place.
+    /// Number of occurrences. `file` and `line` show the first.
     pub count: u64,
-    /// The first path that it leaves possible.
+    /// The first migration path that the finding leaves possible.
     pub requires: AdvicePath,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum AdviceSeverity {
-    /// It rules out a path.
+    /// The finding rules out a migration path.
     Blocker,
-    /// Somebody has to act, or to check.
+    /// The finding requires an action or a check.
     Warning,
     Note,
 }
 
-/// The flags of `scpctl app push`. What is absent comes from the package, or stays as the application has it.
+/// The flags of `scpctl app push`. An absent value comes from the package, or stays as the application has
+/// it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PackageDeploy {
-    /// Of a new or an existing application in the package's project.
+    /// Name of a new or existing application in the package's project.
     pub name: String,
     /// `mysql` or `postgres` to create a database, or the name of an existing one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -188,12 +192,12 @@ pub struct PackageDeploy {
     pub packaged_dump: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staff_only: Option<StaffOnly>,
-    /// The number of instances, or with `max_instances` the least.
+    /// The number of instances; with `max_instances`, the minimum number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<u8>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_instances: Option<u8>,
-    /// Of each instance.
+    /// Memory of each instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -227,13 +231,13 @@ pub struct PackageDeploy {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ComposeOptions {
-    /// Needed for an unusual name, and in an archive that also has code.
+    /// The Compose file. Needed for an unusual name, and in an archive that also has code.
     pub file: Option<String>,
-    /// Files that are laid over it, in place of `compose.override.yaml`.
+    /// Override files, used instead of `compose.override.yaml`.
     pub overrides: Vec<String>,
-    /// In place of `.env`.
+    /// Files to read instead of `.env`.
     pub env_files: Vec<String>,
-    /// They take precedence over those files.
+    /// Variables that take precedence over those in `env_files`.
     pub variables: BTreeMap<String, String>,
     pub profiles: Vec<String>,
     /// The `SERVICE:PORT` that gets the route, or `none`. Later deployments keep it.

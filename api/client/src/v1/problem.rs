@@ -8,7 +8,7 @@ use super::CodedMessage;
 /// Media type of every error.
 pub const PROBLEM_JSON: &str = "application/problem+json";
 
-/// What happened, why, and the next step.
+/// An error response: what happened, why, and the next step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
     /// `/errors/` and the code: identifies the kind of problem.
@@ -17,26 +17,26 @@ pub struct Problem {
     /// The kind of problem, in words that do not change.
     pub title: String,
     pub status: u16,
-    /// This occurrence of it, with its numbers and names.
+    /// This occurrence of the problem, with its numbers and names.
     pub detail: String,
     /// Machine-readable kind, `snake_case`.
     pub code: String,
-    /// Why, where the detail leaves it open.
+    /// The cause, if `detail` does not give it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// What to do next, as a sentence or a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
-    /// Finds this request in the logs.
+    /// Identifies this request in the logs.
     #[serde(default)]
     pub request_id: String,
-    /// Everything in the request that is not valid, at once.
+    /// All invalid fields of the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invalid: Vec<InvalidField>,
     /// The cause in translatable form, where it has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<CodedMessage>,
-    /// Goes out as a header.
+    /// Seconds to wait before retrying; sent as a header.
     #[serde(skip)]
     pub retry_after_s: Option<u64>,
 }

@@ -9,14 +9,14 @@ use super::{Reference, Time};
 pub struct ProcessingRecord {
     pub city: Reference,
     pub country: String,
-    /// None: it is not set.
+    /// The city's data controller; absent if not set.
     pub controller: Option<String>,
     pub answered_at: Time,
-    /// One for each project that the caller may see.
+    /// One activity for each project that the caller may see.
     pub activities: Vec<ProcessingActivity>,
 }
 
-/// What one project does with data. Each item of its lists is a phrase for people.
+/// What one project does with data. Each item of its lists is a human-readable phrase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProcessingActivity {
     pub project: Reference,
@@ -25,7 +25,7 @@ pub struct ProcessingActivity {
     pub purposes: Option<String>,
     /// The item `legal-basis` of the project's metadata: why the processing is lawful (GDPR, article 6).
     pub legal_basis: Option<String>,
-    /// Its VMs, applications, databases and volumes.
+    /// The project's VMs, applications, databases and volumes.
     pub systems: Vec<String>,
     pub data_classes: Vec<String>,
     pub policy: Vec<String>,
@@ -33,12 +33,12 @@ pub struct ProcessingActivity {
     pub locations: Vec<String>,
     /// Transfers, exports and data that was left behind.
     pub outside_copies: Vec<String>,
-    /// Those that may see what is in the project.
+    /// Partner cities that may see the project's contents.
     pub partner_cities: Vec<String>,
-    /// The server that receives the mail of its applications.
+    /// The server that receives the mail of the project's applications.
     #[serde(default)]
     pub mail_relay: Option<String>,
     pub retention: Vec<String>,
-    /// Of each database and each volume with backups.
+    /// The last test restore of each database and each volume that has backups.
     pub last_test_restores: Vec<String>,
 }

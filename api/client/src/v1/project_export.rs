@@ -13,11 +13,11 @@ pub struct ProjectExport {
     pub city: Reference,
     /// The city's CA certificate, in PEM.
     pub authority: String,
-    /// By the user's name.
+    /// Roles, keyed by user name.
     pub roles: BTreeMap<String, ProjectRole>,
-    /// By the id of each object that has a data class of its own.
+    /// Data classes, keyed by the id of each object that has its own class.
     pub data_classes: BTreeMap<String, String>,
-    /// By the name of each VM that has user data.
+    /// User data, keyed by the name of each VM that has any.
     pub user_data_base64: BTreeMap<String, String>,
 }
 
@@ -35,7 +35,7 @@ pub struct ExportStatement {
     pub city: Reference,
     /// The city's country.
     pub country: String,
-    /// Who answers for the personal data in the city, if that is set.
+    /// The city's data controller, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
     pub project: Reference,
@@ -48,7 +48,7 @@ pub struct ExportStatement {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExportSnapshotCreate {
-    /// Ids or names.
+    /// Ids or names of the volumes.
     pub volumes: Vec<String>,
 }
 
@@ -56,7 +56,8 @@ pub struct ExportSnapshotCreate {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct ExportSnapshot {
     pub id: String,
-    /// The ids of the volumes that have it; empty if none was taken. Volumes that were never used or have qcow2 replicas get none.
+    /// The ids of the volumes that have the snapshot; empty if none was taken. Volumes that were never used
+    /// or have qcow2 replicas get none.
     pub volumes: Vec<String>,
     pub taken_at: Time,
 }
@@ -67,7 +68,7 @@ pub struct ExportSnapshot {
 pub struct VolumeContentQuery {
     /// Project in which the name is looked up; needed only where several projects have that name.
     pub project: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[param(inline)]
     pub consistency: Option<Consistency>,
     /// Reads this snapshot of a project's export.

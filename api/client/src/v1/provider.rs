@@ -26,7 +26,7 @@ impl fmt::Display for GroupRole {
     }
 }
 
-/// Absent settings stay as they are, and an empty text restores the default.
+/// Settings of a directory. Absent settings stay unchanged, and an empty string restores the default.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DirectorySettings {
@@ -77,7 +77,7 @@ pub struct LoginDirectory {
     pub redirect_uri: Option<String>,
     pub has_second_factor: bool,
     pub roles: Vec<GroupRole>,
-    /// The number of its people who are users of the city.
+    /// The number of the directory's people who are users of the city.
     pub users: u64,
 }
 

@@ -5,63 +5,64 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{Reference, Time};
 
-/// The most entries in one answer; of more than that one project at a time can be asked for.
+/// Maximum number of entries in one response. If there are more, query one project at a time.
 pub const WHERE_ENTRIES_MAX: usize = 50_000;
 
-/// The country of an export.
+/// The country code for an export, whose country is unknown.
 pub const COUNTRY_UNKNOWN: &str = "ZZ";
 
 /// One clause of a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Clause {
-    /// As it is set: `personal:home,eea,adequacy`.
+    /// The clause in input syntax: `personal:home,eea,adequacy`.
     pub rule: String,
-    /// What it says.
+    /// The clause in words.
     pub text: String,
 }
 
-/// What a project says of its data.
+/// A project's data classes and policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DataRules {
-    /// `public`, `internal`, `personal`, `special`. What declares none of them counts as the last of these.
+    /// The project's classes, from `public`, `internal`, `personal` and `special`. An object that declares
+    /// none gets the last of them.
     pub classes: Vec<String>,
-    /// All of them hold. People count them from 1.
+    /// The policy's clauses, all of which apply. Users see them numbered from 1.
     pub policy: Vec<Clause>,
 }
 
-/// The rules of a project, and what stands against them.
+/// A project's data rules, and the data that violates them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ProjectData {
     pub project: Reference,
     pub rules: DataRules,
-    /// These follow when all data was moved to where they allow it. New data obeys them already.
+    /// Rules that take effect once all data has moved to where they allow it. New data obeys them already.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<DataRules>,
-    /// What is where it may not be, for people. It is being moved, as far as there is room elsewhere.
+    /// Human-readable list of misplaced data. It is being moved, as far as there is capacity elsewhere.
     pub misplaced: Vec<String>,
 }
 
-/// Sets both parts.
+/// Sets both the classes and the policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DataRulesSet {
     pub classes: Vec<String>,
-    /// Each as `CLASS:PLACE,PLACE`, with `home`, `eea`, `adequacy` and countries as places.
+    /// Clauses, each as `CLASS:PLACE,PLACE`, with `home`, `eea`, `adequacy` and countries as places.
     pub policy: Vec<String>,
-    /// Move data that is elsewhere first; without it the request is refused then.
+    /// Move misplaced data first. Without this flag, the request is refused if there is any.
     #[serde(default)]
     pub move_data: bool,
 }
 
-/// How sensitive one thing is.
+/// Sets the data class of one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DataClassSet {
     /// `vm`, `image`, `volume` or `database`.
     pub kind: String,
-    /// Its id or name.
+    /// The object's id or name.
     pub name: String,
-    /// One of the project's classes; none: as the project says.
+    /// One of the project's classes; absent to use the project's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<String>,
 }
@@ -69,95 +70,95 @@ pub struct DataClassSet {
 /// The law that protects personal data in a country.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LegalBasis {
-    /// ISO 3166-1.
+    /// Country code (ISO 3166-1).
     pub country: String,
     /// `eea`, `adequacy`, `adequacy:YYYY-MM-DD` (the day on which it ends) or `none`.
     pub basis: String,
-    /// An administrator has set it; else it is from the platform's own table.
+    /// True if an administrator has set the basis; otherwise it comes from the platform's own table.
     pub is_set: bool,
-    /// The city's nodes there.
+    /// The city's nodes in that country.
     pub nodes: Vec<Reference>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LegalBasisSet {
-    /// None: that of the platform's own table.
+    /// If absent, the platform's own table applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<String>,
 }
 
-/// Which holdings to tell.
+/// Selects the holdings to list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct WhereQuery {
-    /// Only those of this project (id, name or department/name).
+    /// Only holdings of this project (id, name or department/name).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// As it was then (RFC 3339); now when absent.
+    /// List the holdings as of this time (RFC 3339); now when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<String>,
-    /// Also what ended after this time (RFC 3339).
+    /// Also list holdings that ended after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consistency: Option<String>,
 }
 
-/// Everything that holds bytes, and where it is.
+/// All objects that hold data, with their locations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Where {
     pub city: Reference,
-    /// Who answers for the personal data in the city, if that is set.
+    /// The city's data controller, if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
     /// The city's country.
     pub country: String,
-    /// The time that the entries are of.
+    /// The time that the entries describe.
     pub at: Time,
-    /// When this was answered.
+    /// When this response was produced.
     pub answered_at: Time,
-    /// What ended before is not known any more.
+    /// Holdings that ended before this time are no longer known.
     pub known_from: Time,
-    /// None: all that the asker may see.
+    /// If absent, the response covers everything that the caller may see.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
     pub holdings: Vec<Holding>,
-    /// What will have to go elsewhere soon, for people.
+    /// Human-readable warnings about data that will have to move soon.
     pub warnings: Vec<String>,
 }
 
-/// Something that holds somebody's bytes on a node.
+/// An object that stores somebody's data on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Holding {
     /// `vm`, `volume_copy`, `database_member`, `database_backup`, `image_copy` or `city_log`, among others. Of a transfer or
     /// an export: `image`, `volume`, `database` or `app`.
     pub kind: String,
     pub name: String,
-    /// None: the city's.
+    /// The owning project; absent for the city's own data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
     /// Empty for a transfer or an export.
     pub node: Reference,
-    /// Where the server stands: a rack, a room, a site.
+    /// The server's zone: a rack, a room or a site.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     pub country: String,
     /// `eea`, `adequacy`, `adequacy:YYYY-MM-DD` or `none`.
     pub legal_basis: String,
     pub since: Time,
-    /// None: it is still there.
+    /// When the holding ended; absent if the data is still there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Time>,
-    /// The clause that forbids it there by now. It is being moved, if there is room elsewhere.
+    /// The clause that now forbids the data there. It is being moved, if there is capacity elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forbidden: Option<String>,
-    /// Its owner has deleted it, and it is kept so that it can be restored.
+    /// The owner has deleted the object, and it is retained so that it can be restored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_trash: bool,
-    /// Present if the city does not manage it.
+    /// Present if the city does not manage this copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outside: Option<OutsideCopy>,
 }
@@ -165,19 +166,19 @@ pub struct Holding {
 /// A copy that the city does not manage. It is listed until its erasure is confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct OutsideCopy {
-    /// For `POST /v1/where/erasures`.
+    /// The copy's number, for `POST /v1/where/erasures`.
     pub number: u64,
     pub reason: OutsideReason,
-    /// For people: `left behind in /mnt/backup on n1`.
+    /// Human-readable location, such as `left behind in /mnt/backup on n1`.
     pub place: String,
-    /// It is in the data directory of a server that was removed, which `scpctl leave --erase` erases.
+    /// The copy is in the data directory of a removed server, which `scpctl leave --erase` erases.
     pub on_former_server: bool,
-    /// None: it is the city's.
+    /// Absent for the city's own data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_class: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub erasure_confirmed_by: Option<String>,
-    /// Of backups in a partner city: nobody can erase them before then.
+    /// For backups in a partner city: the time before which nobody can erase them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_until: Option<Time>,
 }
@@ -185,11 +186,11 @@ pub struct OutsideCopy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OutsideReason {
-    /// On a server or in a folder.
+    /// Left behind on a server or in a folder.
     LeftBehind,
-    /// To another city.
+    /// Transferred to another city.
     Transferred,
-    /// By a user. Its country is unknown: `ZZ`.
+    /// Exported by a user. The country is unknown: `ZZ`.
     Exported,
     /// Encrypted, in the vault of a partner city.
     PartnerBackup,
@@ -201,15 +202,15 @@ pub enum OutsideReason {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ErasureConfirm {
-    /// Their numbers.
+    /// Numbers of the erased copies.
     pub copies: Vec<u64>,
 }
 
-/// Who answers for the personal data in the city (GDPR, article 4).
+/// The data controller, who is responsible for the personal data in the city (GDPR, article 4).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Controller {
-    /// Name and address, in one line; none: it is not set.
+    /// The controller's name and address, in one line; absent if not set.
     pub controller: Option<String>,
 }
 

@@ -14,29 +14,29 @@ use super::{
     network::is_default,
 };
 
-/// A kind of resource: where it is, and what is asked for to make or change one.
+/// A kind of resource: its path, and the request types that create and change one.
 pub trait ResourceKind: Serialize + DeserializeOwned + Clone {
-    /// Behind `/v1/`.
+    /// The kind's path segment after `/v1/`.
     const PATH: &'static str;
-    /// As people say it.
+    /// The kind's human-readable name.
     const WORD: &'static str;
     type Create: Serialize;
     type Change: Serialize;
 }
 
-/// What all resources have, and what only its kind has.
+/// The fields common to all resources, plus those of one kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Resource<T> {
     pub id: String,
     pub name: String,
-    /// Its owner; absent: the city.
+    /// The owning project; absent for the city.
     pub project: Option<Reference>,
-    /// Raised by every change.
+    /// Incremented by every change.
     pub generation: u64,
-    /// It cannot be deleted.
+    /// A protected resource cannot be deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,7 +46,7 @@ pub struct Resource<T> {
     pub spec: T,
 }
 
-/// What a new resource of any kind is asked for with, beside what only its kind has.
+/// The fields common to all creation requests, plus those of one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewResource<'a> {
     pub id: Option<&'a str>,
@@ -91,18 +91,19 @@ kinds! {
     IscsiExport, "iscsi-exports", "iSCSI export", IscsiExportCreate, IscsiExportChange;
 }
 
-/// Of kinds that stay as they were made.
+/// The change type of resource kinds that cannot be changed after creation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NothingToChange {}
 
-/// What may come in.
+/// A rule that allows incoming traffic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SecurityRule {
     /// `tcp:22`, `udp:5000-5010`, `icmp` or `any`.
     pub allow: String,
-    /// A range of addresses, or the id or name of a security group whose members are meant; everybody when absent.
+    /// The source: an address range, or the id or name of a security group for its members. When absent, any
+    /// source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
 }
@@ -110,7 +111,7 @@ pub struct SecurityRule {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SecurityGroup {
     pub rules: Vec<SecurityRule>,
-    /// Whether members let each other in.
+    /// Whether the group's members may connect to each other.
     pub admits_members: bool,
     pub ports: u64,
     /// The rules of both directions, one for each address family. A new group has two that allow all egress.
@@ -152,7 +153,7 @@ pub struct SecurityGroupChange {
 pub struct Port {
     pub network: Reference,
     pub vm: Option<Reference>,
-    /// The application to whose instance it belongs.
+    /// The application whose instance owns the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Reference>,
     pub mac: String,
@@ -171,17 +172,17 @@ pub struct PortCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name.
+    /// Id or name of the network.
     pub network: String,
-    /// The VM that gets it, at once if it runs.
+    /// The VM to attach the port to, immediately if it is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// At most one of each family; the others are chosen. `settings.fixed_ips` allows any number.
+    /// At most one address of each family; the others are allocated. `settings.fixed_ips` allows any number.
     #[serde(default)]
     pub addresses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mac: Option<String>,
-    /// Ids or names.
+    /// Ids or names of the security groups.
     #[serde(default)]
     pub security_groups: Vec<String>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -191,10 +192,10 @@ pub struct PortCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortChange {
-    /// Id or name; empty: of no VM.
+    /// Id or name of the VM; an empty string detaches the port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// All that it is to have.
+    /// The complete new list of security groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_groups: Option<Vec<String>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -207,17 +208,17 @@ pub struct FloatingIp {
     pub external_network: Reference,
     pub port: Option<Reference>,
     pub vm: Option<Reference>,
-    /// Ports of it that lead to VMs, where it does not lead to one VM as a whole.
+    /// Ports that are forwarded to VMs, if the address does not lead entirely to one VM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwards: Vec<PortForward>,
 }
 
-/// A port of a floating address that leads to one of a VM.
+/// A port of a floating IP that is forwarded to a port of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PortForward {
-    /// `tcp:2222` or `udp:53`.
+    /// The external port, such as `tcp:2222` or `udp:53`.
     pub port: String,
-    /// Absent: the network card that it leads to is no VM's at present.
+    /// Absent if the destination NIC currently belongs to no VM.
     pub vm: Option<Reference>,
     /// The VM's port.
     pub to: u16,
@@ -226,9 +227,9 @@ pub struct PortForward {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortForwardCreate {
-    /// `tcp:2222` or `udp:53`.
+    /// The external port, such as `tcp:2222` or `udp:53`.
     pub port: String,
-    /// Id or name; to its first network card.
+    /// Id or name of the VM. The forward leads to its first NIC.
     pub vm: String,
     /// The VM's port; the same number when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -243,19 +244,19 @@ pub struct FloatingIpCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name; the only one there is, when absent.
+    /// Id or name of the external network; when absent, the only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,
-    /// A free one when absent.
+    /// The address; a free one when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
-    /// The VM that it leads to; to its first port.
+    /// The VM to whose first port the floating IP leads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// Id or name of the port that it leads to, instead of `vm`.
+    /// Id or name of the destination port, instead of `vm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<String>,
-    /// The address of that port; its first one of IPv4 when absent.
+    /// The destination address on that port; its first IPv4 address when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fixed_address: Option<String>,
 }
@@ -263,19 +264,20 @@ pub struct FloatingIpCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingIpChange {
-    /// The VM that it leads to from now on. Absent: to none, and it forwards no port, unless ports are named below.
+    /// The new destination VM. If absent, the floating IP leads to no VM and forwards no port, unless ports
+    /// are named in the fields below.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// Ports that lead to VMs from now on, beside those that do so already.
+    /// Port forwards to add to the existing ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forward: Vec<PortForwardCreate>,
-    /// Forwarded ports that lead nowhere from now on: `tcp:2222`.
+    /// Port forwards to remove, such as `tcp:2222`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remove: Vec<String>,
-    /// Id or name of the port that it leads to, instead of `vm`.
+    /// Id or name of the destination port, instead of `vm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<String>,
-    /// The address of that port; its first one of IPv4 when absent.
+    /// The destination address on that port; its first IPv4 address when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fixed_address: Option<String>,
 }
@@ -285,12 +287,12 @@ pub struct ExternalNetwork {
     pub range: String,
     pub excluded: Vec<String>,
     pub gateway: Option<String>,
-    /// Interface of the servers; absent: the one by which they reach each other.
+    /// The servers' interface; if absent, the one through which they reach each other.
     pub interface: Option<String>,
     pub vlan: Option<u16>,
     /// Whether guests may reach the servers' own subnets.
     pub reaches_servers: bool,
-    /// Floating addresses that are given.
+    /// Number of allocated floating IPs.
     pub given: u64,
 }
 
@@ -300,12 +302,12 @@ pub struct ExternalNetworkCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub name: String,
-    /// Belongs to the city: leave it out.
+    /// External networks belong to the city, so omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// `192.0.2.8/29`.
+    /// The address range, such as `192.0.2.8/29`.
     pub range: String,
-    /// Addresses and ranges that are never given.
+    /// Addresses and ranges that are never allocated.
     #[serde(default)]
     pub excluded: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -321,7 +323,7 @@ pub struct ExternalNetworkCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalNetworkChange {
-    /// All that are never given.
+    /// The complete new list of addresses and ranges that are never allocated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excluded: Option<Vec<String>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -331,59 +333,60 @@ pub struct ExternalNetworkChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Volume {
     pub size_mib: u64,
-    /// On how many nodes it is to be.
+    /// Desired number of replicas, each on its own node.
     pub wanted_replicas: u8,
     pub replicas: Vec<VolumeReplica>,
-    /// What it began as.
+    /// The image that the volume was created from.
     pub image: Option<Reference>,
     pub vm: Option<Reference>,
-    /// Whether its VM boots from it.
+    /// Whether the volume's VM boots from it.
     pub boots: bool,
-    /// Where it can be written to now.
+    /// The node on which the volume is currently writable.
     pub written_on: Option<Reference>,
-    /// How often a check of its replicas was requested.
+    /// How often a check of the volume's replicas was requested.
     #[serde(default)]
     pub checks: u64,
-    /// The most reads and writes in a second; absent: no limit.
+    /// Maximum reads and writes per second; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iops_limit: Option<u32>,
-    /// The most MiB that are read and written in a second; absent: no limit.
+    /// Maximum MiB read and written per second; absent if unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mib_per_s_limit: Option<u32>,
-    /// It is a share: the platform serves its file system by NFS, on the node where it is written to.
+    /// Present if the volume is a share: the platform serves its file system by NFS, on the node where it is
+    /// written to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub share: Option<Share>,
     #[serde(default)]
     pub encryption: super::EncryptionState,
-    /// It has copied the data of its image, and no longer needs the image.
+    /// Whether the volume has copied its image's data and no longer needs the image.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub flattened: bool,
-    /// It is being restored from a backup or a snapshot, and cannot be used yet.
+    /// Whether the volume is being restored from a backup or a snapshot, and cannot be used yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restoring: bool,
-    /// About how much space its snapshots take in each replica. Absent: it has none.
+    /// Approximate space that the volume's snapshots use in each replica; absent if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshots_mib: Option<u64>,
 }
 
-/// A copy of a volume.
+/// A replica of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeReplica {
     pub node: Reference,
-    /// Whether it has everything that was acknowledged.
+    /// Whether the replica has every acknowledged write.
     pub in_sync: bool,
-    /// Whether its node is up, and its disk can be used.
+    /// Whether the replica's node is up, and its disk is usable.
     pub up: bool,
-    /// The disk that it is on, if that was added for volumes.
+    /// The replica's disk, if that was added for volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<String>,
-    /// Why that disk cannot be used.
+    /// Why the replica's disk cannot be used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_fault: Option<String>,
-    /// Why its file cannot be used, such as `is truncated`.
+    /// Why the replica's file cannot be used, such as `is truncated`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defect: Option<String>,
-    /// Since when it is in sync, or is not.
+    /// When the replica last became in sync or stale.
     pub since: Time,
     /// `qcow2` (without checksums), `plain` or `encrypted`. Absent until its node has reported it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -391,7 +394,7 @@ pub struct VolumeReplica {
     /// Blocks of 4 KiB that do not match their checksums, and have not been repaired yet.
     #[serde(default)]
     pub damaged_blocks: u64,
-    /// Since the replica was created.
+    /// Blocks repaired since the replica was created.
     #[serde(default)]
     pub repaired_blocks: u64,
     /// The newest of the volume's `checks` that is complete.
@@ -407,25 +410,26 @@ pub struct VolumeCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// As large as its image when absent.
+    /// Defaults to the size of the image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mib: Option<u64>,
-    /// Id or name of the image that it begins as; zeros when absent.
+    /// Id or name of the image with the initial contents; zeros when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// The VM that gets it, at once if it runs.
+    /// The VM to attach the volume to, immediately if it is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// 1 to 3; 2 when absent.
+    /// Number of replicas, 1 to 3; 2 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
-    /// It is a share. One that begins as an image needs an operator, because a server's kernel mounts it.
+    /// Creates a share. A share that starts from an image needs an operator, because a server's kernel mounts
+    /// it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
     /// Id or name of the network in which VMs mount a share; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// When absent, it is encrypted if the city has encryption enabled.
+    /// When absent, the volume is encrypted if the city has encryption enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypted: Option<bool>,
 }
@@ -433,38 +437,40 @@ pub struct VolumeCreate {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VolumeChange {
-    /// It can only grow.
+    /// New size. A volume can only grow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mib: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
-    /// Id or name; empty: of no VM.
+    /// Id or name of the VM; an empty string detaches the volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vm: Option<String>,
-    /// Id or name of an image. If the volume began as another one, it is reverted to this one. Its VM has to be stopped.
+    /// Id or name of an image. If the volume was created from another image, it is reverted to this one. Its
+    /// VM has to be stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Revert it even if it began as `image`.
+    /// Reverts the volume even if it was created from `image`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revert: bool,
     /// Start verifying all replicas against their checksums. Damaged blocks are repaired from another replica.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,
-    /// The most reads and writes in a second; 0: no limit. Needs an operator.
+    /// Maximum reads and writes per second; 0 for no limit. Needs an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub iops_limit: Option<u32>,
-    /// The most MiB that are read and written in a second; 0: no limit. Needs an operator.
+    /// Maximum MiB read and written per second; 0 for no limit. Needs an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mib_per_s_limit: Option<u32>,
-    /// Turn it into a share, for good. Needs an operator, as reverting a share does.
+    /// Turns the volume into a share permanently. Needs an operator, as reverting a share does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub share: bool,
-    /// Encrypt it, one replica at a time, and copy the data of its image into it. It cannot be taken back.
+    /// Encrypts the volume, one replica at a time, and copies the data of its image into it. This cannot be
+    /// undone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypt: bool,
 }
 
-/// How a new VM is connected, where it is not to be as usual.
+/// A port of a new VM that departs from the defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmPort {
@@ -474,15 +480,15 @@ pub struct VmPort {
     /// Id or name of an existing port to attach, in place of the other fields. It outlives the VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<String>,
-    /// Id or name; the project's own when absent.
+    /// Id or name of the network; the project's own when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
-    /// Its MAC address; chosen when absent.
+    /// The port's MAC address; assigned automatically when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mac: Option<String>,
-    /// Ids or names; `default` when absent.
+    /// Ids or names of the security groups; `default` when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_groups: Option<Vec<String>>,
 }

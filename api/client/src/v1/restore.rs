@@ -10,14 +10,14 @@ use super::{Reference, Time};
 pub struct BackupRestore {
     /// `app`, `vm`, `database`, `share`, `volume` or `project`.
     pub kind: String,
-    /// Its id, its name, or its name in a backup.
+    /// The object's id, its name, or its name in a backup.
     pub name: String,
     pub project: Option<String>,
     /// The target. Default: the one with the newest backup.
     pub from: Option<String>,
     /// The last restore point up to this time is used. Default: the newest.
     pub to: Option<Time>,
-    /// Creates a copy with this name. Default: a lost or deleted object returns.
+    /// Creates a copy with this name. By default, a lost or deleted object is restored in place.
     #[serde(rename = "as")]
     pub new_name: Option<String>,
 }
@@ -27,7 +27,7 @@ pub struct BackupRestore {
 pub struct BackupProve {
     /// `app`, `vm`, `database`, `share` or `volume`.
     pub kind: String,
-    /// Or its id.
+    /// The object's name or id.
     pub name: String,
     pub project: Option<String>,
     /// The target. Default: the one with the newest backup.

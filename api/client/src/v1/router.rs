@@ -9,16 +9,16 @@ use super::{Reference, Time};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoadBalancer {
-    /// `http` (the router ends TLS, and chooses by host name) or `tcp`.
+    /// `http` (the router terminates TLS, and routes by host name) or `tcp`.
     pub protocol: String,
-    /// Of an HTTP one.
+    /// URL of an HTTP load balancer.
     pub url: Option<String>,
     pub routes: Vec<String>,
     pub allow_http: bool,
-    /// Absent: it is public.
+    /// Absent if the load balancer is public.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staff_only: Option<StaffOnly>,
-    /// Of a TCP one: its port on the router's addresses.
+    /// Port of a TCP load balancer on the router's addresses.
     pub port: Option<u16>,
     pub router_addresses: Vec<String>,
     pub member_port: u16,
@@ -27,7 +27,7 @@ pub struct LoadBalancer {
     pub selector: BTreeMap<String, String>,
     pub health_path: Option<String>,
     pub sticky: bool,
-    /// Of a private one: VMs that reach this network reach it, at `address` and `port`.
+    /// The network of a private load balancer. VMs that reach this network reach it at `address` and `port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<Reference>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,15 +56,15 @@ pub struct StaffOnly {
     pub networks: Option<Vec<String>>,
 }
 
-/// How members are checked. In a change, what is absent stays.
+/// How members are checked. In a change, absent fields stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct HealthMonitor {
     pub interval_s: Option<u16>,
     pub timeout_s: Option<u16>,
-    /// Checks in a row that an unhealthy member must pass.
+    /// Number of consecutive checks that an unhealthy member must pass.
     pub rise: Option<u8>,
-    /// Checks in a row that a healthy member must fail.
+    /// Number of consecutive checks that a healthy member must fail.
     pub fall: Option<u8>,
     /// The statuses of a healthy member at `health_path`, such as `200,202` or `200-204`.
     pub statuses: Option<String>,
@@ -80,21 +80,22 @@ pub struct LoadBalancerCreate {
     pub project: Option<String>,
     /// `http` or `tcp`.
     pub protocol: String,
-    /// Of a TCP one; a free one from 20000 to 29999 when absent. Other ports need an operator.
+    /// Port of a TCP load balancer; a free one from 20000 to 29999 when absent. Other ports need an operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Makes a TCP one private: it listens at `port` of a free address in this network.
+    /// Makes a TCP load balancer private: it listens at `port` of a free address in this network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
-    /// A port of `network` at whose address it listens. Load balancers can share that port, and its floating IP leads to them.
+    /// A port of `network` at whose address the load balancer listens. Load balancers can share that port,
+    /// and its floating IP leads to them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vip_port: Option<String>,
-    /// With `member_port` at least, unless it is 80 of an HTTP one.
+    /// Initial settings. `member_port` is required, except that it defaults to 80 for HTTP.
     #[serde(default)]
     pub settings: LoadBalancerChange,
 }
 
-/// What is absent stays.
+/// Changes to a load balancer. Absent fields stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct LoadBalancerChange {
@@ -104,7 +105,7 @@ pub struct LoadBalancerChange {
     pub remove_members: Vec<String>,
     /// Replaces the selector.
     pub selector: Option<BTreeMap<String, String>>,
-    /// Empty: members are healthy while their port accepts connections.
+    /// Path of the health check. If empty, members are healthy while their port accepts connections.
     pub health_path: Option<String>,
     pub sticky: Option<bool>,
     pub add_routes: Vec<String>,
@@ -116,7 +117,7 @@ pub struct LoadBalancerChange {
     pub monitor: Option<HealthMonitor>,
 }
 
-/// What the routers' health checks say of a load balancer's members.
+/// Results of the routers' health checks of a load balancer's members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LoadBalancerHealth {
     pub members: Vec<MemberHealth>,
@@ -125,16 +126,16 @@ pub struct LoadBalancerHealth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MemberHealth {
     pub vm: Reference,
-    /// Absent: it does not run, or its node did not answer.
+    /// Absent if the member is not running, or its node did not respond.
     pub healthy: Option<bool>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Certificate {
     pub host: String,
-    /// The city obtains and renews it by ACME; otherwise it was uploaded.
+    /// If true, the city obtains and renews the certificate by ACME; otherwise it was uploaded.
     pub acme: bool,
-    /// Absent until ACME has issued it. The city's CA stands in meanwhile.
+    /// Absent until ACME has issued the certificate. The city's CA stands in meanwhile.
     pub issued: Option<IssuedCertificate>,
     /// `issued` was uploaded, and serves only until ACME has issued another.
     #[serde(default)]
@@ -182,16 +183,16 @@ pub struct CertificateCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// By ACME when absent.
+    /// When absent, the certificate is obtained by ACME.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<CertificateFiles>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppSettings {
-    /// Each application has a host name below it.
+    /// Parent domain of every application's host name.
     pub domain: String,
-    /// The certificate for those names; absent: the city's CA issues one.
+    /// The certificate for the names below `domain`; if absent, the city's CA issues one.
     pub wildcard: Option<IssuedCertificate>,
     pub http_port: u16,
     pub https_port: u16,
@@ -200,7 +201,7 @@ pub struct AppSettings {
     pub trusted_proxies: Vec<String>,
     /// The router's floating IP.
     pub address: Option<String>,
-    /// The node that answers at it.
+    /// The node that answers at the router's floating IP.
     pub address_on: Option<Reference>,
     /// The floating IP, or else the servers' own addresses.
     pub router_addresses: Vec<String>,
@@ -209,7 +210,7 @@ pub struct AppSettings {
     pub mail_rewrite_from: bool,
     /// The id of the OAuth client that logs in to the relay.
     pub mail_oauth_client: Option<String>,
-    /// Without its password.
+    /// The mail relay, without its password.
     pub mail_relay: Option<String>,
     pub mail_sender: Option<String>,
     pub acme_directory: Option<String>,
@@ -224,7 +225,7 @@ pub struct AppSettings {
     /// Present if ACME issues `wildcard`.
     #[serde(default)]
     pub acme_wildcard: Option<Certificate>,
-    /// By package manager, without passwords.
+    /// Registries by package manager, without passwords.
     pub registries: BTreeMap<String, String>,
     pub runtimes: Vec<AppRuntime>,
 }
@@ -232,20 +233,21 @@ pub struct AppSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AppRuntime {
     pub name: String,
-    /// Absent for an added one.
+    /// Absent for an added runtime.
     pub version: Option<String>,
-    /// An administrator has added it; otherwise it is from the servers' packages, or the city builds it.
+    /// True if an administrator has added the runtime; otherwise it comes from the servers' packages, or the
+    /// city builds it.
     pub added: bool,
     pub end_of_life: bool,
-    /// The nodes that can run it now.
+    /// The nodes that can run the runtime now.
     pub nodes: Vec<String>,
     /// New applications or databases get this version, unless they select another.
     #[serde(default)]
     pub default: bool,
-    /// The last day of Debian's security updates for it.
+    /// The last day of Debian's security updates for the runtime.
     #[serde(default)]
     pub supported_until: Option<Time>,
-    /// When its newest revision was built or added. Absent: the city has none.
+    /// When the runtime's newest revision was built or added; absent if the city has none.
     #[serde(default)]
     pub built_at: Option<Time>,
     /// A build or a check for updates is due or in progress.
@@ -257,21 +259,21 @@ pub struct AppRuntime {
     /// How many applications or databases have yet to restart with the newest revision.
     #[serde(default)]
     pub outdated: u64,
-    /// How many of those have failed to.
+    /// How many of the outdated ones have failed to restart.
     #[serde(default)]
     pub failed_updates: u64,
 }
 
-/// What is absent stays, and an empty text removes a setting.
+/// Changes to the settings. Absent fields stay unchanged, and an empty string removes a setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppSettingsChange {
     pub domain: Option<String>,
-    /// For `*.DOMAIN`; an empty chain removes it.
+    /// Certificate for `*.DOMAIN`; an empty chain removes it.
     pub wildcard: Option<CertificateFiles>,
     pub http_port: Option<u16>,
     pub https_port: Option<u16>,
-    /// Addresses or networks. Replaces all.
+    /// Addresses or networks of the trusted proxies. Replaces the previous list.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trusted_proxies: Option<Vec<String>>,
     /// An address of an external network, `auto` or `none`.
@@ -281,13 +283,13 @@ pub struct AppSettingsChange {
     /// Whether `From:` gets the address `mail_sender`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mail_rewrite_from: Option<bool>,
-    /// Another relay does not inherit it.
+    /// The OAuth client of the relay. A new relay does not inherit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mail_oauth: Option<super::MailOauth>,
     /// PEM of a private CA that signed the relay's certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mail_ca: Option<String>,
-    /// `smtp://…` or `smtps://…`.
+    /// URL of the mail relay: `smtp://…` or `smtps://…`.
     pub mail_relay: Option<String>,
     pub mail_sender: Option<String>,
     pub acme_directory: Option<String>,
@@ -334,6 +336,6 @@ pub struct Share {
     pub network: Option<Reference>,
     pub address: Option<String>,
     pub dns_name: String,
-    /// The applications that mount it.
+    /// The applications that mount the share.
     pub apps: Vec<Reference>,
 }

@@ -32,7 +32,7 @@ pub enum ServiceKind {
     Vm,
 }
 
-/// From worst to best.
+/// The health of a service, ordered from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ServiceState {

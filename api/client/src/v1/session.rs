@@ -38,7 +38,7 @@ pub struct SessionCreate {
 /// The session of the request's cookie.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Session {
-    /// Send it as `X-CSRF-Token` with every request but GET and HEAD.
+    /// Send this token as `X-CSRF-Token` with every request except GET and HEAD.
     pub csrf_token: String,
     pub expires_at: Time,
 }
@@ -69,7 +69,7 @@ pub struct TokenRequestWithCode {
 /// A new secret for an authenticator. The city does not store it until it is enabled.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TotpOffer {
-    /// Base32.
+    /// The TOTP secret, in Base32.
     pub secret: String,
     /// `otpauth://totp/…`, for a QR code.
     pub uri: String,
@@ -92,7 +92,7 @@ pub struct TotpEnable {
 #[serde(deny_unknown_fields)]
 pub struct ConsoleCertificateSet {
     pub host: String,
-    /// By ACME when absent.
+    /// When absent, the certificate is obtained by ACME.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<CertificateFiles>,
 }

@@ -28,27 +28,27 @@ pub struct CitySettings {
     pub update_window_h: u32,
 }
 
-/// An omitted setting keeps its value.
+/// Changes to the city's settings. An omitted setting keeps its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SettingsChange {
-    /// At most a day.
+    /// Evacuation delay in seconds; at most a day.
     pub evacuation_delay_s: Option<u32>,
-    /// At most seven days.
+    /// Rebuild delay in seconds; at most seven days.
     pub rebuild_delay_s: Option<u32>,
-    /// From 1 to 100,000.
+    /// Bandwidth of background work in MiB/s, from 1 to 100,000.
     pub background_mib_s: Option<u32>,
-    /// From a second to an hour.
+    /// Shutdown timeout in seconds, from one second to one hour.
     pub shutdown_timeout_s: Option<u32>,
     /// The duration of maintenance from now on, at most three days; 0 ends maintenance.
     pub maintenance_s: Option<u32>,
-    /// Only an administrator changes it.
+    /// Only an administrator can change this setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requires_second_factor: Option<bool>,
-    /// From 0 to 23.
+    /// Hour at which the update window starts, from 0 to 23.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_hour: Option<u32>,
-    /// From 0 to 24.
+    /// Length of the update window in hours, from 0 to 24.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update_window_h: Option<u32>,
     /// Build or check all runtimes in use now, and restart the services that are outdated.

@@ -5,13 +5,13 @@ use utoipa::ToSchema;
 
 use super::Reference;
 
-/// What a small UPS has left when it reports a low battery.
+/// Default deadline: the runtime that a small UPS has left when it reports a low battery.
 pub const SHUTDOWN_DEADLINE_S_DEFAULT: u64 = 300;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ShutdownRequest {
-    /// The servers start to power off after this time at the latest: 30 to 86,400; 300 when absent.
+    /// Seconds after which the servers start to power off at the latest: 30 to 86,400; 300 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_s: Option<u64>,
 }

@@ -5,15 +5,16 @@ use utoipa::ToSchema;
 
 use super::{CodedMessage, NodeLive, NodePhase, NodeRole, Overcommit, Resources, Time};
 
-/// How well a city is, in the order of gravity.
+/// A city's health, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     /// `Healthy.` Everything is as it should be.
     Healthy,
-    /// `Works, with 1 warning.` Something needs a look that does not hinder anybody yet.
+    /// `Works, with 1 warning.` Something needs attention, but affects no user yet.
     Warned,
-    /// `Running, NOT highly available.` Works, and stops when a server does: fewer than three voters.
+    /// `Running, NOT highly available.` The city works, but stops when a server does, because it has fewer
+    /// than three voters.
     NotHighlyAvailable,
     /// `Degraded:` A service is down or could not be checked, a node is down, or VMs wait or have crashed.
     Degraded,
@@ -36,7 +37,8 @@ impl From<crate::health::Health> for Health {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
-    /// `Healthy. Survives any 1 node. 3 nodes, 3 voters.` For people; programs match on `health`.
+    /// Human-readable summary: `Healthy. Survives any 1 node. 3 nodes, 3 voters.` Programs should match on
+    /// `health`.
     pub sentence: String,
     pub health: Health,
     /// The results of real requests to the services. Absent from earlier releases.
@@ -50,35 +52,36 @@ pub struct Status {
     pub has_alert_address: Option<bool>,
     pub city: String,
     pub country: String,
-    /// Node that gave this answer.
+    /// The node that served this response.
     pub answered_by: String,
     pub software: String,
     pub leader: Option<String>,
     pub term: u64,
     pub applied_index: u64,
     pub voters: u64,
-    /// Nodes that may be lost, whichever they are, before the city has no quorum any more.
+    /// Number of arbitrary nodes that may be lost before the city loses its quorum.
     pub survives: u64,
     pub nodes_total: u64,
     pub nodes_up: u64,
-    /// Empty for who may not see nodes.
+    /// Empty for a caller who may not see nodes.
     pub nodes: Vec<NodeBrief>,
-    /// Most important first.
+    /// Warnings, the most important first.
     pub warnings: Vec<Warning>,
-    /// What is as it is meant to be, and good to know.
+    /// Informational notes about conditions that are intended.
     #[serde(default)]
     pub notes: Vec<String>,
-    /// Totals; zero for who may not see nodes.
+    /// VM totals; zero for a caller who may not see nodes.
     pub vms: VmCounts,
     pub offered: Resources,
     pub allocated: Resources,
-    /// How much more than there is `offered` promises; absent for who may not see nodes.
+    /// The overcommit ratios included in `offered`; absent for a caller who may not see nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overcommit: Option<Overcommit>,
-    /// Of tenant traffic between nodes; absent from earlier releases.
+    /// Encryption of tenant traffic between nodes; absent in earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tunnel_encryption: Option<super::TunnelEncryption>,
-    /// What all servers can read; rises by itself when the last one is upgraded. 0: told by a release that has none.
+    /// The format level that all servers can read. It rises automatically when the last one is upgraded. 0 if
+    /// reported by a release without levels.
     #[serde(default)]
     pub level: u32,
     /// Time of the last change.
@@ -96,45 +99,46 @@ pub struct NodeBrief {
     pub offered: Resources,
     pub allocated: Resources,
     pub api_address: String,
-    /// What it says of itself at the moment.
+    /// Live data that the node reports about itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<NodeLive>,
-    /// Whether it answers the node that gave this answer; absent: it was not asked.
+    /// Whether the node responds to the node that served this response; absent if it was not probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answers: Option<bool>,
-    /// Since when it does not answer; absent: it does, or it never did since the answering `scpd` was started.
+    /// When the node stopped responding. Absent if it responds, or has never responded since the serving
+    /// `scpd` started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent_since: Option<Time>,
 }
 
-/// How soon somebody has to look.
+/// How urgently a warning needs attention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// Nobody is hindered yet.
+    /// No user is affected yet.
     #[default]
     Warning,
     /// Something does not work, or one more loss stops it.
     Critical,
 }
 
-/// Something that needs a look.
+/// A condition that needs attention.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Warning {
-    /// `node_down`, `image_under_replicated`, …
+    /// The warning's code, such as `node_down` or `image_under_replicated`.
     pub code: String,
     pub message: String,
     /// `message` in translatable form, where it has one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<CodedMessage>,
-    /// What to do about it.
+    /// The suggested remedy.
     pub remedy: Option<String>,
-    /// The same for as long as the warning lasts, whatever its message says: `node_down:n2`.
+    /// An id that stays the same while the warning lasts, even if its message changes: `node_down:n2`.
     #[serde(default)]
     pub id: String,
     #[serde(default)]
     pub severity: Severity,
-    /// Since when it is so, where that is known.
+    /// When the condition began, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
 }

@@ -11,7 +11,7 @@ use super::{Reference, Resources, Time};
 pub struct Department {
     pub id: String,
     pub name: String,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     pub created_at: Time,
@@ -25,10 +25,10 @@ pub struct DepartmentCreate {
     pub name: String,
 }
 
-/// The largest quota, of anything: more than the largest city has, so whoever has it is unlimited.
+/// The largest quota of any kind. It exceeds the largest city, and so means unlimited.
 pub const QUOTA_MAX: u64 = 1 << 40;
 
-/// What a project may have at once.
+/// Limits on a project's concurrent usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Quota {
@@ -40,7 +40,7 @@ pub struct Quota {
     pub keypairs: u64,
 }
 
-/// Changes what is given and leaves the rest.
+/// Changes to a quota. Absent fields keep their values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct QuotaSet {
@@ -58,7 +58,7 @@ pub struct QuotaSet {
     pub keypairs: Option<u64>,
 }
 
-/// What a project has of its quota.
+/// A project's quota usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Usage {
     pub vms: u64,
@@ -74,10 +74,10 @@ pub struct Project {
     pub department: Reference,
     pub quota: Quota,
     pub usage: Usage,
-    /// Of networks and whatever else has a quota of its own.
+    /// Quotas of networks and other resource kinds that have their own quota.
     #[serde(default)]
     pub resources: Vec<ResourceQuota>,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,10 +91,10 @@ pub struct ProjectCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub name: String,
-    /// Id or name; the only department there is, when absent.
+    /// ID or name of the department. Defaults to the only department.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub department: Option<String>,
-    /// What is not given has its default.
+    /// Limits that are not given take their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaSet>,
 }
@@ -104,21 +104,21 @@ pub struct ProjectCreate {
 pub struct QuotaUsage {
     pub quota: Quota,
     pub usage: Usage,
-    /// Of networks and whatever else has a quota of its own.
+    /// Quotas of networks and other resource kinds that have their own quota.
     #[serde(default)]
     pub resources: Vec<ResourceQuota>,
 }
 
-/// How many of a kind a project may have, and has.
+/// A project's limit and usage for one kind of resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ResourceQuota {
-    /// `network`, `floating_ip`, …
+    /// The resource kind, such as `network` or `floating_ip`.
     pub kind: String,
     pub limit: u64,
     pub used: u64,
 }
 
-/// How many of a kind a project may have. May be below what is in use.
+/// A project's limit for one kind of resource. It may be below the current usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ResourceQuotaSet {

@@ -16,7 +16,7 @@ pub struct Time(pub Timestamp);
 
 impl std::fmt::Display for Time {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Beyond the year 9999 there is no RFC 3339; the latest it knows stands for all of them.
+        // RFC 3339 ends with the year 9999, so later times are shown as the latest that it can express.
         let Ok(at) = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0.0) * 1_000_000) else {
             return f.write_str("9999-12-31T23:59:59.999Z");
         };

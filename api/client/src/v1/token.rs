@@ -7,12 +7,12 @@ use utoipa::ToSchema;
 
 use super::{CityRole, Grant, ProjectRole, Reference, Time};
 
-/// How long an access token is good for when nothing else is asked: a working day.
+/// Default lifetime of an access token: a working day.
 pub const TOKEN_LIFETIME_S_DEFAULT: u64 = 12 * 3600;
-/// The longest a token may be good for, for machine users such as a metrics scraper.
+/// Maximum lifetime of an access token, which is meant for machine users such as a metrics scraper.
 pub const TOKEN_LIFETIME_S_MAX: u64 = 90 * 24 * 3600;
 
-/// The longest lifetime of an API token that ends by itself: ten years.
+/// Maximum lifetime of an expiring API token: ten years.
 pub const API_TOKEN_LIFETIME_S_MAX: u64 = 10 * 366 * 24 * 3600;
 
 /// A login.
@@ -22,7 +22,7 @@ pub struct TokenRequest {
     /// The user's name.
     pub user: String,
     pub password: String,
-    /// Seconds that the token is to be good for, at most 90 days; 12 hours when absent.
+    /// Lifetime of the token in seconds, at most 90 days. Defaults to 12 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifetime_s: Option<u64>,
 }
@@ -51,10 +51,10 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// Whom the server takes the asker for.
+/// The caller's identity as the server sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Whoami {
-    /// Absent for root on a server, over the local socket.
+    /// The user. Absent for root on a server, over the local socket.
     pub user: Option<String>,
     pub name: String,
     pub city_roles: Vec<CityRole>,
@@ -67,38 +67,39 @@ pub struct Whoami {
     /// The city requires a second factor, and this login can only enable one.
     #[serde(default)]
     pub needs_second_factor: bool,
-    /// When the token ends; absent over the local socket.
+    /// When the token expires; absent over the local socket.
     pub expires_at: Option<Time>,
     /// The API token that was sent; absent after a login.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_token: Option<ApiToken>,
 }
 
-/// With what a program asks in the name of a user: never more than that user may at that moment.
+/// The credential with which an API client acts for a user. It never allows more than that user may do at the
+/// moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApiToken {
     pub id: String,
     pub name: String,
-    /// Its owner.
+    /// The token's owner.
     pub user: Reference,
-    /// It may nothing outside this project.
+    /// The only project in which the token may act.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<Reference>,
-    /// It may at most what this role may in a project, and nothing that needs a role in the city.
+    /// Limits the token to this role's permissions in a project, and bars everything that needs a city role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<ProjectRole>,
-    /// It changes nothing.
+    /// Whether the token is limited to reading.
     pub read_only: bool,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<super::Annotations>,
     pub created_at: Time,
-    /// Absent: it is good until it is revoked.
+    /// Expiry time. Absent if the token is valid until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
-    /// When it was used last, to the hour; absent: never.
+    /// When the token was last used, to the hour; absent if never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_at: Option<Time>,
 }
@@ -108,33 +109,33 @@ pub struct ApiToken {
 pub struct ApiTokenCreate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Unique among the tokens of its owner.
+    /// Name of the token, unique among its owner's tokens.
     pub name: String,
-    /// Its owner; the asker when absent. For others administrators only.
+    /// The token's owner; the caller when absent. Only administrators may name another user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Nothing but this project.
+    /// Restricts the token to this project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// In projects at most what this role may, and nothing that needs a role in the city.
+    /// Limits the token to this role's permissions in projects, and bars everything that needs a city role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<ProjectRole>,
-    /// It is to change nothing.
+    /// Restricts the token to reading.
     #[serde(default)]
     pub read_only: bool,
-    /// Seconds that it is to be good for, at least 60; until it is revoked when absent.
+    /// Lifetime of the token in seconds, at least 60. If absent, the token is valid until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifetime_s: Option<u64>,
 }
 
-/// Told once: the secret inside is kept nowhere.
+/// A new API token. It is returned only once, because its secret is not stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ApiTokenCreated {
     pub id: String,
     pub name: String,
-    /// `Authorization: Bearer TOKEN`, at any node.
+    /// The token, to be sent to any node as `Authorization: Bearer TOKEN`.
     pub token: String,
-    /// Absent: it is good until it is revoked.
+    /// Expiry time. Absent if the token is valid until it is revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<Time>,
 }

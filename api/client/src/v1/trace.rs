@@ -5,16 +5,16 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::{Reference, SecurityRule};
 
-/// What is sent, and between whom.
+/// The packet to trace, with its source and destination.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct NetworkTraceQuery {
-    /// Id or name of a VM, or an address.
+    /// Source: the ID or name of a VM, or an address.
     pub from: String,
-    /// Id or name of a VM, or an address.
+    /// Destination: the ID or name of a VM, or an address.
     pub to: String,
-    /// `tcp:5432`, `udp:53` or `icmp`.
+    /// The packet, such as `tcp:5432`, `udp:53` or `icmp`.
     pub packet: String,
     /// The project whose VMs are named; the user's only one when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -24,12 +24,12 @@ pub struct NetworkTraceQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NetworkTrace {
     pub is_allowed: bool,
-    /// In a sentence, with what to do about it.
+    /// The reason in one sentence, with a remedy.
     pub why: String,
-    /// The rule that lets it in.
+    /// The rule that admits the traffic.
     pub rule: Option<SecurityRule>,
-    /// Whose rule it is.
+    /// The security group that has the deciding rule.
     pub security_group: Option<Reference>,
-    /// Where it is decided.
+    /// The node on which the decision is made.
     pub node: Option<Reference>,
 }

@@ -8,28 +8,28 @@ use super::{Consistency, Reference, Time};
 /// A deleted VM, volume or database that can be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TrashEntry {
-    /// The id that it had, and has again after a restore.
+    /// The object's ID, which it keeps after a restore.
     pub id: String,
     /// `vm`, `volume` or `database`.
     pub kind: String,
     pub name: String,
     pub project: Reference,
-    /// Of its disks in the trash.
+    /// Size of the entry's disks in the trash.
     pub size_mib: u64,
     /// The further volumes that a VM had. A restore attaches those that were neither purged nor put to another use.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Reference>,
-    /// Those that it had, floating IPs first. They are not reserved.
+    /// The entry's former addresses, floating IPs first. They are not reserved.
     pub addresses: Vec<String>,
     pub deleted_at: Time,
-    /// When it is purged, unless its space is needed earlier.
+    /// When the entry is purged, unless its space is needed earlier.
     pub expires_at: Time,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TrashRestore {
-    /// Absent: the name that it had.
+    /// Name for the restored object. Defaults to its former name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }
@@ -39,10 +39,10 @@ pub struct TrashRestore {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct TrashQuery {
-    /// Only in this project.
+    /// Only entries of this project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Only of this kind: `vm`, `volume` or `database`.
+    /// Only entries of this kind: `vm`, `volume` or `database`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
 }
@@ -58,7 +58,7 @@ pub struct DeleteQuery {
     /// `true`: a VM, volume or database is deleted for good, and does not go to the trash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purge: Option<bool>,
-    /// `linearizable` (default) or `stale`.
+    /// Read consistency: `linearizable` (default) or `stale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[param(inline)]
     pub consistency: Option<Consistency>,
@@ -66,7 +66,7 @@ pub struct DeleteQuery {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TrashSettings {
-    /// For how long a deletion can be undone; 0: deletions are final.
+    /// How long a deletion can be undone, in seconds; 0 makes deletions final.
     pub retention_s: u64,
     /// False until every server runs release 0.3: there is no trash and no protection.
     pub available: bool,
@@ -75,18 +75,18 @@ pub struct TrashSettings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TrashSettingsSet {
-    /// For later deletions; 0 switches the trash off. At most 365 days.
+    /// Retention for later deletions, in seconds; 0 switches the trash off. At most 365 days.
     pub retention_s: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Protection {
-    /// While it is true, a deletion is refused.
+    /// While true, deletion is refused.
     pub protected: bool,
 }
 
-/// Unknown parameters are ignored, as release 0.3 ignores all of them.
+/// Query parameters of a creation. Unknown parameters are ignored, as release 0.3 ignores all of them.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, IntoParams)]
 #[serde(default)]
 #[into_params(parameter_in = Query)]

@@ -5,25 +5,26 @@ use utoipa::ToSchema;
 
 use super::{ResourceKind, Time};
 
-/// Asks another city, by its name: the node passes the question on. Only `GET` goes to other cities. In an answer: whose it is.
+/// Header that addresses a request to another city by name, to which the node forwards it. Only `GET`
+/// requests are forwarded. In a response, it names the responding city.
 pub const CITY: &str = "x-scp-city";
 
-/// In answers to another city: where this one's servers are reached, with commas.
+/// The header in responses to another city that lists this city's server addresses, separated by commas.
 pub const ADDRESSES: &str = "x-scp-addresses";
 
-/// What may be asked.
+/// A kind of query that a treaty can allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Question {
-    /// How the city's cloud is, and what sizes of VMs it has.
+    /// The status of the city's cloud, and its VM flavors.
     Status,
-    /// Its servers.
+    /// The city's servers.
     Nodes,
-    /// Its public images, which may be copied, too.
+    /// The city's public images, which may also be copied.
     Images,
-    /// What is in its projects.
+    /// The contents of the city's projects.
     Projects,
-    /// Its catalog of published applications, which may be installed.
+    /// The city's catalog of published applications, which may be installed.
     Apps,
     /// Storing encrypted backups there, if its administrator agrees.
     Backups,
@@ -33,9 +34,9 @@ pub enum Question {
 #[serde(rename_all = "snake_case")]
 pub enum TreatyPhase {
     InForce,
-    /// By this city.
+    /// This city has suspended the treaty.
     Suspended,
-    /// Its time is over.
+    /// The treaty has expired.
     Ended,
 }
 
@@ -44,28 +45,29 @@ pub struct Treaty {
     pub phase: TreatyPhase,
     /// The other city's country.
     pub country: String,
-    /// Who answers for the data there.
+    /// The other city's data controller.
     pub controller: String,
-    /// SHA-256 of the certificate of the other city's authority.
+    /// SHA-256 of the other city's CA certificate.
     pub key: String,
     pub questions: Vec<Question>,
-    /// Answers are about projects whose data is no more sensitive: `public`, `internal`, `personal` or `special`.
+    /// The most sensitive data class of the projects that responses may cover: `public`, `internal`,
+    /// `personal` or `special`.
     pub data: String,
-    /// So many are answered by each server.
+    /// Rate limit for queries, per server.
     pub questions_a_minute: u32,
     pub until: Time,
     /// The text that both cities signed.
     pub document: String,
 }
 
-/// A treaty that another city signed; with it this one signs, too, where it has not yet.
+/// A treaty that another city has signed. This city signs it too, if it has not yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TreatyAccept {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     pub document: String,
-    /// Who answers for the data in this city; needed where this city has not signed yet.
+    /// This city's data controller. Required if this city has not signed yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controller: Option<String>,
 }
@@ -73,17 +75,17 @@ pub struct TreatyAccept {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TreatyChange {
-    /// Nothing is asked or answered while it is.
+    /// While the treaty is suspended, no queries are sent or answered.
     pub suspended: bool,
 }
 
-/// What a new treaty is to say.
+/// The terms of a new treaty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TreatyOffer {
     /// Name of the city that is invited.
     pub with: String,
-    /// Who answers for the data in this city.
+    /// This city's data controller.
     pub controller: String,
     pub questions: Vec<Question>,
     /// `public`, `internal` (default), `personal` or `special`.
@@ -91,11 +93,11 @@ pub struct TreatyOffer {
     pub data: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub questions_a_minute: Option<u32>,
-    /// It ends when this day begins: `2027-12-31`.
+    /// The treaty ends at the start of this day, such as `2027-12-31`.
     pub until: String,
 }
 
-/// Signed by this city, to be sent to the other one.
+/// A treaty signed by this city, to be sent to the other one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TreatyOffered {
     pub document: String,

@@ -10,7 +10,8 @@ use super::Reference;
 #[serde(rename_all = "snake_case")]
 pub enum TunnelEncryption {
     Off,
-    /// It was switched on, and some nodes have not confirmed that yet. They may still send clear text.
+    /// Encryption was switched on, and some nodes have not confirmed that yet. They may still send clear
+    /// text.
     Switching,
     On,
 }
@@ -18,7 +19,7 @@ pub enum TunnelEncryption {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Tunnels {
     pub encryption: TunnelEncryption,
-    /// Of tenant networks that are not bridged.
+    /// MTU of tenant networks that are not bridged.
     pub mtu: u32,
     /// All nodes but those on which VMs are switched off.
     pub nodes: Vec<NodeTunnels>,
@@ -35,19 +36,19 @@ pub enum NetworkDriver {
     OvsUserspace,
 }
 
-/// What a node last reported.
+/// The tunnel status that a node last reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeTunnels {
     pub node: Reference,
-    /// Null until it has reported.
+    /// The node's network driver. Null until the node has reported it.
     pub driver: Option<NetworkDriver>,
-    /// Its public WireGuard key, in Base64. Null: it cannot encrypt.
+    /// The node's public WireGuard key, in Base64; null if it cannot encrypt.
     pub wireguard_key: Option<String>,
-    /// It sends and accepts no tenant traffic in clear text.
+    /// Whether the node neither sends nor accepts tenant traffic in clear text.
     pub blocks_clear_text: bool,
     /// The interface that gets a copy of its tunnels' frames.
     pub mirror: Option<String>,
-    /// The collector that gets samples of them.
+    /// The sFlow collector that receives samples of the tunnels' frames.
     pub sflow: Option<String>,
 }
 

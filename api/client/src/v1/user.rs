@@ -9,10 +9,10 @@ use super::Time;
 
 /// Passwords have at least this many characters (NIST SP 800-63B-4 for a password that stands alone).
 pub const PASSWORD_CHARS_MIN: usize = 15;
-/// And at most this many bytes: hashing stays bounded.
+/// Maximum password length, which bounds the cost of hashing.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// What a new password, wherever it is set, has to be.
+/// Checks the requirements for a new password, wherever it is set.
 pub fn password_is_acceptable(password: &str) -> Result<(), String> {
     if password.chars().count() < PASSWORD_CHARS_MIN {
         return Err(format!("has at least {PASSWORD_CHARS_MIN} characters; a sentence is good"));
@@ -27,11 +27,11 @@ pub fn password_is_acceptable(password: &str) -> Result<(), String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CityRole {
-    /// Everything.
+    /// May do everything.
     Admin,
-    /// Machines: nodes, join tokens, flavors, images for all. Reads no tenant data.
+    /// Manages the infrastructure: nodes, join tokens, flavors and public images. Cannot read tenant data.
     Operator,
-    /// Reads events, users and the shape of the city; changes nothing.
+    /// Reads events, users and the city's structure. Cannot change anything.
     Auditor,
 }
 
@@ -39,7 +39,7 @@ pub enum CityRole {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProjectRole {
-    /// Sees.
+    /// Read-only access.
     Reader,
     /// Creates, changes and deletes resources.
     Member,
@@ -51,7 +51,7 @@ pub enum ProjectRole {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// The project's id; its name, too, where it is given.
+    /// The project's ID. In a request, its name is also accepted.
     pub project: String,
     pub role: ProjectRole,
 }
@@ -73,10 +73,11 @@ pub struct User {
     /// A login needs a code from an authenticator.
     #[serde(default)]
     pub has_totp: bool,
-    /// Each replaces the authenticator for one login. Only the response that enables TOTP has them.
+    /// Recovery codes, each of which replaces the authenticator for one login. Only the response that enables
+    /// TOTP has them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recovery_codes: Vec<String>,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,10 +93,10 @@ pub struct UserCreate {
     pub name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub full_name: String,
-    /// The user can also log in with it.
+    /// E-mail address, with which the user can also log in.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub email: String,
-    /// At least 15 characters.
+    /// The password, of at least 15 characters.
     pub password: String,
     #[serde(default)]
     pub city_roles: Vec<CityRole>,
@@ -103,7 +104,7 @@ pub struct UserCreate {
     pub grants: Vec<Grant>,
 }
 
-/// Changes what is given and leaves the rest.
+/// Changes to a user. Absent fields keep their values.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserUpdate {
@@ -118,7 +119,7 @@ pub struct UserUpdate {
     /// Refuse every access token signed until now.
     #[serde(default)]
     pub revoke_tokens: bool,
-    /// Those that are not named stay. `null` takes one away.
+    /// Labels to set. `null` removes a label; labels that are not named stay unchanged.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Option<String>>,
 }
@@ -128,7 +129,7 @@ pub struct UserUpdate {
 #[serde(deny_unknown_fields)]
 pub struct PasswordSet {
     pub password: String,
-    /// Needed when users change their own.
+    /// The current password, which is required when users change their own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub current_password: Option<String>,
 }

@@ -45,22 +45,22 @@ pub struct VaultRun {
     pub ended_at: Time,
     /// Volumes, shares, databases and states that were saved or restored.
     pub objects: u64,
-    /// What went over the link.
+    /// Bytes transferred over the link.
     pub bytes: u64,
     pub failed: u64,
-    /// The first 20.
+    /// The first 20 failures.
     pub failures: Vec<String>,
 }
 
-/// An absent field keeps its value, or gets its default.
+/// Settings of a vault. An absent field keeps its value, or gets its default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct VaultSet {
-    /// Default: a day.
+    /// Interval between backups, in seconds. Default: one day.
     pub every_s: Option<u64>,
-    /// Default: 30 days.
+    /// Retention in seconds. Default: 30 days.
     pub keep_s: Option<u64>,
-    /// Default: all that the treaty covers.
+    /// Data classes to back up. Defaults to all that the treaty covers.
     pub classes: Option<Vec<String>>,
 }
 
@@ -70,7 +70,8 @@ pub struct HostedVault {
     pub node: Reference,
     pub quota_bytes: u64,
     pub max_keep_s: u64,
-    /// The city can use it now: it has a treaty that allows backups, and is the one for which the vault was last set up.
+    /// Whether the city can use the vault now: it has a treaty that allows backups, and is the one for which
+    /// the vault was last set up.
     pub in_force: bool,
 }
 
@@ -78,10 +79,11 @@ pub struct HostedVault {
 #[serde(deny_unknown_fields)]
 pub struct HostedVaultSet {
     pub quota_bytes: u64,
-    /// Absent: where the vault is, or else the node that answers.
+    /// The node that stores the vault. Defaults to its current node, or else the node that handles the
+    /// request.
     #[serde(default)]
     pub node: Option<String>,
-    /// Absent: as it is, or else 400 days.
+    /// Maximum retention in seconds. Defaults to the current value, or else 400 days.
     #[serde(default)]
     pub max_keep_s: Option<u64>,
 }
@@ -91,7 +93,7 @@ pub struct HostedVaultSet {
 #[serde(default, deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct VaultMoment {
-    /// Only backups that were stored by then; absent: the newest.
+    /// Use only backups that were stored by this time; absent for the newest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<Time>,
 }
@@ -100,7 +102,7 @@ pub struct VaultMoment {
 pub struct VaultContents {
     pub used_bytes: u64,
     pub quota_bytes: u64,
-    /// The newest of each object.
+    /// The newest backup of each object.
     pub backups: Vec<VaultBackup>,
 }
 

@@ -9,17 +9,17 @@ use super::{
     Consistency, Hardware, HardwareChange, Reference, Resources, SecurityRule, Time, VmPort, VmVolume,
 };
 
-/// The end of the console log that is given when nothing else is asked.
+/// Default length of the end of the console log that is returned.
 pub const CONSOLE_LOG_BYTES_DEFAULT: u64 = 64 << 10;
-/// The most that is given of it.
+/// Maximum number of bytes of a console log that are returned.
 pub const CONSOLE_LOG_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum VmPhase {
-    /// Waits for a node.
+    /// The VM waits for a node.
     Pending,
-    /// Has a node.
+    /// The VM is assigned to a node.
     Bound,
     Starting,
     Running,
@@ -37,24 +37,24 @@ pub enum Power {
     Stopped,
 }
 
-/// What happens when the guest ends without having been asked to.
+/// What to do when the guest exits without having been asked to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartPolicy {
-    /// Started again however it ended.
+    /// Restart the VM regardless of how it stopped.
     Always,
-    /// Started again after a crash; a shutdown from inside is respected.
+    /// Restart the VM after a crash, but not after a shutdown from inside.
     #[default]
     OnFailure,
-    /// Left as it is.
+    /// The VM is never restarted.
     Never,
 }
 
-/// A port of a floating address that leads to a VM.
+/// A port of a floating IP that is forwarded to a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VmForward {
     pub address: String,
-    /// `tcp:2222` or `udp:53`.
+    /// The external port, such as `tcp:2222` or `udp:53`.
     pub port: String,
     /// The VM's port.
     pub to: u16,
@@ -68,47 +68,47 @@ pub struct Vm {
     pub phase: VmPhase,
     /// When the phase began.
     pub since: Time,
-    /// What stands in the way, for people.
+    /// Human-readable description of what blocks the VM.
     pub message: Option<String>,
-    /// Crashes and failed starts since it last ran for a while.
+    /// Number of crashes and failed starts since the VM last ran stably.
     pub failures: u32,
-    /// What was asked for.
+    /// The requested power state.
     pub power: Power,
-    /// Where it is placed.
+    /// The node on which the VM is placed.
     pub node: Option<Reference>,
-    /// Its node is down, so `phase` is only the last one that was reported.
+    /// The VM's node is down, so `phase` is only the last one that was reported.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_down: bool,
     /// Why the running guest cannot use a disk, which is full or damaged. Only responses to GET have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<String>,
-    /// The grant of the placement: raised whenever it is placed again.
+    /// Epoch of the VM's placement, which increases whenever it is placed again.
     pub epoch: Option<u64>,
     pub placed_at: Option<Time>,
     /// Name of the flavor at creation, or when it was resized.
     pub flavor: String,
     pub resources: Resources,
-    /// What it has until it starts again, where it was resized meanwhile.
+    /// The size that a resized VM keeps until its next start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources_until_start: Option<Resources>,
-    /// Its id and name are empty if the disk began blank.
+    /// The source image. Its id and name are empty if the disk started blank.
     pub image: Reference,
     #[serde(default)]
     pub hardware: Hardware,
     pub ssh_keys: Vec<String>,
     pub user_data_bytes: u64,
-    /// Hardware address of its network card.
+    /// MAC address of the VM's NIC.
     pub mac: String,
-    /// Of its ports, the first one's first.
+    /// Addresses of the VM's ports, starting with the first port.
     #[serde(default)]
     pub addresses: Vec<String>,
-    /// Where it is reached from outside.
+    /// The address at which the VM is reached from outside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub floating_ip: Option<String>,
-    /// Ports of floating addresses that lead to it.
+    /// Ports of floating IPs that are forwarded to the VM.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub forwards: Vec<VmForward>,
-    /// Its disks that survive its server, the one that it boots from first.
+    /// The VM's disks that survive the loss of its server, the boot disk first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Reference>,
     pub zone: Option<String>,
@@ -117,7 +117,7 @@ pub struct Vm {
     pub reboots: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<String>,
-    /// Its owner has paused it; `phase` stays `running`.
+    /// The owner has paused the VM; `phase` stays `running`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
     /// Every change is refused until it is unlocked.
@@ -129,23 +129,23 @@ pub struct Vm {
     /// The previous flavor, while a resize waits for its confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<String>,
-    /// Its live migration in progress, or the last one.
+    /// The current or most recent live migration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<Box<VmMigration>>,
-    /// The volume that it boots from existed before it.
+    /// Whether the VM boots from a volume that existed before it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_boot_volume: bool,
-    /// It cannot be deleted.
+    /// A protected VM cannot be deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub annotations: Option<super::Annotations>,
-    /// Raised by every change that its node has to carry out.
+    /// Incremented by every change that the VM's node has to apply.
     pub generation: u64,
-    /// Generation that the node had carried out when it last reported.
+    /// The generation that the node had applied when it last reported.
     pub observed_generation: u64,
     pub created_at: Time,
 }
@@ -159,51 +159,52 @@ pub struct VmCreate {
     /// Id, name or department/name; the user's only project when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// Id or name; `small`, or the smallest that the image fits, when absent.
+    /// ID or name of the flavor. Defaults to `small`, or to the smallest that the image fits.
     #[serde(default)]
     pub flavor: String,
-    /// Id or name. Empty with `boot_volume`, or for a blank disk: with `hardware.cdrom`, or stopped and with `disk_mib`.
+    /// ID or name of the image. Empty with `boot_volume`, or for a blank disk, which needs `hardware.cdrom`,
+    /// or a stopped VM with `disk_mib`.
     pub image: String,
     #[serde(default, skip_serializing_if = "HardwareChange::is_empty")]
     pub hardware: HardwareChange,
-    /// Ids or names; at most 20.
+    /// IDs or names of at most 20 key pairs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keypairs: Vec<String>,
     /// cloud-init user data in base64, at most 64 KiB before encoding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user_data_base64: Option<String>,
-    /// Only in this zone.
+    /// Restricts placement to this zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// No two VMs of one project and group share a node.
+    /// Anti-affinity group. No two VMs of one project and group share a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub anti_affinity: Option<String>,
     #[serde(default)]
     pub restart: RestartPolicy,
     #[serde(default)]
     pub power: Power,
-    /// Its ports; one in the project's own network when absent.
+    /// The VM's ports. When absent, it gets one port in the project's own network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<VmPort>,
-    /// What may come in beside what its security groups let in.
+    /// Incoming traffic to allow in addition to what the VM's security groups allow.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<SecurityRule>,
-    /// Gives it a floating address, which goes with it.
+    /// Gives the VM a floating IP, which is deleted with it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub public: bool,
-    /// Of this external network (id or name).
+    /// The external network of the floating IP (id or name).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_network: Option<String>,
-    /// Its disk is lost with its server, instead of being a volume.
+    /// If true, the disk is not a volume, and is lost with the VM's server.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ephemeral_disk: bool,
-    /// On how many nodes its disk is, 1 to 3; 2 when absent.
+    /// Number of replicas of the VM's disk, 1 to 3; 2 when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_replicas: Option<u8>,
-    /// Its disk, where it is not to be as large as the flavor says.
+    /// Disk size, overriding that of the flavor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_mib: Option<u64>,
-    /// All VMs of one project and group share a node.
+    /// Affinity group. All VMs of one project and group share a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<String>,
     /// An existing volume to boot from, in place of a new disk.
@@ -212,53 +213,53 @@ pub struct VmCreate {
     /// Further existing volumes to attach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VmVolume>,
-    /// cloud-init sets it for `root` at the first boot. Only its hash is stored.
+    /// Password that cloud-init sets for `root` at the first boot. Only its hash is stored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root_password: Option<String>,
     /// cloud-init does not grow the root partition and its file system with the disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_partitions: bool,
-    /// By what users sort it.
+    /// User-defined labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
 }
 
-/// What is given is changed, and the rest stays: all of it or nothing.
+/// Changes to a VM, applied atomically. Absent fields stay unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmChange {
-    /// It is found by it in DNS at once; the guest's own host name stays.
+    /// New name. DNS uses it immediately; the guest's own host name does not change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Id or name of another size. A guest that runs has it from its next start on; its disk never shrinks.
+    /// ID or name of a new flavor. It applies to a running guest from its next start. The disk never shrinks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flavor: Option<String>,
     #[serde(default, skip_serializing_if = "HardwareChange::is_empty")]
     pub hardware: HardwareChange,
-    /// Those that are not named stay. `null` takes one away.
+    /// Labels to set. `null` removes a label; labels that are not named stay unchanged.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Option<String>>,
 }
 
-/// Why a VM is where it is, or nowhere.
+/// Explains why a VM is on its node, or unplaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     pub vm: String,
     pub summary: String,
     pub nodes: Vec<NodeVerdict>,
-    /// The cheapest thing that an operator can do about it.
+    /// The simplest remedy available to an administrator.
     pub remedy: Option<String>,
 }
 
-/// Where the copies of a volume or the members of a database are, and why there are no more.
+/// Explains where a volume's replicas or a database's members are, and why there are no more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct CopiesExplanation {
-    /// Of the volume or the database.
+    /// Id of the volume or the database.
     pub id: String,
     pub summary: String,
-    /// Feasible are those that can keep the copy that they have, and those that could take one.
+    /// The verdict for each node. A node is feasible if it can keep its replica or could take one.
     pub nodes: Vec<NodeVerdict>,
-    /// The cheapest thing that an operator can do about it.
+    /// The simplest remedy available to an administrator.
     pub remedy: Option<String>,
 }
 
@@ -269,7 +270,7 @@ pub struct NodeVerdict {
     /// The first check that failed: `down`, `cordoned`, `draining`, `no_compute`, `zone`,
     /// `anti_affinity`, `affinity`, `vcpus`, `memory` or `disk`.
     pub obstacle: Option<String>,
-    /// The same as a clause, with its numbers.
+    /// The obstacle as a clause for people, with the relevant numbers.
     pub why: Option<String>,
 }
 
@@ -291,17 +292,17 @@ pub struct VmStats {
 pub struct ConnectQuery {
     /// TCP port.
     pub port: u16,
-    /// Needed when the name is used by several projects.
+    /// The VM's project, which is needed when several projects use the name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
 }
 
-/// How much of a console log.
+/// Selects how much of a console log is returned.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ConsoleLogQuery {
-    /// At most this many bytes from its end, up to 1 MiB; 64 KiB when absent.
+    /// Maximum number of bytes from the end of the log: up to 1 MiB; 64 KiB when absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -314,14 +315,14 @@ pub struct ConsoleLogQuery {
 /// A live migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VmMigration {
-    /// Identifies it. The VM has this epoch afterwards.
+    /// Epoch that identifies the migration. The VM has this epoch afterwards.
     pub epoch: u64,
     pub from: Reference,
     pub to: Reference,
     pub phase: MigrationPhase,
     /// When the phase began.
     pub since: Time,
-    /// Why it failed.
+    /// Why the migration failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

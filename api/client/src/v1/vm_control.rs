@@ -30,13 +30,13 @@ pub enum VmActionKind {
 #[serde(deny_unknown_fields)]
 pub struct VmAction {
     pub action: VmActionKind,
-    /// Id or name; only for `rebuild`, which takes the VM's image when absent.
+    /// ID or name of the image, only for `rebuild`. Defaults to the VM's image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Id or name; only for `resize`.
+    /// ID or name of the flavor, only for `resize`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flavor: Option<String>,
-    /// Only for `set_shutdown_timeout`, which returns to the city's setting when absent.
+    /// The timeout for `set_shutdown_timeout`. When absent, that action returns to the city's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shutdown_timeout_s: Option<u32>,
 }
@@ -51,9 +51,9 @@ impl From<VmActionKind> for VmAction {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmVolume {
-    /// Id or name.
+    /// Id or name of the volume.
     pub volume: String,
-    /// It is deleted with the VM, if it is still attached then.
+    /// Whether the volume is deleted with the VM, if it is still attached then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete_with_vm: bool,
 }

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use super::{Firmware, GuestClock, Vm, VmCreate};
 
-/// Leaves room for `-disk16` in the names of images and volumes.
+/// Maximum length of an imported VM's name. It leaves room for `-disk16` in the names of images and volumes.
 pub const IMPORT_NAME_BYTES_MAX: usize = 56;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -39,11 +39,11 @@ pub struct OvfContents {
 /// The VM that an OVF descriptor describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExportedVm {
-    /// Reduced to the characters and the length that a name can have here. It may be empty.
+    /// The VM's name, reduced to the characters and length that a name can have here. It may be empty.
     pub name: String,
     pub vcpus: u64,
     pub memory_mib: u64,
-    /// Null if the descriptor does not state it.
+    /// The firmware, or null if the descriptor does not state it.
     pub firmware: Option<Firmware>,
     pub secure_boot: bool,
     pub tpm: bool,
@@ -51,26 +51,26 @@ pub struct ExportedVm {
     /// The guest is Windows before Vista, which boots from SATA only with an added driver.
     #[serde(default)]
     pub lacks_ahci_driver: bool,
-    /// The boot disk is first.
+    /// The VM's disks, with the boot disk first.
     pub disks: Vec<ExportedDisk>,
     pub cd_drive: bool,
     pub cd: Option<ExportedFile>,
     pub cards: Vec<ExportedCard>,
-    /// It expects settings in an OVF environment.
+    /// Whether the VM expects settings in an OVF environment.
     pub has_properties: bool,
     /// Disks that the export names and that the VM does not get.
     pub omitted_disks: Vec<String>,
     /// The sizes that an appliance offers.
     pub configurations: Vec<String>,
-    /// The one of them that is described.
+    /// The configuration that this description is for.
     pub configuration: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExportedDisk {
-    /// 0 if the descriptor leaves it to the file.
+    /// Size of the disk, or 0 if the descriptor leaves it to the file.
     pub size_mib: u64,
-    /// Null if the disk is blank.
+    /// The disk's file, or null if the disk is blank.
     pub file: Option<ExportedFile>,
 }
 
@@ -79,7 +79,7 @@ pub struct ExportedFile {
     pub name: String,
     pub size_bytes: Option<u64>,
     pub is_gzip: bool,
-    /// It is stored as `NAME.000000000`, `NAME.000000001` and so on.
+    /// Whether the file is stored in chunks: `NAME.000000000`, `NAME.000000001` and so on.
     pub is_chunked: bool,
 }
 
@@ -96,9 +96,11 @@ pub struct ExportedCard {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmImport {
-    /// With an empty `image`, and without volumes or a disk size. Its firmware is by default that of the first disk's image.
+    /// The VM to create, with an empty `image`, and without volumes or a disk size. Its firmware defaults to
+    /// that of the first disk's image.
     pub vm: VmCreate,
-    /// The boot disk is first. They become the volumes `NAME`, `NAME-disk2` and so on, which are deleted with the VM.
+    /// The disks, with the boot disk first. They become the volumes `NAME`, `NAME-disk2` and so on, which are
+    /// deleted with the VM.
     pub disks: Vec<ImportedDisk>,
     /// Id or name of a VM of the project. The operation takes a snapshot of that VM, which supplies the disks. `disks` is then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,8 +123,8 @@ pub struct ImportedDisk {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VmImported {
-    /// Null after a dry run.
+    /// The new VM, or null after a dry run.
     pub vm: Option<Vm>,
-    /// What happens to the images of encrypted volumes, for people.
+    /// Human-readable notes on what happens to the images of encrypted volumes.
     pub notes: Vec<String>,
 }

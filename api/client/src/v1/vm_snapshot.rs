@@ -23,14 +23,14 @@ pub struct VmSnapshot {
     pub vm: Reference,
     pub taken_at: Time,
     pub consistency: SnapshotConsistency,
-    /// None of its images was deleted. Only then can the VM be reverted to it.
+    /// Whether all of the snapshot's images still exist. Only then can the VM be reverted to it.
     pub complete: bool,
     pub disks: Vec<SnapshotDisk>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct SnapshotDisk {
-    /// As it was called then; it may be gone.
+    /// The volume, under its name at the time of the snapshot. It may no longer exist.
     pub volume: Reference,
     pub image: Reference,
 }
@@ -38,7 +38,7 @@ pub struct SnapshotDisk {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmSnapshotCreate {
-    /// Its images are called `NAME-VOLUME`.
+    /// The snapshot's name. Its images are called `NAME-VOLUME`.
     pub name: String,
     /// `SCHEDULE:BACKUP`: the snapshot is that backup and the others of its set, not what the disks hold now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ pub struct ReplicaAccept {
 /// Blocks of 4 KiB that no replica had intact, and that read as zeros now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ZeroedBlocks {
-    /// In bytes from the start of the volume.
+    /// Block offsets, in bytes from the start of the volume.
     pub offsets: Vec<u64>,
 }
 
@@ -70,6 +70,6 @@ pub struct ZeroedBlocks {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct AppRevert {
-    /// When absent: the release from before the last change of the package.
+    /// Defaults to the release from before the last change of the package.
     pub release: Option<u64>,
 }

@@ -29,7 +29,8 @@ fn control(vm: VmId, action: impl Into<v1::VmAction>) -> V1 {
     V1::post(format!("/v1/vms/{vm}/actions"), &action.into())
 }
 
-/// The request of an action without arguments, and the statuses that allow it. No statuses: all do.
+/// Returns the request for an action without arguments, and the statuses that allow it. An empty list means
+/// that all do.
 fn plain(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
     let route = |verb: &str| V1::post(format!("/v1/vms/{vm}/{verb}"), &());
     Some(match action {
@@ -40,7 +41,7 @@ fn plain(vm: VmId, action: &str) -> Option<(V1, &'static [&'static str])> {
         "confirmResize" => (control(vm, VmActionKind::ConfirmResize), &["VERIFY_RESIZE"]),
         "lock" => (control(vm, VmActionKind::Lock), &[]),
         "unlock" => (control(vm, VmActionKind::Unlock), &[]),
-        // Also while the VM waits for a node with room for its new size.
+        // A resize can also be reverted while the VM waits for a node with capacity for its new size.
         "revertResize" => (control(vm, VmActionKind::RevertResize), &[]),
         "forceDelete" => (V1::delete(format!("/v1/vms/{vm}?purge=true")), &[]),
         _ => return None,
@@ -113,7 +114,7 @@ struct MigrateLive {
     host: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]
     block_migration: Option<bool>,
-    /// It applies only to a block migration.
+    /// Applies only to a block migration.
     #[serde(rename = "disk_over_commit", default, deserialize_with = "input::boolean")]
     _disk_over_commit: Option<bool>,
 }
@@ -154,7 +155,7 @@ struct Rebuild {
     #[serde(rename = "imageRef")]
     image: String,
     metadata: Option<metadata::Metadata>,
-    /// Without one, the new disk has no password.
+    /// If absent, the new disk has no password.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     #[serde(default, deserialize_with = "input::boolean")]
@@ -191,7 +192,7 @@ async fn rebuild(os: &mut Os, vm: &Vm, mut arguments: Value) -> Reply {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ConsoleOutput {
-    /// Lines; -1: all.
+    /// Number of lines; -1 for all.
     #[serde(default, deserialize_with = "input::number")]
     length: Option<i64>,
 }

@@ -63,13 +63,13 @@ struct Device {
 /// The disks of one server, with everything looked up.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Disks {
-    /// The image of its own disk. None: it boots from `boot`.
+    /// The image of the server's own disk, or `None` if it boots from `boot`.
     pub(super) image: Option<ImageId>,
     boot: Option<Device>,
     others: Vec<Device>,
 }
 
-/// A missing object is an error in the request, not in its URL.
+/// Turns "not found" into a bad request, because the missing object is named in the body and not in the URL.
 pub(super) fn invalid(fault: Fault) -> Fault {
     fault.with_status(400)
 }

@@ -30,9 +30,9 @@ use crate::{
     Envelope, Fault, Os, Reply, Result, Steps, V1, accepted, input, network::ensure_default_group, zone,
 };
 
-/// Servers of one request: each takes a commit, and the request has a time limit.
+/// Maximum number of servers in one request. Each takes a commit, and the request has a time limit.
 const COUNT_MAX: u32 = 100;
-/// A node removes a VM within seconds, and only then are its volumes free.
+/// Timeout for a VM's deletion. A node removes a VM within seconds, and only then are its volumes free.
 const DELETED_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Deserialize)]
@@ -60,7 +60,7 @@ struct NewServer {
     return_reservation_id: Option<bool>,
     #[serde(default, deserialize_with = "input::boolean")]
     config_drive: Option<bool>,
-    /// None is generated, and so none is returned.
+    /// No password is generated, so none is returned.
     #[serde(rename = "adminPass")]
     admin_password: Option<String>,
     /// Clients send these as empty lists.
@@ -90,7 +90,7 @@ struct Hints {
     group: Option<String>,
 }
 
-/// What all servers of a request share.
+/// The settings that all servers of one request share.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Plan {
     /// The server that the response names.
@@ -104,7 +104,7 @@ pub(crate) struct Plan {
 }
 
 impl NewServer {
-    /// The least and the most servers.
+    /// Returns the minimum and maximum number of servers.
     fn counts(&self) -> Result<(u32, u32)> {
         let min = self.min_count.unwrap_or(1);
         let max = self.max_count.unwrap_or(min);
@@ -142,7 +142,7 @@ impl NewServer {
             project: Some(os.project.to_string()),
             flavor: flavor.to_string(),
             keypairs: keypair.map(|keypair| keypair.id.to_string()).into_iter().collect(),
-            // Python's encoder breaks lines.
+            // Python's Base64 encoder inserts line breaks.
             user_data_base64: self.user_data.map(|text| text.split_ascii_whitespace().collect()),
             zone: requested,
             root_password: self.admin_password.filter(|password| !password.is_empty()),
@@ -228,7 +228,8 @@ impl Plan {
         os.catch_up(0).await
     }
 
-    /// Between `min` and `max` servers, as far as the quota allows, or none. `created` has the objects of earlier attempts.
+    /// Creates between `min` and `max` servers, as the quota allows, or none at all. `created` has the
+    /// objects of earlier attempts.
     pub(crate) async fn execute(&self, os: &mut Os, mut created: Vec<Subject>) -> Result<()> {
         roll_back(os, unattached(&created)).await;
         let outcome = self.create_rest(os, &mut created).await;
@@ -261,7 +262,7 @@ fn unattached(created: &[Subject]) -> &[Subject] {
     created.rsplit(|it| matches!(it, Subject::Vm(_))).next().unwrap_or_default()
 }
 
-/// What cannot be deleted stays visible to its owner.
+/// Deletes what was created. Anything that cannot be deleted stays visible to its owner.
 async fn roll_back(os: &mut Os, created: &[Subject]) {
     let vms = vms(created);
     for vm in &vms {

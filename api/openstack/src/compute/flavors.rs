@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{MIB_PER_GIB, links};
 use crate::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, input, ok};
 
-/// An id that its creator has chosen, and that is no UUID.
+/// Attribute with a flavor ID that its creator has chosen and that is not a UUID.
 const CHOSEN_ID: &str = "id";
 
 pub(crate) fn id_of(state: &State, flavor: &Flavor) -> String {

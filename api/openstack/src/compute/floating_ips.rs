@@ -60,7 +60,7 @@ pub(super) async fn list_pools(os: Os) -> Reply {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Allocation {
-    /// None: the first.
+    /// Defaults to the first pool.
     pool: Option<String>,
 }
 

@@ -31,7 +31,7 @@ fn action(event: &Event) -> Option<&'static str> {
     })
 }
 
-/// The newest first. Of a command's events, the last one names the action.
+/// Lists a server's actions, newest first. The last event of each command names the action.
 fn actions(os: &Os, vm: &Vm) -> impl Iterator<Item = Value> {
     let events = os.state.events.iter().filter(|event| event.subject == Subject::Vm(vm.id));
     let by_index: BTreeMap<u64, _> =

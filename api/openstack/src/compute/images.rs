@@ -160,8 +160,9 @@ async fn start(os: &mut Os, vm: &Vm, name: &str, steps: Steps) -> Reply {
     Ok(response)
 }
 
-/// The image of a server with a boot volume also names a snapshot of each of its volumes, from which the volumes of a new
-/// server are created. The image is the last copy, and has the requirements of the disk's own image.
+/// Plans the copies for a server's image. The image of a server with a boot volume also names a snapshot of
+/// each of its volumes, from which the volumes of a new server are created. The image is the last copy, and
+/// has the requirements of the disk's own image.
 fn plan(os: &Os, vm: &Vm, name: &str, mut properties: metadata::Metadata) -> Result<Vec<VolumeCopy>> {
     super::check_name(name)?;
     metadata::check(&properties)?;

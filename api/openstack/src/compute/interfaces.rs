@@ -32,7 +32,8 @@ fn networks(os: &Os, project: ProjectId) -> impl Iterator<Item = &Resource> {
     os.resources::<Network>().map(|(network, _)| network).filter(move |it| it.project == Some(project))
 }
 
-/// The network for a port that names none. None: the project has none yet, and gets the network `default`.
+/// The network for a port that names none. `None` if the project has no network yet, in which case it gets
+/// the network `default`.
 pub(super) fn only_network(os: &Os, project: ProjectId) -> Result<Option<ResourceId>> {
     let mut all = networks(os, project);
     match (all.next(), all.next()) {

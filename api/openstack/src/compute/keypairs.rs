@@ -70,7 +70,7 @@ pub(super) async fn show(os: Os, Id(name): Id) -> Reply {
 struct NewKeypair {
     name: String,
     public_key: Option<String>,
-    /// Of microversion 2.2. Horizon sends it whatever the microversion.
+    /// A field of microversion 2.2. Horizon sends it regardless of the microversion.
     #[serde(rename = "type")]
     kind: Option<String>,
 }

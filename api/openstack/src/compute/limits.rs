@@ -18,7 +18,7 @@ const KINDS: [(&str, Kind); 3] = [
 /// Nova's names for the fields of a project's quota.
 const FIELDS: [(&str, &str); 4] =
     [("instances", "vms"), ("cores", "vcpus"), ("ram", "memory_mib"), ("key_pairs", "keypairs")];
-/// Limits that are the same for every project. -1: Nova sets none.
+/// Limits that are the same for every project. -1 means that Nova sets none.
 const FIXED: [(&str, i64); 7] = [
     ("metadata_items", ITEMS_MAX as i64),
     ("fixed_ips", -1),
@@ -35,7 +35,7 @@ struct Row {
     used: u64,
 }
 
-/// Of a project, or the defaults.
+/// The limits of a project, or the defaults.
 fn rows(os: &Os, project: Option<ProjectId>) -> BTreeMap<&'static str, Row> {
     let state = &os.state;
     let quota =
@@ -152,7 +152,7 @@ pub(super) async fn limits(os: Os, mut query: Query) -> Reply {
     ok(&json!({ "limits": { "absolute": absolute, "rate": [] } }))
 }
 
-/// A zone is available while one of its nodes is up.
+/// Lists the zones. A zone is available while one of its nodes is up.
 pub(super) async fn zones(os: Os) -> Reply {
     let mut zones: BTreeMap<&str, bool> = BTreeMap::new();
     for node in os.state.nodes.values() {

@@ -163,7 +163,7 @@ struct Link {
     href: String,
 }
 
-/// Nova's bookmarks have no version, and cannot be followed. This one can.
+/// Builds a bookmark link. Nova's have no version and cannot be followed, but this one can.
 fn bookmark(os: &Os, collection: &str, id: &str) -> Link {
     Link { rel: "bookmark", href: [os.origin.as_str(), "/compute/v2.1/", collection, "/", id].concat() }
 }

@@ -21,14 +21,14 @@ use super::{
 };
 use crate::{Envelope, Fault, Id, Ids, Os, Query, Reply, Result, V1, empty, input, names, ok, time};
 
-/// A filter's compiled size. Matching takes linear time.
+/// Maximum compiled size of a filter's regular expression. Matching takes linear time.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 const SORT_KEYS: [&str; 8] =
     ["id", "uuid", "created_at", "updated_at", "display_name", "vm_state", "availability_zone", "key_name"];
 
 /// The conditions of a list. All must hold.
 struct Filter {
-    /// None: all projects.
+    /// `None` matches all projects.
     project: Option<ProjectId>,
     name: Option<Regex>,
     ipv4: Option<Regex>,
@@ -97,7 +97,7 @@ impl Filter {
     }
 }
 
-/// What a list is filtered or sorted by.
+/// The value of a field by which a list is filtered or sorted.
 fn field<'a>(os: &'a Os, viewer: &Viewer<'a>, vm: &'a Vm, key: &str) -> Value {
     let (state, subject) = (&*os.state, Subject::Vm(vm.id));
     match key {
@@ -191,7 +191,7 @@ impl Described {
         os.commit(vm_control::command(id, VmAction::SetUp(setup)), None).await
     }
 
-    /// The access addresses.
+    /// The annotations that store the access addresses.
     pub(super) fn annotations(&self) -> Result<AnnotationChange> {
         self.name.as_deref().map_or(Ok(()), super::check_name)?;
         Ok(AnnotationChange::default()
@@ -200,7 +200,7 @@ impl Described {
     }
 }
 
-/// An empty text removes the address.
+/// Normalises an address. An empty text removes the address.
 fn canonical<A: std::str::FromStr + ToString>(field: &str, text: Option<&str>) -> Result<Option<String>> {
     let parse = |text: &str| match text.parse::<A>() {
         Ok(address) => Ok(address.to_string()),

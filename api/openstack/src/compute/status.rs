@@ -50,7 +50,7 @@ impl Status {
             VmPhase::Running => ACTIVE,
             VmPhase::Pending if control.launched_at.is_none() => BUILD.during("scheduling"),
             VmPhase::Bound | VmPhase::Starting if control.launched_at.is_none() => BUILD.during("spawning"),
-            // It was started, or is failing over.
+            // The VM was just started, or is failing over.
             VmPhase::Pending
             | VmPhase::Bound
             | VmPhase::Starting

@@ -45,7 +45,7 @@ fn server(os: &Os, vm: &Vm, period: Period) -> Value {
     })
 }
 
-/// None: the project had no server in the period.
+/// Returns `None` if the project had no server in the period.
 fn report(os: &Os, project: ProjectId, period: Period) -> Option<Value> {
     let vms = os.state.vms_of(project).filter(|vm| vm.created_at <= period.end);
     let servers: Vec<Value> = vms.map(|vm| server(os, vm, period)).collect();

@@ -30,7 +30,7 @@ pub(super) struct Summary<'a> {
     links: [Link; 2],
 }
 
-/// What the responses to an update and to a rebuild have.
+/// The fields of the responses to an update and to a rebuild.
 #[derive(Serialize)]
 pub(super) struct Server<'a> {
     id: String,
@@ -118,7 +118,7 @@ struct ServerFault<'a> {
     message: &'a str,
 }
 
-/// By the network's name.
+/// Addresses, keyed by network name.
 pub(super) type Addresses<'a> = BTreeMap<&'a str, Vec<Address>>;
 
 #[derive(Serialize)]
@@ -141,14 +141,14 @@ pub(super) fn name_of(state: &State, kind: Kind, id: ResourceId) -> &str {
     state.display_name(Subject::Resource(ResourceKey { kind, id }))
 }
 
-/// In the order of the guest's network cards.
+/// The VM's ports, in the order of the guest's NICs.
 pub(super) fn ports<'a>(state: &'a State, vm: &Vm) -> Vec<(&'a Resource, &'a Port)> {
     let mut ports: Vec<_> = state.ports_of(vm.id).collect();
     ports.sort_by_key(|(port, spec)| (spec.mac != Some(vm.spec.mac), port.created_at, port.id));
     ports
 }
 
-/// Each once, in the order of the ports.
+/// The ports' security groups, without duplicates, in port order.
 pub(super) fn security_groups(ports: &[(&Resource, &Port)]) -> Vec<ResourceId> {
     let mut groups = Vec::new();
     for group in ports.iter().flat_map(|(_, port)| &port.groups) {
@@ -212,12 +212,12 @@ pub(super) fn summary<'a>(os: &'a Os, vm: &Vm) -> Summary<'a> {
 
 type KeyNames<'a> = BTreeMap<(ProjectId, &'a str), &'a str>;
 
-/// What the servers of one response share.
+/// Data shared by all servers of one response.
 pub(super) struct Viewer<'a> {
     os: &'a Os,
     is_admin: bool,
     flavor_ids: BTreeMap<&'a Name, String>,
-    /// For VMs that `/v1` has created, which have keys and no key pair's name.
+    /// Key pair names for VMs created through `/v1`, which have keys but no key pair name.
     key_names: LazyCell<KeyNames<'a>, Box<dyn FnOnce() -> KeyNames<'a> + 'a>>,
 }
 
@@ -311,7 +311,7 @@ impl<'a> Viewer<'a> {
     }
 }
 
-/// Equal for two servers of a project exactly if they share a node.
+/// Returns an ID that is equal for two servers of a project exactly if they share a node.
 fn host_id(vm: &Vm) -> String {
     let Some(node) = vm.node() else { return String::new() };
     let hash = Sha256::new().chain_update(vm.spec.project.0.as_bytes()).chain_update(node.0.to_be_bytes());

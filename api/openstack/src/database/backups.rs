@@ -127,7 +127,7 @@ struct BackupBody {
     incremental: Option<bool>,
 }
 
-/// It starts a full backup too, unless it is incremental: the log is archived anyway.
+/// Also starts a full backup, unless the request is incremental: the log is archived anyway.
 async fn create(mut os: Os, body: Envelope) -> Reply {
     let BackupBody { name, instance: text, description, incremental } = body.open("backup")?;
     description.iter().chain([&name]).try_for_each(|text| input::check_length("backup", text))?;

@@ -25,13 +25,13 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/datastores/{id}/versions/{version}", get(show_version))
 }
 
-/// `flavorRef` is an id, as text or as a number.
+/// Finds the flavor for a `flavorRef`, which is an ID as text or as a number.
 pub(super) fn referenced_flavor<'a>(os: &'a Os, reference: &Value) -> Result<&'a Flavor> {
     let id = reference.as_str().map_or_else(|| reference.to_string(), str::to_owned);
     flavors::find(os, &id).map_err(|fault| fault.with_status(400))
 }
 
-/// Empty if no flavor has the database's processors and memory.
+/// The ID of the flavor that has the database's processors and memory, or an empty string if there is none.
 pub(super) fn flavor_of(os: &Os, resource: &Resource, database: &Database) -> String {
     let requested = os.state.annotations(Subject::Resource(resource.key())).attribute(FLAVOR);
     let size = (database.resources.vcpus, database.resources.memory_mib);
@@ -86,7 +86,7 @@ pub(super) fn servers_with(os: &Os, engine: Engine) -> usize {
     os.state.storage.engines.values().filter(|engines| engines.contains_key(&engine)).count()
 }
 
-/// By its name or id.
+/// Finds an engine by name or id.
 pub(super) fn engine(os: &Os, text: &str) -> Result<Engine> {
     let found = Engine::from_word(text).or_else(|| Engine::ALL.into_iter().find(|it| id_of(*it, "") == text));
     found.filter(|engine| servers_with(os, *engine) > 0).ok_or_else(|| Fault::not_found("Datastore", text))

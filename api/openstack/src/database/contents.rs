@@ -229,7 +229,7 @@ async fn list_access(os: Os, Ids(id, name): Ids) -> Reply {
     ok(&json!({ "databases": database_views(database) }))
 }
 
-/// The user has that access already.
+/// Handles a grant, which changes nothing because the user already has that access.
 async fn grant(os: Os, Ids(id, name): Ids, body: Envelope) -> Reply {
     let (_, database) = find_own(&os, &id)?;
     user(database, &name)?;

@@ -57,7 +57,7 @@ struct Datastore {
 }
 
 impl Datastore {
-    /// `restored` is the engine of the backup.
+    /// Chooses the engine. `restored` is the engine of the backup.
     fn engine(&self, os: &Os, restored: Option<Engine>) -> Result<Engine> {
         let named = self.name.as_deref().map(|name| catalog::engine(os, name)).transpose()?;
         named.or(restored).ok_or_else(|| Fault::bad_request("An instance needs a datastore."))
@@ -106,7 +106,7 @@ pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
         memory_mib: Some(flavor.resources.memory_mib),
         storage_mib: body.volume.map(Size::mib).transpose()?.flatten(),
         network: network.map(|id| id.to_string()),
-        // Of the user that /v1 adds, and that is removed again.
+        // Password of the user that `/v1` adds, and that is removed again.
         password: Uuid::new_v4().to_string(),
         from: backup.as_ref().map(|backup| backup.instance.to_string()),
         at: backup.as_ref().map(|backup| backup.at.into()),

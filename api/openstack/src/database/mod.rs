@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, empty, hex, input, ok, time};
 
-/// Attribute: the flavor that was requested last. Several may have the instance's size.
+/// Attribute with the flavor that was requested last, since several may have the instance's size.
 const FLAVOR: &str = "flavor";
 
 pub(super) fn routes() -> Router<Cloud> {
@@ -91,7 +91,7 @@ fn view(os: &Os, resource: &Resource, database: &Database) -> Value {
     })
 }
 
-/// Trove's times have neither a fraction nor a zone.
+/// Formats a time for Trove, without a fraction or a zone.
 fn timestamp(at: scp_model::Timestamp) -> String {
     time::seconds(at).trim_end_matches('Z').to_owned()
 }

@@ -87,7 +87,7 @@ enum RequestedScope {
 struct Login<'a> {
     user: &'a User,
     claims: Claims,
-    /// With the scope that applies if the request names none.
+    /// Includes the scope that applies if the request names none.
     scoped: Scoped,
     /// Whether another scope is refused.
     is_confined: bool,
@@ -183,7 +183,7 @@ async fn with_password<'a>(
     Ok(Login { user, claims, scoped, is_confined: false })
 }
 
-/// The new token has the id and the expiry of the old one, so it ends with it.
+/// Authenticates with an existing token. The new token has the old one's ID and expiry, so it ends with it.
 fn with_token<'a>(server: &Server, state: &'a State, text: &str) -> Result<Login<'a>> {
     let (token, scoped, identity) = tokens::verified(server, state, text)?;
     let user = state.tenancy.users.get(&token.user).expect("a verified token has a user");
@@ -196,7 +196,7 @@ fn with_token<'a>(server: &Server, state: &'a State, text: &str) -> Result<Login
     })
 }
 
-/// The secret is the whole API token.
+/// Authenticates with an application credential, whose secret is the whole API token.
 fn with_credential<'a>(
     server: &Server,
     state: &'a State,
@@ -247,7 +247,8 @@ impl NamedUser {
 }
 
 impl RequestedScope {
-    /// A project that does not exist gets the same error as one in which the user has no role.
+    /// Resolves the scope. A project that does not exist gets the same error as one in which the user has no
+    /// role.
     fn resolve(self, state: &State, has_role: impl Fn(TokenScope) -> bool) -> Result<TokenScope> {
         let mut candidates = match self {
             Self::Unscoped => vec![TokenScope::None],
@@ -276,7 +277,7 @@ impl RequestedScope {
     }
 }
 
-/// By display name, or as `department/name`.
+/// Finds projects by display name, or by `department/name`.
 fn projects_named<'a>(state: &'a State, text: &'a str) -> impl Iterator<Item = ProjectId> + 'a {
     let qualified = text
         .split_once('/')

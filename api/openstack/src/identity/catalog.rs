@@ -13,7 +13,7 @@ use crate::{Fault, Os, Reply, Result, hex, ok};
 const INTERFACES: [&str; 3] = ["public", "internal", "admin"];
 const PROJECT: &str = "%(project_id)s";
 
-/// Type, name and path. Cinder has two types, because clients look for either.
+/// Type, name and path of each service. Cinder has two types, because clients look for either.
 const SERVICES: [(&str, &str, &str); 8] = [
     ("identity", "keystone", "/identity"),
     ("compute", "nova", "/compute/v2.1"),
@@ -94,7 +94,8 @@ pub(super) fn own_endpoints(origin: &str) -> Vec<Value> {
     views
 }
 
-/// Clients choose a service by its type, so a second one of a type could take the place of the platform's.
+/// Validates a registered service. Clients choose a service by its type, so a second one of a type could take
+/// the place of the platform's.
 pub(super) fn check_service(service: &CatalogService) -> Result<()> {
     match service.r#type.trim() {
         "" => Err(Fault::bad_request("Invalid input for type: the service needs one.")),

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::{catalog, check_name, check_no_options, domains, finish_lookup, links, roles::Role, s3};
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, created, empty, hex, input, merged, ok};
 
-/// Of concurrent changes to one entry, at least one succeeds in each round.
+/// Limit on retries. Of concurrent changes to one entry, at least one succeeds in each round.
 const ATTEMPTS_MAX: usize = 16;
 
 type Fields = Map<String, Value>;
@@ -131,7 +131,8 @@ impl Collection {
         self.completed(os, view)
     }
 
-    /// Blobs are for administrators, and other entries for auditors too. Everybody sees regions and the platform's own objects.
+    /// Returns the entries that the caller may see. Administrators see blobs, auditors also see other
+    /// entries, and everybody sees regions and the platform's own objects.
     fn views(self, os: &Os, keep: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
         match self.kind {
             EntryKind::Policy | EntryKind::Credential => os.may(Action::UserManage, Scope::City)?,
@@ -268,7 +269,7 @@ impl Collection {
     }
 }
 
-/// The rules of each kind. The state checks references, unique names and sizes.
+/// Validates an entry by the rules of its kind. The state checks references, unique names and sizes.
 fn check(os: &Os, id: &str, entry: &Entry) -> Result<()> {
     match entry {
         Entry::Domain(domain) => domains::check(&os.state, id, domain),

@@ -91,7 +91,7 @@ fn check_no_options(options: Option<&Map<String, Value>>) -> Result<()> {
     set.map_or(Ok(()), |(key, _)| Err(Fault::unsupported(&format!("The option {}", shown(key)))))
 }
 
-/// Keystone's names are not empty, and unique regardless of case.
+/// Checks that a name is not empty and is unique regardless of case, as Keystone requires.
 fn check_name<'a>(noun: &str, name: &str, mut taken: impl Iterator<Item = &'a str>) -> Result<()> {
     if name.trim().is_empty() {
         return Err(Fault::bad_request(format!("Invalid input for name: the {noun} needs one.")));

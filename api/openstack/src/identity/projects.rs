@@ -115,7 +115,7 @@ pub(super) async fn show(os: Os, Id(id): Id, query: Query) -> Reply {
     ok(&json!({ "project": view }))
 }
 
-/// The new project is in the department of the token's project, or else in the only department.
+/// Creates a project in the department of the token's project, or else in the only department.
 pub(super) async fn create(mut os: Os, body: Envelope) -> Reply {
     os.may(Action::ProjectManage, Scope::City)?;
     let body: ProjectBody = body.open("project")?;

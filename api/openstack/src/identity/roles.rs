@@ -90,7 +90,7 @@ impl Role {
         Some(granted)
     }
 
-    /// The same for the caller. A project's manager does not learn who has a city role.
+    /// A user's role as the caller may see it. A project's manager does not learn who has a city role.
     fn shown(os: &Os, user: &User, project: Option<ProjectId>) -> Option<Self> {
         let most = if os.allowed(Action::UserRead, Scope::City) { Self::Admin } else { Self::Manager };
         Self::assigned(user, project).map(|role| role.min(most))

@@ -21,7 +21,7 @@ use super::{catalog, domains, groups, reference, roles::Role};
 use crate::{Fault, Os, Query, Reply, Result, empty, hex, reply, time};
 
 const SUBJECT_TOKEN: &str = "x-subject-token";
-/// Keystone's default. Clients authenticate again by themselves.
+/// Token lifetime, which is Keystone's default. Clients authenticate again by themselves.
 pub(super) const LIFETIME_MS: u64 = 3600 * 1000;
 
 pub(super) const PASSWORD: u8 = 1;
@@ -119,7 +119,8 @@ pub(super) async fn validate(os: Os, query: Query, headers: HeaderMap) -> Reply 
     with_token(StatusCode::OK, text, &view(&os.state, &claims, scoped, &identity, catalog))
 }
 
-/// A full record of logouts ends all logins of its user. An API token, which may be limited to reading, must not cause that.
+/// Checks that another logout can be recorded. A full record of logouts ends all logins of its user, and an
+/// API token, which may be read-only, must not cause that.
 fn check_room_for_logout(os: &Os, claims: &Claims) -> Result<()> {
     let ended =
         os.state.tenancy.users.get(&claims.user).into_iter().flat_map(|it| it.ended_sessions.values());

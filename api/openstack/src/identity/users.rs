@@ -78,7 +78,7 @@ fn view(os: &Os, user: &User) -> Value {
     view
 }
 
-/// Without a permission check.
+/// Looks up a user without a permission check.
 pub(super) fn by_id<'a>(os: &'a Os, id: &str) -> Result<&'a User> {
     let user = id.parse().ok().and_then(|id: UserId| os.state.tenancy.users.get(&id));
     user.ok_or_else(|| Fault::not_found("User", id))
@@ -94,7 +94,7 @@ pub(super) async fn list(os: Os, query: Query) -> Reply {
     list_some(&os, query, |_| true)
 }
 
-/// Without a permission check.
+/// Lists users without a permission check.
 pub(super) fn list_some(os: &Os, query: Query, keep: impl Fn(UserId) -> bool) -> Reply {
     let users = os.state.tenancy.users.values().filter(|user| keep(user.id));
     os.list("users", query, users.map(|user| view(os, user)).collect(), &["name", "domain_id", "enabled"])

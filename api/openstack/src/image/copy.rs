@@ -32,13 +32,13 @@ use crate::{
     volume::{self, is_untouched},
 };
 
-/// Less than a client's timeout of a minute.
+/// Maximum wait for a replica. It is less than a client's timeout of a minute.
 const REPLICA_WAIT_MAX: Duration = Duration::from_secs(40);
-/// The lost runner may have served the volume too, or still have it open there.
+/// Maximum wait after a takeover. The lost runner may also have served the volume, or still have it open.
 const TAKEOVER_WAIT_MAX: Duration = Duration::from_secs(240);
 static ZEROS: [u8; 1 << 20] = [0; 1 << 20];
 
-/// What the copy of a volume has to look like.
+/// The layout that the copy of a volume must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Layout {
     /// Any format, and it may omit zeros at the end.
@@ -54,7 +54,7 @@ pub(crate) struct VolumeCopy {
     volume: ResourceId,
     pub(crate) image: NewImage,
     layout: Layout,
-    /// All attempts share it; the operation's epoch fences them.
+    /// The claim on the image, which all attempts share. The operation's epoch fences them.
     claim: Pending,
 }
 
@@ -97,7 +97,8 @@ impl VolumeCopy {
         os.state.compute.images.get(&self.image.id).is_some_and(|it| it.pending.as_ref() == Some(&self.claim))
     }
 
-    /// A volume that no VM has opened equals its image, or is zeros, so no replica has to be read.
+    /// Reads the volume's data. A volume that no VM has opened equals its image or is zeros, so no replica
+    /// has to be read.
     async fn read(&self, os: &Os, run: &Run) -> Result<Data> {
         if self.is_resumed(run) {
             // An earlier attempt may have stored the data of another instant.
@@ -191,7 +192,7 @@ impl<'a> Copying<'a> {
             let registered = register(os, copy.image.clone(), copy.claim.clone()).await;
             if registered.is_err() && run.record().is_none() {
                 for earlier in &copies[..at] {
-                    // What cannot be deleted stays visible to its owner.
+                    // An image that cannot be deleted stays visible to its owner.
                     let _ = super::delete(os, earlier.image.id).await;
                 }
             }

@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::{CONTAINER_FORMAT, DISK_FORMAT, declared::Declared, fields::FIRMWARE, find, find_own, status};
 use crate::{Fault, Id, Os, Reply, Result, empty, request::QUORUM_WAIT_MAX};
 
-/// The resolution of a node's uptime, and the skew of its clock.
+/// Tolerance for the resolution of a node's uptime and the skew of its clock.
 const UPTIME_SLACK_MS: u64 = 10_000;
 /// How often a copy checks whether it can start, and whether its image still exists.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -108,7 +108,7 @@ pub(super) struct Data {
     pub(super) format: ImageFormat,
 }
 
-/// Fed by an upload's stream.
+/// Hashes computed over an upload's stream.
 struct Hashes {
     md5: Md5,
     sha512: digest::Context,
@@ -118,7 +118,7 @@ struct Hashes {
 pub(super) struct Transfer {
     id: ImageId,
     claim: Pending,
-    /// Of an upload, which can be repeated after a failure. A copy cannot.
+    /// Hashes of an upload. An upload can be repeated after a failure; a copy cannot.
     hashes: Option<Arc<Mutex<Hashes>>>,
     /// The stored file is not the uploaded one, so the hashes do not describe it.
     is_converted: bool,
@@ -242,7 +242,7 @@ pub(super) async fn download(os: Os, Id(id): Id) -> Reply {
             "Image {id} is deactivated, so its data cannot be downloaded."
         )));
     }
-    // As in /v1: it may be a copy of a volume, which readers do not see.
+    // As in `/v1`: the image may be a copy of a volume, which readers may not see.
     if image.visibility == Visibility::Private {
         let through = if image.is_open_to(os.project) { os.project } else { image.project };
         os.may(Action::ImageManage, Scope::Project(through))?;

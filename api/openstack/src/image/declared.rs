@@ -55,7 +55,7 @@ impl Declared {
         FORMATS.into_iter().find(|format| format.name == name)
     }
 
-    /// The same bytes, if they start as this format does.
+    /// Passes the bytes through, and fails unless they start as this format does.
     pub(super) async fn check(self, bytes: ByteStream) -> Result<ByteStream> {
         let needed =
             self.mark_at + self.marks.iter().map(|mark| mark.len()).max().unwrap_or(QCOW2_MAGIC.len());
@@ -80,7 +80,8 @@ impl Declared {
     }
 }
 
-/// Fails at its end if the footer is missing: a truncated fixed VHD would pass for a raw disk.
+/// Passes the bytes through, and fails at the end if the footer is missing, because a truncated fixed VHD
+/// would pass for a raw disk.
 fn with_vhd_footer(bytes: ByteStream) -> ByteStream {
     Box::pin(stream::try_unfold((bytes, Vec::new()), |state| async move {
         let (mut bytes, mut tail) = state;

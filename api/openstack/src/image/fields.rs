@@ -13,11 +13,11 @@ use serde_json::{Map, Value};
 use super::{CONTAINER_FORMAT, DISK_FORMAT, HIDDEN, VISIBILITY, schemas::FIELDS, view};
 use crate::{Fault, Os, Result, input::typed};
 
-/// Decides how VMs start, and can be set until the data arrives.
+/// The property that decides how VMs boot. It can be set until the data arrives.
 pub(super) const FIRMWARE: &str = "hw_firmware_type";
 /// Properties with these prefixes configure a VM in OpenStack.
 const EFFECTIVE: [&str; 4] = ["hw_", "img_", "trait:", "os_secure_boot"];
-/// Those of them that a VM can have.
+/// The property values that a VM can actually have.
 const FULFILLED: [(&str, &str); 12] = [
     ("hw_cdrom_bus", "sata"),
     ("hw_disk_bus", "sata"),
@@ -49,7 +49,7 @@ fn is_field(key: &str) -> bool {
 }
 
 impl Edit {
-    /// `image` is `None` in a creation.
+    /// Sets a field. `image` is `None` during a creation.
     pub(super) fn set(&mut self, os: &Os, image: Option<&Image>, key: &str, value: Value) -> Result<()> {
         match key {
             "name" => {
@@ -134,7 +134,7 @@ fn is_possible_firmware(os: &Os, image: Option<&Image>, value: &str) -> bool {
     }
 }
 
-/// Refuses a property that would configure VMs in OpenStack, unless a VM can be as it says.
+/// Refuses a property that would configure VMs in OpenStack, unless a VM here can have that value.
 pub(crate) fn check_property(key: &str, value: &str) -> Result<()> {
     let is_fulfilled =
         FULFILLED.contains(&(key, value)) || !EFFECTIVE.iter().any(|prefix| key.starts_with(prefix));
@@ -189,18 +189,18 @@ pub(super) fn patch(os: &Os, image: &Image, headers: &HeaderMap, body: &[u8]) ->
     Ok(edit)
 }
 
-/// `{"op": "add", "path": "/key"}`
+/// Parses a step of the form `{"op": "add", "path": "/key"}`.
 fn named_operation(step: &Map<String, Value>) -> Option<(&str, &str)> {
     step.get("op")?.as_str().zip(step.get("path")?.as_str())
 }
 
-/// `{"add": "/key"}`
+/// Parses a step of the form `{"add": "/key"}`.
 fn keyed_operation(step: &Map<String, Value>) -> Option<(&str, &str)> {
     let (operation, path) = step.iter().next().filter(|_| step.len() == 1)?;
     Some((operation, path.as_str()?))
 }
 
-/// openstacksdk computes its patches item by item.
+/// Applies a patch to a single tag, because openstacksdk computes its patches item by item.
 fn patch_tags(tags: &mut Vec<Value>, operation: &str, at: &str, value: Option<Value>) -> Option<()> {
     let at = if at == "-" { tags.len() } else { at.parse().ok()? };
     match operation {

@@ -35,7 +35,7 @@ pub(super) async fn list(os: Os, mut query: Query) -> Reply {
     ok(&body)
 }
 
-/// A parameter that Glance does not know filters by the property of that name.
+/// Filters the views. A parameter that Glance does not know filters by the property of that name.
 fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
     let is_hidden = query.flag("os_hidden")?.unwrap_or_default();
     views.retain(|view| view["os_hidden"] == is_hidden);
@@ -70,7 +70,7 @@ fn filter(mut query: Query, views: &mut Vec<Value>) -> Result<()> {
     Ok(())
 }
 
-/// `gte:2026-01-31T12:00:00Z`
+/// Applies a time filter such as `gte:2026-01-31T12:00:00Z`.
 fn filter_by_time(views: &mut Vec<Value>, key: &str, text: &str) -> Result<()> {
     let (operator, at) =
         text.split_once(':').filter(|_| text.starts_with(char::is_alphabetic)).unwrap_or(("eq", text));

@@ -21,7 +21,7 @@ pub(super) fn status_name(membership: Membership) -> &'static str {
     }
 }
 
-/// A member sees only itself.
+/// Lists the image's members. A member sees only itself.
 fn members<'a>(os: &'a Os, image: &'a Image) -> impl Iterator<Item = ProjectId> + 'a {
     let is_owner = os.allowed(Action::ImageRead, Scope::Project(image.project));
     let existing = image.settings.members.keys().filter(|it| os.state.tenancy.projects.contains_key(*it));
@@ -33,7 +33,7 @@ fn member(os: &Os, image: &Image, text: &str) -> Result<ProjectId> {
     found.ok_or_else(|| Fault::not_found("Member", text))
 }
 
-/// The times are the image's: a membership has none on record.
+/// Builds a membership's view. It uses the image's times, because a membership has none on record.
 fn view(os: &Os, image: &Image, member: ProjectId) -> Value {
     json!({
         "image_id": image.id.to_string(),

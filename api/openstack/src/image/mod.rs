@@ -34,7 +34,7 @@ pub(super) use self::{
 };
 use super::{Cloud, Envelope, Fault, Id, Ids, Os, Reply, Result, created, empty, hex, ok, time};
 
-/// Attributes: what a client declared.
+/// Attributes that store what a client declared.
 const DISK_FORMAT: &str = "disk_format";
 const CONTAINER_FORMAT: &str = "container_format";
 const HIDDEN: &str = "os_hidden";
@@ -60,7 +60,8 @@ pub(super) fn routes() -> Router<Cloud> {
         .route("/metadefs/namespaces", get(namespaces))
 }
 
-/// No metadata definition can be created. Horizon's forms for images and metadata request this list.
+/// Returns an empty list, because no metadata definition can be created. Horizon's forms for images and
+/// metadata request it.
 async fn namespaces(_: Os) -> Reply {
     ok(&json!({ "namespaces": [] }))
 }
@@ -253,13 +254,13 @@ async fn act(mut os: Os, Ids(id, action): Ids) -> Reply {
     empty(StatusCode::NO_CONTENT)
 }
 
-/// Tasks belong to imports, so an image has none.
+/// Returns an empty list, because tasks belong to imports.
 async fn tasks(os: Os, Id(id): Id) -> Reply {
     find(&os, &id)?;
     ok(&json!({ "tasks": [] }))
 }
 
-/// There is none: data is uploaded to an image's `file`.
+/// There are no import methods: data is uploaded to an image's `file`.
 async fn import_methods(_: Os) -> Reply {
     ok(
         &json!({ "import-methods": { "description": "Import methods available.", "type": "array", "value": [] } }),

@@ -69,7 +69,8 @@ pub(super) async fn show(_: Os, Id(name): Id) -> Reply {
     })
 }
 
-/// The client reads it before the list of namespaces, although that list is empty.
+/// Returns the namespace schema. The client reads it before the list of namespaces, although that list is
+/// empty.
 pub(super) async fn namespace(_: Os) -> Reply {
     ok(&json!({ "name": "namespace", "properties": { "namespace": { "type": "string" } } }))
 }

@@ -192,7 +192,7 @@ impl NewBalancer {
         Ok(Ports::create(os, port).await?.parse().expect("a new port has an id"))
     }
 
-    /// All public load balancers share the router's address.
+    /// Returns the front end of a public load balancer. All of them share the router's address.
     fn public_front(&self, os: &Os, network: &str) -> Result<Front> {
         match os.state.app_settings().address.filter(|(external, _)| external.to_string() == network) {
             Some((_, address)) if self.vip_address.is_none_or(|wanted| wanted == address) => {
@@ -258,7 +258,8 @@ async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
             "Load balancer {id} has a listener. Delete it first, or use cascade."
         )));
     }
-    // The oldest goes last, so that the request can be repeated. A protected one goes first, so that nothing is deleted.
+    // Delete the oldest last, so that the request can be repeated. Try a protected one first, so that nothing
+    // is deleted if it fails.
     group.sort_by_key(|it| it.resource.is_protected);
     let ids: Vec<ResourceId> = group.into_iter().rev().map(|it| it.resource.id).collect();
     for id in ids {

@@ -112,7 +112,7 @@ async fn update(mut os: Os, Id(id): Id, body: Envelope) -> Reply {
     show(os, Id(id)).await
 }
 
-/// Its members and its health monitor go with it.
+/// Deletes the pool together with its members and its health monitor.
 async fn delete(mut os: Os, Id(id): Id) -> Reply {
     let balancer = parts::find(&os, PART, &id)?.resource.id;
     edit(&mut os, balancer, |_, spec| {

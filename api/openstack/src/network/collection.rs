@@ -14,7 +14,8 @@ use crate::{
     Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, created, empty, hex, input, list, ok, time,
 };
 
-/// Objects of one bulk request. Each is a command of its own, and all must fit the request's time limit.
+/// Maximum number of objects in one bulk request. Each is a separate command, and all must fit the request's
+/// time limit.
 const BULK_MAX: usize = 200;
 /// The fields that every collection can be filtered and sorted by.
 const COMMON_FIELDS: [&str; 9] = [
@@ -29,18 +30,19 @@ const COMMON_FIELDS: [&str; 9] = [
     "revision_number",
 ];
 
-/// Bodies are the objects inside the envelope. Nova's proxy routes call these functions too.
+/// A Neutron collection. Bodies are the objects inside the envelope. Nova's proxy routes call these functions
+/// too.
 pub(crate) trait Collection: 'static {
     const PATH: &str;
     /// The key of one object. That of a list ends in `s`.
     const KEY: &str;
-    /// For filters and sorting, besides the common ones.
+    /// Fields for filtering and sorting, in addition to the common ones.
     const FIELDS: &[&str];
 
     /// Every visible object. `projects` are those that the request filters by.
     fn views(os: &Os, query: &mut Query, projects: &[ProjectId]) -> Result<Vec<Value>>;
     fn view(os: &Os, id: &str) -> Result<Value>;
-    /// Returns the id.
+    /// Creates an item and returns its id.
     fn create(os: &mut Os, body: Value) -> impl Future<Output = Result<String>> + Send;
     fn update(os: &mut Os, id: &str, body: Value) -> impl Future<Output = Result<()>> + Send;
     fn delete(os: &mut Os, id: &str) -> impl Future<Output = Result<()>> + Send;
@@ -166,7 +168,7 @@ impl Common {
         change.display_name(self.name.clone()).description(self.description.clone())
     }
 
-    /// The same for an update, which cannot change the owner.
+    /// Returns the annotation changes of an update, which cannot change the owner.
     pub(super) fn changes(&self) -> Result<AnnotationChange> {
         match self.project_id.is_some() || self.tenant_id.is_some() {
             true => Err(read_only("project_id")),
@@ -214,7 +216,7 @@ pub(super) fn read_only(field: &str) -> Fault {
     Fault::bad_request(format!("Cannot update read-only attribute {field}."))
 }
 
-/// Refuses the first of these fields that asks for something that the platform lacks.
+/// Refuses the first of these fields that requests something that the platform lacks.
 pub(super) fn refuse(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, is_requested)| *is_requested) {
         Some((field, _)) => Err(Fault::unsupported(&format!("This value of '{field}'"))),
@@ -234,7 +236,7 @@ pub(super) fn is_set(value: &Value) -> bool {
     }
 }
 
-/// Clients send an empty string for an id or address that they do not have.
+/// Treats an empty string as absent, because clients send one for an ID or address that they do not have.
 pub(super) fn given(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }

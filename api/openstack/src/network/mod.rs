@@ -101,7 +101,7 @@ async fn show_extension(_: Os, Id(alias): Id) -> Reply {
     ok(&json!({ "extension": found.ok_or_else(|| Fault::not_found("Extension", &alias))? }))
 }
 
-/// Networks and routers span every zone.
+/// Returns all zones, because networks and routers span every zone.
 fn zones(os: &Os) -> BTreeSet<String> {
     os.state.nodes.values().map(|node| node.profile.zone.to_string()).collect()
 }
@@ -114,7 +114,7 @@ async fn list_zones(os: Os, query: Query) -> Reply {
     os.list("availability_zones", query, views.collect(), &["name", "resource", "state"])
 }
 
-/// Every server runs the routers and DHCP of its own VMs, so there are no agents.
+/// Returns an empty list. Every server runs the routers and DHCP of its own VMs, so there are no agents.
 async fn list_agents(_: Os) -> Reply {
     ok(&json!({ "agents": [] }))
 }

@@ -67,7 +67,7 @@ impl Body {
         Ok(Some(id))
     }
 
-    /// `external`: where the network is bridged to.
+    /// Builds the body for `/v1`. `external` is the network that this one is bridged to.
     fn for_v1(&self, os: &Os, external: Option<ResourceId>) -> Result<Value> {
         if self.is_external == Some(true) {
             let command = "scpctl external-network create public --range 203.0.113.0/24";
@@ -94,7 +94,7 @@ fn network_type(vlan: Option<u16>) -> &'static str {
     if vlan.is_some() { "vlan" } else { "flat" }
 }
 
-/// A bridged network uses no tunnel.
+/// Returns a network's MTU. A bridged network has no tunnel overhead.
 fn mtu(os: &Os, external: Option<ResourceId>) -> u32 {
     if external.is_some() {
         return ETHERNET_MTU;

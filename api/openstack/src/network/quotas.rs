@@ -15,7 +15,7 @@ const KINDS: [(&str, Kind); 6] = [
     ("floatingip", Kind::FloatingIp),
     ("security_group", Kind::SecurityGroup),
 ];
-/// Rules are limited for each group, not for the project.
+/// Quota key of rules, which are limited per group and not per project.
 const RULES: &str = "security_group_rule";
 
 pub(super) fn routes() -> Router<Cloud> {

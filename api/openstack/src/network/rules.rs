@@ -54,7 +54,7 @@ impl Body {
         }
     }
 
-    /// The protocol as it was written, in lower case. None: any.
+    /// The protocol as it was written, in lower case, or `None` for any.
     fn protocol_name(&self) -> Option<String> {
         let text = self.protocol.as_str().map_or_else(|| self.protocol.to_string(), str::to_ascii_lowercase);
         Some(text).filter(|text| is_set(&self.protocol) && text != "any")

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{Fault, Os, Query, Result, V1, input};
 
-/// Router advertisements announce the prefix, and DHCPv6 assigns the address.
+/// The IPv6 mode, in which router advertisements announce the prefix and DHCPv6 assigns the address.
 const IPV6_MODE: &str = "dhcpv6-stateful";
 
 pub(crate) struct Subnets;

@@ -118,7 +118,7 @@ struct Extend {
     new_size: Option<u32>,
 }
 
-/// An attached volume grows too, which Cinder allows from microversion 3.42 on.
+/// Extends a volume. An attached one grows too, which Cinder allows from microversion 3.42 on.
 async fn extend(os: &mut Os, id: &str, body: Extend) -> Result<()> {
     let size_mib = u64::from(body.new_size.ok_or_else(|| missing("new_size"))?) << 10;
     if size_mib <= find(os, id)?.1.size_mib {
@@ -135,7 +135,8 @@ struct Retype {
     migration_policy: Option<String>,
 }
 
-/// Replicas are added or removed, and none has to move, so both migration policies are met.
+/// Changes a volume's type. Replicas are only added or removed and none has to move, so both migration
+/// policies are met.
 async fn retype(os: &mut Os, id: &str, body: Retype) -> Result<()> {
     if !matches!(body.migration_policy.as_deref(), None | Some("never" | "on-demand")) {
         return Err(Fault::bad_request("Invalid input for migration_policy: it is never or on-demand."));
@@ -148,7 +149,8 @@ async fn retype(os: &mut Os, id: &str, body: Retype) -> Result<()> {
 #[serde(deny_unknown_fields)]
 struct Attach {
     instance_uuid: String,
-    /// As in Nova, a wish: the attachment reports the name that the guest assigns.
+    /// The requested device name. As in Nova it is only a wish: the attachment reports the name that the
+    /// guest assigns.
     #[serde(rename = "mountpoint")]
     _device: Option<String>,
     mode: Option<String>,

@@ -42,13 +42,13 @@ pub(crate) enum Source {
 #[derive(Default)]
 pub(crate) struct NewVolume {
     pub(crate) source: Source,
-    /// `None`: the size of the source.
+    /// Size in GiB, or `None` for the size of the source.
     pub(crate) size_gib: Option<u64>,
     pub(crate) replicas: Option<u8>,
     pub(crate) annotations: AnnotationChange,
 }
 
-/// What follows from a source.
+/// The initial properties that a volume takes from its source.
 #[derive(Default)]
 struct Start {
     image: Option<ImageId>,

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::snapshots;
 use crate::{Cloud, Envelope, Fault, Id, Os, Query, Reply, Result, V1, hex, input, ok, zone};
 
-/// A type's id is this one plus its number of replicas.
+/// Base of volume type IDs. A type's ID is this plus its number of replicas.
 const TYPE_IDS: u128 = 0x5c70_0000_0000_4000_8000_0000_0000_0000;
 
 pub(super) fn routes() -> Router<Cloud> {
@@ -42,7 +42,7 @@ fn type_id(replicas: u8) -> String {
     Uuid::from_u128(TYPE_IDS + u128::from(replicas)).to_string()
 }
 
-/// Of a type's name or id.
+/// The replica count of a volume type, given by name or id.
 pub(super) fn replicas_of(text: &str) -> Result<u8> {
     let found = (1..=REPLICAS_MAX).find(|it| type_name(*it) == text || type_id(*it) == text);
     found.ok_or_else(|| Fault::not_found("Volume type", text))
@@ -74,7 +74,7 @@ async fn extra_specs(_: Os, Id(id): Id) -> Reply {
     ok(&json!({ "extra_specs": type_view(replicas_of(&id)?)["extra_specs"] }))
 }
 
-/// A volume's replicas are spread over the city, whatever its zone.
+/// Lists the zones. A volume's replicas are spread over the city, whatever its zone.
 async fn zones(os: Os) -> Reply {
     let is_available = os.state.nodes_up().any(|node| node.profile.compute.runs_vms());
     let names: BTreeSet<&str> =
@@ -84,7 +84,8 @@ async fn zones(os: Os) -> Reply {
     ok(&json!({ "availabilityZoneInfo": views.collect::<Vec<_>>() }))
 }
 
-/// No transfer can be created. Horizon requests this list with every list of volumes, and with the same filters.
+/// Returns an empty list, because no transfer can be created. Horizon requests it with every list of volumes,
+/// and with the same filters.
 async fn transfers(_: Os) -> Reply {
     ok(&json!({ "transfers": [] }))
 }
@@ -109,7 +110,7 @@ async fn extensions(_: Os) -> Reply {
     ok(&json!({ "extensions": views }))
 }
 
-/// One line of a quota. A limit of -1 is none.
+/// One line of a quota. A limit of -1 means unlimited.
 struct Row {
     name: &'static str,
     limit: i64,

@@ -35,7 +35,7 @@ const SNAPSHOT: &str = "snapshot_id";
 const SOURCE_VOLUME: &str = "source_volid";
 /// The image through which a clone is being filled.
 const CLONE_IMAGE: &str = "clone_image";
-/// Present from `os-reserve` until the attachment or `os-unreserve`.
+/// Attribute that is present from `os-reserve` until the attachment or `os-unreserve`.
 const RESERVED: &str = "reserved";
 /// Precedes each key of `volume_image_metadata`.
 const IMAGE_PREFIX: &str = "image:";
@@ -125,7 +125,7 @@ pub(super) fn image_metadata(state: &State, subject: Subject) -> BTreeMap<&str, 
     attributes.filter_map(|(key, value)| Some((key.strip_prefix(IMAGE_PREFIX)?, value.as_str()))).collect()
 }
 
-/// What a copy inherits from a volume or a snapshot.
+/// The annotations that a copy inherits from a volume or a snapshot.
 fn inherited(state: &State, source: Subject, mut change: AnnotationChange) -> AnnotationChange {
     let attributes = state.annotations(source).attributes.iter();
     let passed = attributes.filter(|(key, _)| *key == BOOTABLE || key.starts_with(IMAGE_PREFIX));
@@ -186,7 +186,8 @@ pub(super) fn view(os: &Os, resource: &Resource, volume: &Volume) -> Value {
     view
 }
 
-/// Takes `all_tenants` and `project_id`. `None`: every project that the caller sees.
+/// Takes the parameters `all_tenants` and `project_id`. Returns `None` for every project that the caller
+/// sees.
 fn listed_project(os: &Os, query: &mut Query) -> Result<Option<ProjectId>> {
     let is_all = query.flag("all_tenants")?.unwrap_or_default();
     match query.take("project_id") {
@@ -240,7 +241,8 @@ async fn show(os: Os, Id(id): Id) -> Reply {
     ok(&json!({ "volume": view(&os, resource, volume) }))
 }
 
-/// The platform encrypts volumes itself, so no key is in a key manager.
+/// Returns a volume's encryption metadata. The platform encrypts volumes itself, so no key is in a key
+/// manager.
 async fn encryption(os: Os, Id(id): Id) -> Reply {
     ok(&match find(&os, &id)?.1.is_encrypted {
         true => json!({ "encryption_key_id": null, "provider": "scp", "control_location": "back-end" }),
@@ -293,7 +295,7 @@ pub(super) async fn delete(mut os: Os, Id(id): Id, mut query: Query) -> Reply {
     let copy = attribute(&os.state, resource, CLONE_IMAGE).and_then(|id| id.parse::<ImageId>().ok());
     images.extend(copy.filter(|id| os.state.compute.images.get(id).is_some_and(|it| !it.is_deleted)));
     let path = format!("/v1/volumes/{}", resource.id);
-    // First, so that the snapshots of a protected volume stay.
+    // Delete the volume first, so that the snapshots of a protected volume stay.
     os.run(V1::delete(path)).await?;
     for id in images {
         image::delete(&mut os, id).await?;

@@ -14,7 +14,7 @@ pub enum Proof {
     /// The local socket, which only root can open.
     Socket,
     Token(Credential),
-    /// A link with another city, and what that city says.
+    /// A link with another city, and that city's claims about the caller.
     Treaty(Visit),
     /// The record of an operation that this actor has started. It outlasts a login, but not the user or the API token.
     Operation(Actor),
@@ -29,13 +29,13 @@ impl Proof {
     }
 }
 
-/// How thoroughly a token is looked at.
+/// How thoroughly a token is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     Signature,
-    /// The same, but a user who must still enable a second factor gets an identity without roles.
+    /// Like the full check, but a user who must still enable a second factor gets an identity without roles.
     Enrolment,
-    /// It was verified when the stream began; is it still good?
+    /// Rechecks a credential that was verified when the stream began.
     Again,
 }
 

@@ -58,7 +58,7 @@ fn is_small_json(response: &Response) -> bool {
         && response.body().size_hint().exact().is_some_and(|bytes| bytes <= BODY_BYTES_MAX as u64)
 }
 
-/// Appends the member, so that the other members keep their bytes. None: there is nothing to add.
+/// Appends the member, so that the other members keep their bytes. Returns `None` if there is nothing to add.
 fn with_codes(json: &[u8]) -> Option<Vec<u8>> {
     let mut body = json.strip_suffix(b"}")?.to_vec();
     let value: Value = serde_json::from_slice(json).ok()?;

@@ -32,12 +32,12 @@ use super::{
 pub struct NativeCity {
     streams: BTreeMap<NodeId, NativeClient>,
     leader: Leader,
-    /// Whose turn it is.
+    /// Round-robin position.
     turn: AtomicUsize,
 }
 
 impl NativeCity {
-    /// Takes in a stream to a node that has proven itself, in the place of an older one to the same.
+    /// Adds a stream to an authenticated node, replacing an older stream to the same node.
     pub async fn add(
         &mut self,
         node: NodeId,
@@ -54,7 +54,7 @@ impl NativeCity {
         self.streams.get(&node)
     }
 
-    /// The streams to try, in this order; one that ended says so at once.
+    /// The streams to try, in order. A stream that has ended fails immediately.
     fn in_turn(&self, ask: &Ask) -> impl Iterator<Item = &NativeClient> {
         let leader = if ask.is_write() { self.leader.get() } else { None };
         let leads = leader.and_then(|leader| self.of(leader));

@@ -18,20 +18,21 @@ use super::{
     read_frame, write_frame,
 };
 
-/// Batches in progress: one is carried out while another travels.
+/// Maximum number of batches in flight: one is executed while another is in transit.
 const WINDOW: usize = 2;
-/// Asks of which a batch travels beside another: what a batch costs, whatever is in it, is then a small part of it.
+/// Minimum number of requests for a batch to be sent while another is in flight. The fixed cost of a batch is
+/// then a small part of the total.
 const COMPANY: usize = 16;
-/// Callers waiting for their asks to leave; beyond it they wait to wait.
+/// Maximum number of queued requests. Further callers wait for room in the queue.
 const WAITING_MAX: usize = 4096;
 
-/// Why there was no answer.
+/// Why a request got no result.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NativeError {
-    /// The city says no.
+    /// The city refused the request.
     #[error("{0}")]
     Refused(#[from] Failure),
-    /// The stream ended: a write that was in progress may have been carried out. Repeat it with the same
+    /// The stream ended, and a write that was in flight may have been executed. Retry it with the same
     /// request id, at any node.
     #[error("the connection is gone: {why}")]
     Gone { why: String },
@@ -42,7 +43,7 @@ struct Waiting {
     answer: oneshot::Sender<Result<Said, NativeError>>,
 }
 
-/// Who leads, as the city said last; clones are the same.
+/// The leader, as last reported by the city. Clones share the value.
 #[derive(Debug, Clone)]
 pub(super) struct Leader(Arc<watch::Sender<Option<NodeId>>>);
 
@@ -62,13 +63,14 @@ impl Leader {
     }
 }
 
-/// One stream to one node, shared by any number of callers; clones are the same. It ends with the last.
+/// One stream to one node, shared by any number of callers. Clones share the stream, which ends with the last
+/// of them.
 #[derive(Clone)]
 pub struct NativeClient {
     asks: mpsc::Sender<Waiting>,
 }
 
-/// Says who we are, and hears that we are welcome.
+/// Sends our credentials, and waits for the node to accept them.
 pub(super) async fn greet<S: AsyncRead + AsyncWrite + Send + 'static>(
     stream: S,
     token: &str,
@@ -86,7 +88,7 @@ pub(super) fn gone(why: impl std::fmt::Display) -> NativeError {
 }
 
 impl NativeClient {
-    /// Says who we are on a stream to a node that has proven itself.
+    /// Authenticates on a stream to a node that has proven its identity.
     pub async fn open(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         token: &str,
@@ -94,7 +96,7 @@ impl NativeClient {
         Self::open_under(Leader::default(), stream, token).await
     }
 
-    /// The same, and tells `leader` who leads.
+    /// Like `open`, and also keeps `leader` up to date.
     pub(super) async fn open_under(
         leader: Leader,
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
@@ -108,7 +110,7 @@ impl NativeClient {
 }
 
 impl NativeClient {
-    /// Asks what may have to be asked elsewhere again.
+    /// Sends a request that may have to be retried at another node.
     pub(super) async fn ask_shared(&self, ask: Arc<Ask>) -> Result<Said, NativeError> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Waiting { ask, answer }).await.map_err(|_| gone("it was closed"))?;
@@ -122,9 +124,9 @@ impl Asking for NativeClient {
     }
 }
 
-/// What can be asked on the native lane, of a node or of a city.
+/// The requests of the binary API, to a node or to a city.
 pub trait Asking: Sync {
-    /// Asks, and waits for the answer.
+    /// Sends a request, and waits for the response.
     fn ask(&self, ask: Ask) -> impl Future<Output = Result<Said, NativeError>> + Send;
 
     /// The index at which the keypair was committed.
@@ -158,14 +160,14 @@ fn written(said: Said) -> Result<u64, NativeError> {
 
 type Callers = Vec<oneshot::Sender<Result<Said, NativeError>>>;
 
-/// Sends what waits and hands out what is answered, until either side has no more to say.
+/// Sends queued requests and delivers responses, until either side is done.
 async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
     mut reader: ReadHalf<S>,
     mut writer: WriteHalf<S>,
     mut waiting: mpsc::Receiver<Waiting>,
     leader: Leader,
 ) {
-    // Frames are read aside: reading one must not be given up half way.
+    // Read frames in a separate task, because reading one must not be cancelled halfway.
     let (frames, mut answered) = mpsc::channel(WINDOW);
     let reading = tokio::spawn(async move {
         while let Ok(Some(answers)) = read_frame::<Answers>(&mut reader).await {
@@ -194,13 +196,15 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
                 }
             }
         }
-        // Callers that are answered together ask again together, though not at once: half of them are waited for.
+        // Callers that are answered together send again together, though not simultaneously, so wait for half
+        // of them.
         let travelling: usize = under_way.values().map(Vec::len).sum();
         let room = if next.len() < COMPANY.max(travelling / 2) { 1 } else { WINDOW };
         if next.is_empty() || under_way.len() >= room {
             continue;
         }
-        // Callers that were answered together ask again together: each gets its turn before the batch leaves.
+        // Callers that were answered together send again together. Yield, so that each gets its turn before
+        // the batch leaves.
         tokio::task::yield_now().await;
         while next.len() < ASKS_MAX
             && let Ok(asked) = waiting.try_recv()
@@ -215,7 +219,7 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
             break;
         }
     }
-    // Whoever still waits hears that it is closed, by the end of their channel.
+    // Waiting callers learn of the closure when their channel ends.
     reading.abort();
     let _ = writer.shutdown().await;
 }
@@ -223,7 +227,7 @@ async fn carry<S: AsyncRead + AsyncWrite + Send + 'static>(
 fn hand_out(under_way: &mut BTreeMap<u64, Callers>, answers: Answers) {
     let Some(callers) = under_way.remove(&answers.number) else { return };
     for (caller, answer) in callers.into_iter().zip(answers.answers) {
-        // Whoever asked may have gone.
+        // The caller may have gone away.
         let _ = caller.send(answer.map_err(NativeError::from));
     }
 }

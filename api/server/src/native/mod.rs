@@ -54,49 +54,50 @@ pub use self::{
 };
 pub use crate::event_visibility::SubjectKind;
 
-/// Version of the frames.
+/// Version of the frame format.
 const VERSION: u16 = 3;
-/// Asks of one frame: enough to fill a group commit, few enough that the first does not wait for the last.
+/// Maximum requests per frame: enough to fill a group commit, and few enough that the first does not wait for
+/// the last.
 pub const ASKS_MAX: usize = 512;
-/// Batches of one stream in progress: one on its way to the disk, one gathering behind it, and as many again
-/// for the way there and back.
+/// Maximum batches in flight per stream: one on its way to the disk, one gathering behind it, and as many
+/// again for the round trip.
 pub const BATCHES_MAX: usize = 4;
-/// The largest frame: [`ASKS_MAX`] keys of the largest size, and some.
+/// Maximum frame size: [`ASKS_MAX`] keys of the largest size, plus overhead.
 const FRAME_BYTES_MAX: usize = 8 << 20;
-/// Capacity taken before the bytes are there, which costs no memory yet; more is taken as they arrive.
+/// Capacity reserved before the bytes arrive, which costs no memory yet. More is reserved as they arrive.
 const READ_AHEAD_BYTES: usize = 256 << 10;
 
-/// The first frame of a program.
+/// The first frame that a client sends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Hello {
     token: String,
     purpose: Purpose,
 }
 
-/// What a stream is for.
+/// The purpose of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Purpose {
     Ask,
     Watch,
 }
 
-/// Asks that travel together.
+/// Requests that are sent together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Batch<A = Ask> {
     number: u64,
     asks: Vec<A>,
 }
 
-/// The answers to one batch, each at its ask's place.
+/// The responses to one batch, each at its request's index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Answers {
     number: u64,
     answers: Vec<Result<Said, Failure>>,
-    /// Who leads, as far as this node knows: writes are shortest there.
+    /// The leader, as far as this node knows. Writes are fastest there.
     leader: Option<NodeId>,
 }
 
-/// What can be asked.
+/// A request of the binary API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
     /// A new keypair; answered by [`Said::Written`].
@@ -108,7 +109,7 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// Bytes that it takes when it is encoded, roughly.
+    /// The approximate encoded size, in bytes.
     fn room(&self) -> usize {
         const WORDS_BYTES: usize = 64;
         match self {
@@ -117,7 +118,7 @@ impl Ask {
         }
     }
 
-    /// It changes something.
+    /// Whether the request changes anything.
     fn is_write(&self) -> bool {
         match self {
             Self::CreateKeypair { .. } | Self::DeleteKeypair { .. } => true,
@@ -136,7 +137,7 @@ pub struct NewKeypair {
     pub public_key: String,
 }
 
-/// What is answered.
+/// A response of the binary API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Said {
     /// Committed at this index, and applied at the node that answers.
@@ -156,7 +157,7 @@ pub struct KeptKeypair {
     pub created_at: Timestamp,
 }
 
-/// Why not: what HTTP's problem details say, without their form.
+/// An error response: the contents of HTTP's problem details, without their format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{detail}")]
 pub struct Failure {
@@ -185,7 +186,7 @@ enum FrameError {
     Codec(#[from] CodecError),
 }
 
-/// The next frame; none at the stream's end.
+/// Reads the next frame; `None` at the end of the stream.
 async fn read_frame<T: DeserializeOwned>(
     reader: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<T>, FrameError> {

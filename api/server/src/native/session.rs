@@ -27,18 +27,18 @@ use crate::{
     v1::Problem,
 };
 
-/// A node that knew itself up to date within this permits writes by what it knows: three of the rounds in
-/// which it finds out.
+/// A node that confirmed its state within this time authorises writes from its local state. The value covers
+/// three rounds of confirmation.
 pub const FRESH_MS_MAX: u64 = 3_000;
-/// Who connects has this long to say who they are.
-/// What is read before the token is checked: the token, and the filter of a watch.
+/// Limit on what is read before the token is checked: the token, and the filter of a watch. A client has only
+/// a limited time to send it.
 const HELLO_BYTES_MAX: u64 = 16 << 10;
 const HELLO_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// Serves streams of users' programs.
+/// Serves the streams of API clients.
 pub struct Native {
     cluster: Arc<dyn Cluster>,
-    /// For subscriptions.
+    /// Limits the number of subscriptions.
     places: Arc<Semaphore>,
 }
 
@@ -106,7 +106,7 @@ impl Native {
 async fn serve_asks(session: Session, reader: impl AsyncRead + Unpin, writer: impl AsyncWrite + Unpin) {
     let (answers, answered) = mpsc::channel(BATCHES_MAX);
     let session = Arc::new(session);
-    // One that ends takes the other with it, and with both the batches that are in progress.
+    // When either half ends, the other is dropped too, along with the batches in progress.
     tokio::select! {
         () = ask(session, reader, answers) => {}
         () = answer(writer, answered) => {}
@@ -127,12 +127,12 @@ async fn ask(session: Arc<Session>, mut reader: impl AsyncRead + Unpin, answers:
         batches.spawn(async move {
             let outcomes = session.carry_out(asks).await;
             let answered = Answers { number, answers: outcomes, leader: session.cluster.leader() };
-            // An error means that the program is gone.
+            // An error means that the client is gone.
             let _ = answers.send(answered).await;
             drop(place);
         });
     }
-    // The program says no more; it may still wait for what it asked.
+    // The client sends no more, but may still be waiting for its responses.
     while batches.join_next().await.is_some() {}
 }
 
@@ -151,21 +151,21 @@ struct Session {
     token: Credential,
 }
 
-/// What a batch is permitted by.
+/// The snapshot against which a batch is authorised.
 struct View {
     state: Arc<State>,
     identity: Identity,
     linearizable: bool,
 }
 
-/// An ask that is decided, or how it goes on.
+/// The outcome of a request, or its next step.
 enum Next {
     Done(Outcome),
     Propose(Proposal),
 }
 
 impl Session {
-    /// One answer for each, in order.
+    /// Executes the requests and returns one outcome for each, in order.
     async fn carry_out(&self, asks: Vec<Ask>) -> Vec<Outcome> {
         let count = asks.len();
         let reads = asks.iter().any(|ask| matches!(ask, Ask::ShowKeypair { .. }));
@@ -183,7 +183,7 @@ impl Session {
         for ask in asks {
             let mut next = self.next(view, &ask);
             if !view.linearizable && matches!(next, Next::Done(Err(_))) {
-                // What this node knows may be behind what another has answered already.
+                // This node's state may lag behind what another node has already acknowledged.
                 if denied.is_none() {
                     denied = Some(self.view(true).await);
                 }
@@ -209,7 +209,7 @@ impl Session {
         outcomes
     }
 
-    /// The state to look at, and who asks as of it.
+    /// The state to read, and the caller's identity in that state.
     async fn view(&self, linearizable: bool) -> Result<View, Problem> {
         let mut linearizable = linearizable;
         let consistency = if linearizable { Consistency::Linearizable } else { Consistency::Stale };
@@ -249,10 +249,10 @@ fn written(answer: Result<scp_model::Answer, scp_cluster::ClusterError>) -> Outc
     Ok(Said::Written { index: answer.index })
 }
 
-/// A request id counts for its user only: nobody is answered by another's request.
+/// Scopes a request id to its user, so that nobody gets the response to another user's request.
 fn scoped(request: RequestId, identity: &Identity) -> RequestId {
     let user = identity.user().map(|user| user.0).unwrap_or_default();
-    // So short that all of it is one block of the hash.
+    // The input is short enough to fit in one block of the hash.
     RequestId(crate::derived(request.0, &[b"native", user.as_bytes()]))
 }
 
@@ -266,7 +266,7 @@ fn not_found(id: KeypairId) -> Problem {
 
 fn show(view: &View, id: KeypairId) -> Outcome {
     let found = view.state.tenancy.keypairs.get(&id);
-    // What somebody may not see does not exist for them.
+    // An object that the caller may not see is reported as not found.
     let keypair = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok());
     let keypair = keypair.ok_or_else(|| not_found(id))?;
     Ok(Said::Keypair(Box::new(KeptKeypair {
@@ -291,7 +291,8 @@ fn delete(view: &View, request: RequestId, id: KeypairId) -> Result<(RequestId, 
     let command = Command::DeleteKeypair(DeleteKeypair { id });
     let found = view.state.tenancy.keypairs.get(&id);
     let Some(keypair) = found.filter(|it| may(view, Action::KeypairRead, it.project).is_ok()) else {
-        // A repeated deletion finds nothing to delete: the state has its answer, or says that it is gone.
+        // A repeated deletion finds nothing to delete: the state has its response, or reports that the object
+        // is gone.
         let carried_out = view.state.requests.get(&scoped(request, &view.identity)).is_some();
         return if carried_out { Ok((request, command)) } else { Err(not_found(id)) };
     };

@@ -41,7 +41,8 @@ pub(super) async fn execute(run: &mut Run, work: &CopyImage) -> Result<(), Probl
     run.finish(Command::ChangeImage(ChangeImage { id: work.image, changes })).await
 }
 
-/// Takes a snapshot in the volume's replicas, and returns the command that creates its image. None: the data must be copied.
+/// Takes a snapshot in the volume's replicas, and returns the command that creates its image. Returns `None`
+/// if the data must be copied.
 async fn snapshot(call: &Call, work: &CopyImage) -> Result<Option<Command>, Problem> {
     let CopyImage { image: id, project, visibility, source: CopySource::Volume(volume), .. } = *work else {
         return Ok(None);

@@ -27,12 +27,13 @@ use tokio_util::io::StreamReader;
 
 use crate::{Code, call::Call, v1::Problem};
 
-/// The name of such an archive.
+/// The name of an archive that holds an operation's file.
 pub(crate) const NAME: &str = "operation-file";
 const HEADER_BYTES: usize = 128;
 const OVERHEAD_BYTES: u64 = (HEADER_BYTES + MAX_TAG_LEN) as u64;
 const DATA_BYTES: u64 = CHUNK_BYTES - OVERHEAD_BYTES;
-/// A node stores an archive as chunks and as one file, and as much again must stay free.
+/// Free space needed, as a multiple of an archive's size. A node stores it as chunks and as one file, and as
+/// much again must stay free.
 const FREE_FACTOR: u64 = 4;
 /// The scheduler assigns replicas within this time, if any node can take one.
 const ASSIGNED_WITHIN: Duration = Duration::from_secs(3);
@@ -146,7 +147,8 @@ pub(crate) fn length(file: &Image) -> u64 {
     stored.saturating_sub(stored.div_ceil(CHUNK_BYTES) * OVERHEAD_BYTES)
 }
 
-/// The file's bytes from an offset on. [`io::ErrorKind::InvalidData`]: it is not one of the caller's.
+/// The file's bytes from an offset on. Fails with [`io::ErrorKind::InvalidData`] if the file is not the
+/// caller's.
 pub(crate) async fn read(call: &Call, file: &Image, offset: u64) -> Result<ByteStream, Problem> {
     let (cluster, file, owner) = (call.server.shared.cluster.clone(), Arc::new(file.clone()), owner(call));
     let list = cluster.image_piece(&file, file.content.manifest).await?;

@@ -33,7 +33,7 @@ use crate::{
     v1::{Node, Problem},
 };
 
-/// A wait that ends undoes the operation, so it is longer than a client's default.
+/// Default wait. It is longer than a client's default, because a wait that times out undoes the operation.
 const WAIT_S: u64 = 900;
 
 pub struct Runner<'a> {

@@ -135,7 +135,8 @@ pub(crate) fn has_no_rival(call: &Call, id: OperationId, work: &Work) -> Result<
         .remedy(format!("Wait for it: scpctl operation wait {}", rival.id)))
 }
 
-/// Returns none when the operation has succeeded, and the call's state shows its result. A client that does not wait gets a response.
+/// Returns `None` when the operation has succeeded, and the call's state shows its result. A client that does
+/// not wait gets a response.
 pub(crate) async fn join(
     call: &mut Call,
     id: OperationId,

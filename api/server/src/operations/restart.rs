@@ -27,7 +27,7 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// A node that has rejoined gossips every two seconds.
+/// Maximum age of a node's last gossip message. A node that has rejoined gossips every two seconds.
 const HEARD_WITHIN_MS: u64 = 5000;
 
 pub(super) fn admit(call: &Call, restart: &mut NodeRestart) -> Result<Workflow, Problem> {

@@ -17,7 +17,7 @@ use scp_state::feasibility;
 use super::{Run, run::propose};
 use crate::{Code, v1::Problem};
 
-/// A node stores an image as chunks and as one file.
+/// Number of copies that a node stores of an image: as chunks and as one file.
 const COPIES: u64 = 2;
 /// The image store leaves a hole for a block of zeros of this size.
 const HOLE_BYTES: usize = 16 << 10;

@@ -23,11 +23,11 @@ use crate::{
 /// A source that delivers no byte for this long has hung. A sleeping NAS or a treaty's rate limit pauses for a minute or two.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(900);
 
-/// Notes take a part of the record's report, whose rest is for the result.
+/// Size limit of the notes. The rest of the record's report is for the result.
 const NOTES_BYTES_MAX: usize = 16 << 10;
 const MORE_NOTES: &str = "warning: further notes are left out";
 
-/// What only the runner knows of its operation.
+/// Details of an operation that only its runner knows.
 #[derive(Clone, Default)]
 pub(crate) struct Live {
     pub(crate) progress: OperationProgress,
@@ -37,7 +37,7 @@ pub(crate) struct Live {
 }
 
 pub struct Run {
-    /// Its state includes what this attempt has committed through [`Self::commit`].
+    /// The call, whose state includes what this attempt has committed through [`Self::commit`].
     pub call: Call,
     fence: Option<OperationFence>,
     pub(super) live: watch::Sender<Live>,
@@ -92,7 +92,7 @@ impl Run {
         Self { call, fence, live, unrecorded: Vec::new() }
     }
 
-    /// For a city that cannot store operations yet.
+    /// Creates a run without a record, for a city that cannot store operations yet.
     pub fn unrecorded(call: Call) -> Self {
         Self { call, fence: None, live: watch::Sender::default(), unrecorded: Vec::new() }
     }
@@ -109,7 +109,7 @@ impl Run {
         step
     }
 
-    /// The same for commands that [publish](Operation::is_published) the operation.
+    /// A step call for commands that [publish](Operation::is_published) the operation.
     pub fn publishing_step(&self) -> Call {
         self.step().publishing()
     }
@@ -211,7 +211,8 @@ impl Drop for Run {
     }
 }
 
-/// Acts as the node, because a withdrawn permission may be what ended the request.
+/// Deletes images as the node and not as the user, because a withdrawn permission may be what ended the
+/// request.
 async fn delete_images(cluster: Arc<dyn Cluster>, ids: Vec<ImageId>) {
     for id in ids {
         let (actor, command) = (Actor::Leader(cluster.node()), Command::DeleteImage(DeleteImage { id }));

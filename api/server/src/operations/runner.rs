@@ -45,18 +45,21 @@ use crate::{
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Progress is committed for clients of other nodes. The runner's own clients read it from memory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
-/// The attempts after a takeover span about four minutes, which outlasts the failover of their source.
+/// Backoff after a takeover. The attempts span about four minutes, which outlasts the failover of their
+/// source.
 const RETRY: Backoff = Backoff::from_millis(2_000, 60_000);
-/// A workflow starts again after a failover of its database, but not for ever if its own dump crashes the engine.
+/// Maximum number of attempts of a workflow. It restarts after a failover of its database, but not forever if
+/// its own dump crashes the engine.
 pub(super) const WORKFLOW_ATTEMPTS_MAX: u32 = 5;
-/// Without progress, a runner still reports once in so many intervals, so that the scheduler keeps it.
+/// Without progress, a runner still reports once in this many intervals, so that the scheduler keeps it.
 const SILENT_INTERVALS_MAX: u64 = 6;
-/// Each operation writes to the system disk as fast as it can. Further ones wait.
+/// Maximum number of concurrent operations, because each writes to the system disk as fast as it can. Further
+/// ones wait.
 const CONCURRENT_MAX: usize = 8;
 
 pub(crate) struct Runners {
     places: Semaphore,
-    /// Jobs can wait for a lock for hours, and must not hold up snapshots.
+    /// A separate limit for jobs, which can wait for a lock for hours and must not delay snapshots.
     pub(super) jobs: Semaphore,
     tasks: Mutex<BTreeMap<OperationId, watch::Receiver<Live>>>,
     stop: CancellationToken,
@@ -78,13 +81,14 @@ impl Runners {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// None: this node does not run the operation.
+    /// Returns `None` if this node does not run the operation.
     pub(crate) fn live(&self, id: OperationId) -> Option<Live> {
         self.tasks().get(&id).map(|live| live.borrow().clone())
     }
 }
 
-/// When it stops, so do the tasks. Their operations continue after a restart, or on another node.
+/// Runs the operations assigned to this node. When it stops, so do their tasks; the operations continue after
+/// a restart, or on another node.
 pub(crate) async fn run_assigned(server: Server, stop: CancellationToken) {
     let _stops_tasks = server.shared.runners.stop.clone().drop_guard();
     let proofs = super::restore::proof::start_due(server.clone());
@@ -154,7 +158,8 @@ impl Runner {
         }
     }
 
-    /// The lost runner may have served the source too, or still have a snapshot open there.
+    /// Whether an attempt is worth retrying. The lost runner may also have served the source, or still have a
+    /// snapshot open there.
     fn is_worth_retrying(&self, problem: &Problem) -> bool {
         if let Work::Workflow(_) = self.operation.work {
             return matches!(problem.status, 502 | 503) && self.operation.attempts < WORKFLOW_ATTEMPTS_MAX;
@@ -166,12 +171,12 @@ impl Runner {
             && self.live.borrow().progress.done_bytes == 0
     }
 
-    /// Returns the index of the change; none: it was refused.
+    /// Proposes a change, and returns its index, or `None` if it was rejected.
     async fn propose(&self, change: OperationChange) -> Option<u64> {
         propose(self.cluster(), &self.live, self.operation.command(change)).await.ok()
     }
 
-    /// Returns none if the update is refused.
+    /// Proposes an update. Returns `None` if it is rejected.
     async fn update(&self, update: OperationUpdate) -> Option<u64> {
         let Operation { epoch, runner, .. } = *self.operation;
         self.propose(OperationChange::Update { epoch, runner, update }).await
@@ -235,7 +240,7 @@ impl Runner {
         let withdrawn = call.permit.clone().withdrawn(Expiry::Ends);
         let mut run = Run::new(call, &self.operation, self.live.clone());
         let work = async {
-            // A workflow mostly waits, and needs no place.
+            // A workflow mostly waits, and needs no slot.
             let count = u32::from(!matches!(self.operation.work, Work::Workflow(_)));
             let _place = self.server.shared.runners.places.acquire_many(count).await;
             run.call.state = self.cluster().read(Consistency::Stale).await?.state;
@@ -256,7 +261,7 @@ impl Runner {
         }
     }
 
-    /// Returns if a report is refused.
+    /// Reports progress periodically, and returns if a report is rejected.
     async fn report_progress(&self) {
         let (mut reported, mut report) = (self.operation.progress, OperationReport::default());
         for round in 1_u64.. {

@@ -25,7 +25,7 @@ use crate::{
     v1::{OperationReport, Problem},
 };
 
-/// A server that has restarted gets its keys from the others within seconds.
+/// How long to wait for the keys, which a restarted server gets from the others within seconds.
 const UNLOCKED_WITHIN_S: u32 = 120;
 
 /// The form in which an operation's record holds a value.
@@ -74,7 +74,7 @@ pub fn id(call: &Call) -> OperationId {
     OperationId(call.made_id())
 }
 
-/// Starts the operation. Returns none when it has succeeded, or a response for a client that does not wait.
+/// Starts the operation. Returns `None` when it has succeeded, or a response for a client that does not wait.
 pub async fn perform(
     call: &mut Call,
     mut work: Workflow,
@@ -131,7 +131,7 @@ async fn steps(run: &mut Run, work: &Workflow) -> Result<Value, Problem> {
 /// A request that its user may start.
 pub(crate) struct Admitted {
     pub(crate) work: Workflow,
-    /// What its jobs are expected to write.
+    /// Expected size of the output of the workflow's jobs.
     pub(crate) output_bytes: u64,
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn admit(call: &Call, request: &mut Request) -> Result<Admitted, Prob
             push.project = Some(project.to_string());
             let name =
                 Name::new(&push.name).map_err(|error| Problem::invalid_field("name", error.to_string()))?;
-            // As one of the files, the package outlasts a long import.
+            // Listing the package among the files keeps it alive during a long import.
             let files =
                 push.change.package.iter().filter_map(|id| archive(call, Some(project), id).ok()).collect();
             Workflow {

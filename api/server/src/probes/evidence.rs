@@ -15,7 +15,8 @@ use crate::{
     view::node_reference,
 };
 
-/// ext4 refuses a write that does not fit as a whole, so a full share can have some blocks left.
+/// Free space below which a share counts as full. ext4 rejects a write that does not fit as a whole, so a
+/// full share can have some blocks left.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Default)]

@@ -27,7 +27,7 @@ pub(crate) use self::evidence::Evidence;
 use super::view::node_reference;
 use crate::v1::{ProbeResult, ServiceKind, ServiceState};
 
-/// For a request and its reply to cross the network.
+/// Time allowed for a request and its reply to cross the network.
 const TRANSIT_TIME: Duration = Duration::from_secs(1);
 
 pub(crate) type Probe = (NodeId, Target);
@@ -145,7 +145,7 @@ impl<'a> Prober<'a> {
         targets.into_iter().map(|target| (node, target)).zip(outcomes).collect()
     }
 
-    /// The error is the outcome of all targets.
+    /// Runs probes on a node. An error is the outcome of all targets.
     async fn outcomes(&self, node: NodeId, targets: &[Target]) -> Result<Vec<Outcome>, Outcome> {
         let name = node_reference(self.state, node).name;
         let no_answer = Outcome::Unknown(format!("{name} does not answer"));

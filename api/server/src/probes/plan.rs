@@ -22,7 +22,7 @@ use crate::v1::ServiceKind;
 
 /// A database or VM that has not come up within this time counts as down.
 const STARTED_WITHIN_MS: u64 = 10 * 60_000;
-/// The same for a new share.
+/// A new share that is not served within this time counts as down.
 const SERVED_WITHIN_MS: u64 = 60_000;
 /// Some guests never write to their boot disk. They count as booted after this time.
 const BOOTED_WITHIN_MS: u64 = 60_000;
@@ -34,7 +34,7 @@ pub(crate) fn all(state: &State, now: Timestamp) -> Vec<Service> {
     resources.chain(shares).filter_map(|it| resource(state, it.key(), now)).chain(vms).collect()
 }
 
-/// None: the resource is not meant to answer requests.
+/// Returns `None` if the resource is not meant to answer requests.
 pub(crate) fn resource(state: &State, key: ResourceKey, now: Timestamp) -> Option<Service> {
     let resource = state.resources.get(&key).filter(|it| !it.is_trashed())?;
     match key.kind {
@@ -167,7 +167,7 @@ fn head(state: &State, volume: ResourceId) -> Option<Probe> {
     Some((state.storage.volumes.get(&volume)?.head?.node, Target::Volume(volume)))
 }
 
-/// None: the VM is stopped or paused on purpose.
+/// Returns `None` if the VM is stopped or paused on purpose.
 pub(crate) fn vm(state: &State, vm: &Vm, now: Timestamp) -> Option<Service> {
     if vm.spec.power == Power::Stopped || vm.control.is_paused || vm.is_deleting() {
         return None;

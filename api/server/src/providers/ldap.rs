@@ -14,12 +14,12 @@ use scp_model::Timestamp;
 
 use super::{Account, Opened};
 
-/// For a connection, and for each response.
+/// Timeout for connecting, and for each response.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const ACTIVE_DIRECTORY_CAPABILITY: &str = "1.2.840.113556.1.4.800";
 /// The result codes of a refused bind: constraint violation, inappropriate authentication, invalid credentials, unwilling to perform.
 const REFUSED: [u32; 4] = [19, 48, 49, 53];
-/// From 1601, the epoch of `accountExpires`, to 1970.
+/// Milliseconds from 1601, the epoch of `accountExpires`, to 1970.
 const WINDOWS_EPOCH_MS: u64 = 11_644_473_600_000;
 const ANY: &str = "(objectClass=*)";
 #[rustfmt::skip]
@@ -31,7 +31,7 @@ const ATTRIBUTES: &[&str] = &[
 pub(crate) struct Entry(SearchEntry);
 
 impl Entry {
-    /// A binary value that happens to be UTF-8 is among the texts.
+    /// Returns an attribute's values. A binary value that happens to be UTF-8 is found among the text values.
     fn values(&self, name: &str) -> Vec<&[u8]> {
         let texts = self.0.attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
         let binary = self.0.bin_attrs.iter().filter(|it| it.0.eq_ignore_ascii_case(name)).flat_map(|it| it.1);
@@ -44,7 +44,8 @@ impl Entry {
         String::from_utf8_lossy(first.unwrap_or_default()).into_owned()
     }
 
-    /// A lockout after wrong passwords does not count, because anybody can cause it.
+    /// Whether the account is disabled. A lockout after wrong passwords does not count, because anybody can
+    /// cause it.
     fn is_disabled(&self, now: Timestamp) -> bool {
         let number = |name: &str| self.text(&[name]).parse::<u64>().ok().filter(|it| *it != 0);
         number("userAccountControl").is_some_and(|flags| flags & 2 != 0)
@@ -88,7 +89,7 @@ async fn connect(url: &str, ca: &str) -> Result<Ldap, String> {
         };
         format!("no TLS connection to {url}: {error}. {advice}")
     })?;
-    // It ends when the handle is dropped.
+    // The task ends when the handle is dropped.
     tokio::spawn(connection.drive());
     Ok(ldap)
 }
@@ -157,7 +158,8 @@ impl Connection {
         Ok(this)
     }
 
-    /// A service account without read access would report everybody as deleted.
+    /// Checks that the service account can read the search bases. Otherwise it would report everybody as
+    /// deleted.
     pub(crate) async fn check_bases(&mut self) -> Result<(), String> {
         for base in [&self.base, &self.group_base] {
             let found = search(&mut self.ldap, base, Scope::Base, ANY, &["1.1"]).await;
@@ -221,13 +223,13 @@ impl Connection {
         Ok(self.people(&condition).await?.pop())
     }
 
-    /// None: the account is disabled, expired or deleted.
+    /// Returns `None` if the account is disabled, expired or deleted.
     pub(crate) async fn recheck(&mut self, subject: &str, now: Timestamp) -> Result<Option<Account>, String> {
         let Some(entry) = self.find_subject(subject).await? else { return Ok(None) };
         self.account(&entry, now).await
     }
 
-    /// None: the account is disabled or expired.
+    /// Returns `None` if the account is disabled or expired.
     pub(crate) async fn account(&mut self, entry: &Entry, now: Timestamp) -> Result<Option<Account>, String> {
         if entry.is_disabled(now) {
             return Ok(None);
@@ -255,7 +257,7 @@ impl Connection {
         search(&mut self.ldap, &self.group_base, Scope::Subtree, &filter, &["sAMAccountName", "cn"]).await
     }
 
-    /// Unlike `memberOf`, `tokenGroups` includes nested groups and the primary group.
+    /// Reads `tokenGroups`, which unlike `memberOf` includes nested groups and the primary group.
     async fn token_groups(&mut self, entry: &Entry) -> Result<Vec<Entry>, String> {
         let mut sids = Vec::new();
         for found in search(&mut self.ldap, entry.dn(), Scope::Base, ANY, &["tokenGroups"]).await? {

@@ -39,9 +39,10 @@ use crate::{
     v1::Problem,
 };
 
-/// Concurrent logins on one node, so that a silent directory cannot occupy all of the API's requests.
+/// Maximum number of concurrent logins on one node, so that a silent directory cannot occupy all of the API's
+/// requests.
 const LOGINS_MAX: usize = 64;
-/// Below the time limits of the API and the router.
+/// Timeout of a login, which is below the time limits of the API and the router.
 const LOGIN_WITHIN: Duration = Duration::from_secs(18);
 
 pub(crate) struct Limits {
@@ -123,7 +124,7 @@ pub(crate) struct Account {
     pub subject: String,
     pub login: String,
     pub person: Person,
-    /// See [`folded`].
+    /// Group names; see [`folded`].
     pub groups: BTreeSet<String>,
 }
 
@@ -141,7 +142,7 @@ fn person(full_name: &str, email: &str) -> Person {
     Person { full_name: printable(full_name), email: printable(email) }
 }
 
-/// Whose password is checked.
+/// The person whose password is checked.
 #[derive(Clone, Copy)]
 pub(crate) enum Claimant<'a> {
     Typed(&'a str),
@@ -167,7 +168,7 @@ async fn locate(
     Ok(entry.map(|entry| (provider, connection, entry)))
 }
 
-/// Checks a password by LDAP. None: no directory knows the person.
+/// Checks a password by LDAP. Returns `None` if no directory knows the person.
 pub(crate) async fn check_password(
     server: &Server,
     state: &State,

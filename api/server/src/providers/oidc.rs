@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use super::{Account, Opened};
 use crate::Server;
 
-/// For each of a login's three requests.
+/// Timeout for each of a login's three requests.
 const TIMEOUT: Duration = Duration::from_secs(6);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const ALGORITHMS: [Algorithm; 6] = [
@@ -32,7 +32,7 @@ const ALGORITHMS: [Algorithm; 6] = [
     Algorithm::EdDsa,
 ];
 
-/// `PROVIDER~RANDOM`. The caller may append `~` and text of its own.
+/// Creates the ID of a pending login, `PROVIDER~RANDOM`. The caller may append `~` and its own text.
 pub(crate) fn new_pending(provider: &Name) -> String {
     format!("{provider}~{}", BASE64URL_NOPAD.encode(&rand::random::<[u8; 32]>()))
 }
@@ -65,7 +65,7 @@ fn with_causes(error: &dyn Error) -> String {
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
-/// A body that is not JSON is returned as null.
+/// Sends a request, and returns the status and the JSON body. A body that is not JSON is returned as null.
 async fn fetch(request: RequestBuilder) -> Result<(StatusCode, Value), String> {
     let failed =
         |error: reqwest::Error| format!("{}. Check the URL, --ca and the city's proxy", with_causes(&error));
@@ -182,7 +182,7 @@ impl Issuer {
         Ok(request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form.finish()))
     }
 
-    /// The inner error: the provider has refused the grant itself.
+    /// Requests tokens. The inner error means that the provider has rejected the grant itself.
     async fn tokens(&self, grant: &[(&str, &str)]) -> Result<Result<Value, String>, String> {
         let (status, body) = fetch(self.token_request(grant)?).await?;
         let error = super::printable(text(&body, &["error_description", "error"]));
@@ -249,8 +249,9 @@ impl Issuer {
         Ok(())
     }
 
-    /// The person's current groups, from a new ID token that TLS authenticates. None: the provider does not vouch for the person.
-    /// A new access token alone proves nothing: glewlwyd also issues one for a disabled person.
+    /// The person's current groups, from a new ID token that TLS authenticates, or `None` if the provider
+    /// does not vouch for the person. A new access token alone proves nothing, because glewlwyd also issues
+    /// one for a disabled person.
     pub(crate) async fn refresh(&self, token: &str) -> Result<Option<BTreeSet<String>>, String> {
         let grant = [("grant_type", "refresh_token"), ("refresh_token", token)];
         let claims = self.tokens(&grant).await?.ok().and_then(|tokens| claims_of(&tokens));

@@ -12,9 +12,9 @@ use uuid::Uuid;
 use super::{Account, Opened, ldap::Connection};
 use crate::{Code, Server, v1::Problem};
 
-/// Longer than an election.
+/// Commit timeout, longer than an election takes.
 const COMMIT_WITHIN: Duration = Duration::from_secs(5);
-/// Leaves space for a number.
+/// Maximum length of a user name's stem, which leaves space for a number.
 const STEM_BYTES_MAX: usize = 50;
 
 /// A free user name that resembles the login: `joão.simões@town.example` becomes `joao.simoes`.
@@ -128,7 +128,7 @@ async fn recheck(server: &Server, state: &State, name: &str) -> Result<(), Strin
     let mut connection = Connection::open(&provider).await?;
     let mut outcome = Ok(());
     for (user, link) in state.users_of_provider(&provider.name) {
-        // A leaver who returns is enabled by the next login.
+        // A departed user who returns is enabled by the next login.
         if !user.enabled {
             continue;
         }

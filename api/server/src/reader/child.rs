@@ -16,7 +16,7 @@ use super::{Failure, Files, MEMORY_MIB_MAX, Order, READ_WITHIN};
 
 /// The argument that makes `scpd` a reader.
 pub const COMMAND: &str = "package-read";
-/// Below the ranges of sandboxes, and no account's.
+/// User ID of the reader. It is below the ranges of sandboxes, and belongs to no account.
 const USER: u32 = 0x1fff_0000;
 
 /// Executes one job. Call it before any thread is started.
@@ -38,7 +38,7 @@ fn confine(order: &mut Order) -> io::Result<()> {
         |resource, most: u64| setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
     limit(Resource::Data, MEMORY_MIB_MAX << 20)?;
     limit(Resource::Core, 0)?;
-    // It also ends if `scpd` is killed meanwhile.
+    // The CPU limit ends the child even if `scpd` is killed meanwhile.
     limit(Resource::Cpu, READ_WITHIN.as_secs())?;
     // A developer's `scpd` has no privileges to give up.
     if geteuid().is_root() {

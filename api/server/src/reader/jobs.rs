@@ -25,7 +25,7 @@ pub(crate) enum Job {
     ExtractDump { file_name: String, flags: Box<Settings>, path: String },
     /// Gives the private files that a stored package serves.
     FindExposed { program: Box<Program> },
-    /// Gives the [`v1::OvfContents`].
+    /// Returns the [`v1::OvfContents`].
     ReadDescriptor(v1::OvfRead),
 }
 

@@ -31,10 +31,10 @@ use tokio::{
 pub use self::child::{COMMAND, main};
 use self::jobs::Job;
 
-/// WordPress takes seconds.
+/// Time limit for reading a package. WordPress takes seconds.
 const READ_WITHIN: Duration = Duration::from_secs(120);
 const MEMORY_MIB_MAX: u64 = 512;
-/// The findings of a large package take some hundred KiB.
+/// Maximum size of a result. The findings of a large package take a few hundred KiB.
 const RESULT_BYTES_MAX: u64 = 8 << 20;
 
 /// Starts this program with the argument [`COMMAND`].
@@ -86,7 +86,7 @@ pub(crate) struct Files {
 
 #[derive(Clone)]
 pub(crate) struct Reader {
-    /// None: jobs run on a thread of this process, as in simulations.
+    /// If `None`, jobs run on a thread of this process, as in simulations.
     pub(crate) program: Option<Program>,
     pub(crate) directory: PathBuf,
 }
@@ -111,7 +111,7 @@ impl Reader {
 }
 
 impl Order {
-    /// The result as JSON.
+    /// Executes the job and returns its result as JSON.
     fn execute(self, files: Files) -> Result<String, Failure> {
         let limits = Limits { bytes: self.bytes_max, ..Limits::default() };
         self.job.execute(
@@ -136,7 +136,7 @@ async fn in_child(program: Program, order: Order, files: Files) -> Result<String
     command.arg(COMMAND).env("MIMALLOC_ARENA_RESERVE", "32MiB").kill_on_drop(true);
     command.stdin(stdio(files.input)).stdout(OwnedFd::from(theirs)).stderr(stdio(files.output));
     let mut child = command.spawn()?;
-    // It holds the child's end of the socket.
+    // `command` still holds the child's end of the socket.
     drop(command);
     socket.write_all(&order).await?;
     socket.shutdown().await?;

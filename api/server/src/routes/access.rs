@@ -72,12 +72,13 @@ pub(super) async fn authenticate(
                 return Ok(token::issue(&*server.shared.cluster, &login, lifetime_s, purpose));
             }
             Err(problem) if user.is_none_or(|user| user.external.is_some()) => {
-                // With its own code, the audit log would report an unknown user.
+                // With the original code, the audit log would report an unknown user.
                 let recorded = Problem::new(Code::Forbidden, problem.detail.clone());
                 attempts::login(server, user, &login.user, address, Some(&recorded)).await;
                 return Err(problem);
             }
-            // It may be a local user's mail address, or the name that the city gave to a directory's user.
+            // The name may be a local user's mail address, or the name that the city gave to a directory's
+            // user.
             Ok(None) | Err(_) => {}
         }
     }
@@ -101,7 +102,7 @@ pub async fn check_login<'a>(
     conclude(server, state, user, login, address, first_factor).await
 }
 
-/// None: no LDAP directory knows the person.
+/// Returns `None` if no LDAP directory knows the person.
 async fn through_directory(
     server: &Server,
     state: &Arc<scp_state::State>,
@@ -155,7 +156,7 @@ async fn conclude<'a>(
     };
     attempts::login(server, user, &login.user, address, checked.as_ref().err()).await;
     let (user, standing) = checked?;
-    // The time of a city stands still between its changes, and a token's age counts from it.
+    // A city's time does not advance between its changes, and a token's age counts from it.
     let later = server.shared.cluster.read(Consistency::Stale).await?.state;
     let is_same = |it: &User| {
         (it.tokens_valid_from, &it.totp) == (user.tokens_valid_from, &user.totp) && user.totp.is_some()
@@ -164,7 +165,7 @@ async fn conclude<'a>(
     Ok(CheckedLogin { user, state, standing })
 }
 
-/// One can log in without a quorum, to see what is wrong.
+/// Returns the freshest state available: users can log in without a quorum to see what is wrong.
 pub async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
     let cluster = &server.shared.cluster;
     match cluster.read(Consistency::Linearizable).await {
@@ -173,7 +174,7 @@ pub async fn freshest(server: &Server) -> Result<Snapshot, Problem> {
     }
 }
 
-/// Throttled, and as slow for a user that does not exist.
+/// Checks a password with throttling. It takes equally long for a user that does not exist.
 pub(crate) async fn check_password(
     server: &Server,
     name: &str,
@@ -199,7 +200,7 @@ pub(crate) fn login_failed() -> Problem {
         .remedy("Check both. An administrator can set a new password: scpctl user password NAME")
 }
 
-/// Whom the server takes the asker for.
+/// The caller's identity as the server sees it.
 #[utoipa::path(get, path = "/v1/whoami", tag = "access",
     responses(
         (status = 200, body = v1::Whoami),
@@ -245,7 +246,7 @@ pub(crate) async fn whoami(call: Call) -> Answer {
     })
 }
 
-/// What a problem's `type` points to.
+/// Serves the page that a problem's `type` points to.
 pub(crate) async fn explain_code(Path(code): Path<String>) -> Result<Response, Problem> {
     let known = Code::ALL.iter().find(|known| known.text() == code);
     let known = known.ok_or_else(|| Problem::not_found("error", &code))?;

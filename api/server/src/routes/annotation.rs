@@ -37,7 +37,7 @@ pub(crate) async fn annotate(
 ) -> Answer {
     let subject = find(&call, &kind, &name, query.project.as_deref())?;
     match subject {
-        // Its purpose and legal basis, for the record of processing activities.
+        // A project's annotations give its purpose and legal basis for the record of processing activities.
         Subject::Project(project) => call.may(Action::DataClassManage, Scope::Project(project))?,
         _ => call.may_annotate(subject)?,
     }
@@ -69,7 +69,7 @@ fn find(call: &Call, kind: &str, name: &str, project: Option<&str>) -> Result<Su
 }
 
 impl Call {
-    /// Annotating an object requires the permission to change it.
+    /// Checks the permission to change an object, which annotating it requires.
     pub fn may_annotate(&self, subject: Subject) -> Result<(), Problem> {
         let owner = self.state.project_of(subject).map_or(Scope::City, Scope::Project);
         match subject {

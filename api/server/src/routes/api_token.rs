@@ -21,15 +21,16 @@ use crate::{
     view,
 };
 
-/// An OpenID provider does not report leavers, so the tokens and S3 keys of its users expire.
+/// Maximum lifetime of an OpenID user's tokens and S3 keys. They must expire, because the provider does not
+/// report departed users.
 pub const OIDC_LIFETIME_S_MAX: u64 = 30 * 86_400;
 
-/// Users see their own, admins and auditors all.
+/// Whether the caller may see a token. Users see their own, and administrators and auditors see all.
 fn is_visible(call: &Call, token: &ApiToken) -> bool {
     call.allowed(Action::UserRead, Scope::User(token.user))
 }
 
-/// By id or name. The asker's own goes before that of others.
+/// Finds a token by id or name. The caller's own tokens take precedence.
 fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     let not_found = || Problem::not_found("api_token", text).remedy("List them: scpctl token list");
     let by_id = text.parse().ok().and_then(|id: ApiTokenId| call.state.tenancy.api_tokens.get(&id));
@@ -50,7 +51,7 @@ fn find(call: &Call, text: &str) -> Result<ApiTokenId, Problem> {
     }
 }
 
-/// API tokens: the asker's own, and for admins and auditors those of all users.
+/// List API tokens: the caller's own, and for administrators and auditors those of all users.
 #[utoipa::path(get, path = "/v1/api-tokens", tag = "access", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::ApiToken>),
@@ -62,7 +63,7 @@ pub(crate) async fn list_api_tokens(call: Call, Params(query): Params<v1::ListQu
     call.ok(&filter.page(&call.state.tenancy.api_tokens, keep, |token| view::api_token(&call.state, token)))
 }
 
-/// An API token for a program. It is told in this answer only.
+/// Create an API token for a client. The token appears only in this response.
 #[utoipa::path(post, path = "/v1/api-tokens", tag = "access", request_body = v1::ApiTokenCreate,
     responses(
         (status = 201, body = v1::ApiTokenCreated),
@@ -111,7 +112,7 @@ pub(crate) async fn create_api_token(mut call: Call, Body(body): Body<v1::ApiTok
     })
 }
 
-/// Whose token it is to be.
+/// The user who will own the token.
 fn owner(call: &Call, user: Option<&str>) -> Result<UserId, Problem> {
     match (user, &call.identity) {
         (Some(text), _) => {
@@ -149,7 +150,7 @@ pub(crate) async fn get_api_token(call: Call, Path(token): Path<String>) -> Answ
     one(&call, find(&call, &token)?)
 }
 
-/// Set labels of an API token, or take them away.
+/// Set or remove labels of an API token.
 #[utoipa::path(patch, path = "/v1/api-tokens/{token}", tag = "access", request_body = v1::LabelsChange,
     params(("token", description = "id or name")),
     responses(

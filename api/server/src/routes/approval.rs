@@ -78,7 +78,7 @@ impl Call {
         Ok(view::approval(&state, number, approval, time))
     }
 
-    /// Its requester, its approvers, and whoever reads the events of its project.
+    /// An approval is visible to its requester, its approvers, and readers of its project's events.
     fn sees_approval(&self, approval: &Approval) -> bool {
         let project = approval.need.project;
         let approvers = self.state.two_person_rule(project).map(|(_, approvers)| approvers);

@@ -25,12 +25,12 @@ use crate::{
     view,
 };
 
-/// Deleted projects of one name.
+/// Maximum number of deleted projects with the same name.
 const NAMESAKES_MAX: usize = 1000;
 
-/// Which entries somebody wants.
+/// Selects audit entries.
 struct AuditFilter {
-    /// Empty: all.
+    /// If empty, all projects match.
     projects: Vec<ProjectId>,
     user: Option<String>,
     object: Option<String>,
@@ -69,7 +69,8 @@ fn is_by(entry: &AuditEntry, user: &str) -> bool {
     }
 }
 
-/// Who did what, the newest entries. Members see what concerns their projects, operators what concerns machines.
+/// The newest entries of the audit log. Members see those about their projects, operators those about
+/// machines.
 #[utoipa::path(get, path = "/v1/audit", tag = "audit", params(v1::AuditQuery),
     responses(
         (status = 200, body = v1::AuditList),
@@ -78,7 +79,8 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::AuditQuery>) -> A
     call.ok(&found(&call, &query, Purpose::List).await?)
 }
 
-/// The same as a text that this node signs after it has verified its files, with up to 50,000 entries. It can be checked without the city: `scpctl verify`.
+/// Audit log entries as a document that this node signs after verifying its files, with up to 50,000 entries.
+/// It can be checked without the city: `scpctl verify`.
 #[utoipa::path(get, path = "/v1/audit/signed", tag = "audit", params(v1::AuditQuery),
     responses(
         (status = 200, body = v1::SignedText),
@@ -145,7 +147,7 @@ async fn projects(call: &Call, query: &v1::AuditQuery) -> Result<Vec<(ProjectId,
         Err(problem) if !query.deleted => problem,
         Ok(_) | Err(_) => Problem::not_found("deleted project", text),
     };
-    // Its members' roles went with it.
+    // The roles of the project's members were deleted with it.
     if !call.allowed(Action::AuditRead, Scope::City) {
         return Err(unknown);
     }
@@ -196,7 +198,7 @@ fn filter(call: &Call, query: &v1::AuditQuery, projects: &[(ProjectId, String)])
     conditions.into_iter().flatten().collect()
 }
 
-/// What an export says about itself. A server signs nothing from files that were changed.
+/// The metadata of an export. A server signs nothing from files that were altered.
 fn export(call: &Call, filter: Vec<String>, check: &AuditCheck) -> Result<Box<v1::AuditExport>, Problem> {
     let node = view::node_reference(&call.state, call.cluster().node());
     if let Some(fault) = check.changed.first() {
@@ -232,7 +234,7 @@ fn lost(state: &State, checks: &[&AuditCheck]) -> Vec<(u64, u64)> {
     lost
 }
 
-/// Whether the audit log is what was applied, to the last byte.
+/// Verify that the audit log matches exactly what was applied.
 #[utoipa::path(get, path = "/v1/audit/check", tag = "audit", params(v1::AuditCheckQuery),
     responses(
         (status = 200, body = v1::AuditChecks),

@@ -19,7 +19,7 @@ use crate::{
     view,
 };
 
-/// A node answers from two small files.
+/// Timeout for a node's response, for which it reads only two small files.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The certificates that clients need: the city's CA, and the former ones for documents that they signed.

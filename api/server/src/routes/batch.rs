@@ -28,20 +28,21 @@ use crate::{
     v1::{self, BATCH_CHANGES_MAX, BODY_BYTES_MAX, Batch, Change, Problem},
 };
 
-/// What carries out the changes: all other routes, without the [frame](crate::frame) that the batch has.
+/// Executes the changes through all other routes, without the [frame](crate::frame) that the batch has.
 #[derive(Clone)]
 pub(crate) struct Many {
     pub(crate) server: Server,
     pub(crate) routes: Router,
 }
 
-/// A line for each change, as JSON; told when it is known, so that a slow one holds up no other.
+/// The response has one JSON line per change, sent as soon as it is known, so that a slow change holds up no
+/// other.
 const LINES: &str = "application/x-ndjson";
 
-/// Changes that need what one request may: some KiB each, and a body for all of them.
+/// Number of changes that count as one request. Each needs a few KiB, and they share one body.
 const CHANGES_A_PLACE: usize = 8;
 
-/// Many changes at once, each answered by a line of its own.
+/// Make many changes at once. The response has one line for each.
 #[utoipa::path(post, path = "/v1/batch", tag = "batch", request_body = Batch,
     responses(
         (status = 200, body = v1::Changed, content_type = "application/x-ndjson",
@@ -79,7 +80,7 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
         if let Poll::Ready(lines) = under_way.poll_next_unpin(context) {
             return Poll::Ready(lines.map(|lines| Ok::<_, Infallible>(lines.concat())));
         }
-        // At its end all have been proposed, and are told of soon.
+        // By the end of this poll all changes have been proposed, and their results follow soon.
         let _ = carried.as_mut().poll(context);
         limit.as_mut().poll(context).map(|()| None)
     });
@@ -91,13 +92,13 @@ pub(crate) async fn carry_out(State(Many { server, routes }): State<Many>, reque
     Ok(response)
 }
 
-/// Where the node's API is that leads, when it is another: changes that are sent there save a way.
+/// The leader's API address, if another node leads. Changes that are sent there save a hop.
 fn leader(call: &Call) -> Option<HeaderValue> {
     let leader = call.cluster().leader().filter(|leader| *leader != call.cluster().node())?;
     HeaderValue::from_str(&call.state.nodes.get(&leader)?.profile.api_address.to_string()).ok()
 }
 
-/// The requests that would have come alone, in their company.
+/// Turns the changes of a batch into individual requests.
 fn each(
     changes: Vec<Change>,
     company: BatchContext,
@@ -116,7 +117,7 @@ fn each(
     Ok(requests)
 }
 
-/// The request that would have come alone; otherwise the field that is wrong, and why.
+/// Builds the individual request for a change, or returns the invalid field and the reason.
 fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
     let method = match change.method.as_str() {
         "POST" => Method::POST,
@@ -139,7 +140,7 @@ fn alone(change: Change) -> Result<HttpRequest, (&'static str, String)> {
     request.body(body).map_err(|error| ("path", format!("makes no request: {error}")))
 }
 
-/// Carries a change out; what became of it, as a line.
+/// Executes a change, and returns its outcome as one line.
 async fn line(at: usize, answer: impl Future<Output = Response>, id: String) -> Bytes {
     let answer = match AssertUnwindSafe(answer).catch_unwind().await {
         Ok(answer) => answer,
@@ -148,7 +149,7 @@ async fn line(at: usize, answer: impl Future<Output = Response>, id: String) -> 
     let answer = finish(answer, &id).await;
     let (status, is_json) = (answer.status().as_u16(), is_json(&answer));
     let mut line = format!("{{\"at\":{at},\"status\":{status}").into_bytes();
-    // A change's answer is one thing of the city, and no larger than what made it.
+    // The response to a change is a single object, of about the size of its request.
     let body = to_bytes(answer.into_body(), 4 * BODY_BYTES_MAX).await.unwrap_or_default();
     if is_json && !body.is_empty() {
         line.extend_from_slice(b",\"body\":");

@@ -40,17 +40,17 @@ use crate::{
     v1::{self, CONSOLE_LOG_BYTES_DEFAULT, CONSOLE_LOG_BYTES_MAX, Problem},
 };
 
-/// A pasted script in one message; more is cut up by the client.
+/// Maximum message size, which fits a pasted script. The client splits larger input.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const READ_BYTES: usize = 16 << 10;
-/// Proxies and firewalls forget connections that are silent for a minute.
+/// Ping interval. Proxies and firewalls drop connections that are silent for a minute.
 const PING_EVERY: Duration = Duration::from_secs(30);
-/// For sessions whose credential does not expire.
+/// Time limit for sessions whose credential does not expire.
 const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A client that does not read is not waited for.
+/// Timeout for closing, so that a client that does not read is not waited for.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The serial console: WebSocket, binary both ways, as if at the machine.
+/// The serial console, as a bidirectional binary WebSocket.
 #[utoipa::path(get, path = "/v1/vms/{vm}/console", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 101, description = "a WebSocket"),
@@ -96,7 +96,8 @@ pub(crate) async fn screen(
     Ok(relayed(&call, screen, admitted))
 }
 
-/// A TCP connection to a port of a VM: WebSocket, binary both ways. It needs no security group to let it in.
+/// A TCP connection to a port of a VM, as a bidirectional binary WebSocket. No security group has to admit
+/// it.
 #[utoipa::path(get, path = "/v1/vms/{vm}/connect", tag = "vms",
     params(("vm", description = "id or name"), v1::ConnectQuery),
     responses(
@@ -118,20 +119,20 @@ pub(crate) async fn connect(
     Ok(relayed(&call, connection, admitted))
 }
 
-/// A WebSocket that is asked for, and its place among the open ones.
+/// A requested WebSocket, and its permit among the open ones.
 pub(crate) struct Admitted {
     upgrade: WebSocketUpgrade,
     place: OwnedSemaphorePermit,
 }
 
-/// Who may not use the VM from inside gets no further.
+/// Refuses callers who may not access the inside of the VM.
 fn admitted(
     call: &Call,
     vm: &str,
     project: Option<&str>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<(VmId, Admitted), Problem> {
-    // Readers see the VM; that it has a console which they may not use is no secret.
+    // Readers can see the VM, so they may also learn that it has a console which they may not use.
     let vm: &Vm = call.find(Action::VmRead, vm, project)?;
     call.may(Action::VmConsole, crate::Scope::Project(vm.spec.project))?;
     if vm.status.phase == VmPhase::Stopped {
@@ -146,7 +147,7 @@ pub(super) fn stopped(vm: &Vm) -> Problem {
         .remedy(format!("Start it: scpctl vm start {name}"))
 }
 
-/// What its server says of a VM, which it knows by its id alone.
+/// Converts an error from the VM's server, which knows the VM only by id.
 fn of_guest(call: &Call, id: VmId, error: impl Into<Problem>) -> Problem {
     let mut problem = error.into();
     let Some(vm) = call.state.compute.vms.get(&id) else { return problem };
@@ -185,7 +186,7 @@ pub(crate) fn relayed(
     let upgrade = upgrade.max_message_size(MESSAGE_BYTES_MAX).max_frame_size(MESSAGE_BYTES_MAX);
     upgrade.on_upgrade(async move |mut socket| {
         let _place = place;
-        // Around the whole relay: it may be blocked in a write to either side.
+        // Cancel the whole relay from outside, because it may be blocked in a write to either side.
         let why = tokio::select! {
             why = relay(&mut socket, guest) => why,
             why = ended => why,
@@ -196,7 +197,7 @@ pub(crate) fn relayed(
     })
 }
 
-/// Resolves with the reason when a session may not go on.
+/// Resolves with the reason when a session must end.
 async fn ended(permit: Permit, good_for: Duration) -> &'static str {
     tokio::select! {
         biased;
@@ -264,11 +265,11 @@ pub(crate) async fn log(
     Ok(text(&call, log.await.map_err(|error| of_guest(&call, vm.id, error))?.into()))
 }
 
-/// What a program wrote, as it is.
+/// Returns a program's output unchanged.
 pub(crate) fn text(call: &Call, bytes: Bytes) -> Response {
     let media = [
         (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
-        // It is not ours: no browser may take it for a page of ours.
+        // The content is untrusted: no browser may interpret it as one of our pages.
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ];
     call.stamp((media, bytes).into_response())

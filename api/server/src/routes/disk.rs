@@ -79,7 +79,8 @@ pub(crate) async fn add_disk(
     call.created(&v1::Disk { size_mib, ..shown(&call, node, disk)? })
 }
 
-/// What the node has to connect or create first; none: the device is there already, or the request is invalid.
+/// The disk that the node has to connect or create first; `None` if the device already exists, or the request
+/// is invalid.
 fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     let is_lun = body.device.starts_with(Lun::SCHEME);
     invalid.check(body.device.is_empty() == body.lvm.is_some(), "device", "or lvm is needed, and not both");
@@ -108,7 +109,7 @@ fn source(body: &v1::DiskAdd, invalid: &mut Invalid) -> Option<DiskSource> {
     Some(DiskSource::Lun { lun, chap, may_overwrite: body.overwrite })
 }
 
-/// Move what is on a disk elsewhere, and then let go of it. Refused when a volume would be lost.
+/// Move a disk's contents elsewhere, and then release it. Refused if a volume would be lost.
 #[utoipa::path(delete, path = "/v1/nodes/{node}/disks/{disk}", tag = "nodes",
     params(("node", description = "id or name"), ("disk", description = "id or name")),
     responses(

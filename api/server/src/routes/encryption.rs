@@ -16,7 +16,7 @@ use crate::{
     view,
 };
 
-/// A node answers from memory.
+/// Timeout for a node's response, which comes from memory.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 async fn shown(call: &Call) -> Answer {

@@ -11,7 +11,7 @@ use crate::{
     view,
 };
 
-/// Of several erased projects with one name, the last.
+/// If several erased projects had the same name, uses the last one.
 fn statement(call: &Call, text: &str) -> Result<v1::ProjectErasure, Problem> {
     let is_named = |id: &ProjectId, it: &ProjectErasure| match text.split_once('/') {
         Some((department, name)) => (it.department.as_str(), it.name.as_str()) == (department, name),
@@ -55,7 +55,7 @@ pub(crate) async fn erase_project(mut call: Call, Path(project): Path<String>) -
     call.ok(&statement(&call, &id.to_string())?)
 }
 
-/// What is confirmed as erased of a project, and what is left.
+/// Which data of a project is confirmed as erased, and which remains.
 #[utoipa::path(get, path = "/v1/erasures/{project}", tag = "residency",
     params(("project", description = "id, name or department/name")),
     responses(
@@ -65,7 +65,8 @@ pub(crate) async fn show_erasure(call: Call, Path(project): Path<String>) -> Ans
     call.ok(&statement(&call, &project)?)
 }
 
-/// The same as a certificate that this node signs. It can be checked without the city: `scpctl verify`.
+/// The erasure report as a certificate that this node signs. It can be checked without the city:
+/// `scpctl verify`.
 #[utoipa::path(get, path = "/v1/erasures/{project}/signed", tag = "residency",
     params(("project", description = "id, name or department/name")),
     responses(

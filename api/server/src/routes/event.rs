@@ -37,12 +37,12 @@ use crate::{
     view,
 };
 
-/// Often enough for proxies, and for a client to notice that a node is gone.
+/// Keepalive interval: short enough for proxies, and for a client to notice that a node is gone.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// Events taken from the ring at once.
+/// Number of events read from the ring buffer at once.
 const BATCH: usize = 256;
 
-/// Which events somebody wants to see.
+/// Selects events.
 #[derive(Debug, Clone)]
 struct EventFilter {
     kind: Option<SubjectKind>,
@@ -73,7 +73,7 @@ impl EventFilter {
     }
 }
 
-/// What happened, oldest first, as far as it is kept.
+/// The retained events, oldest first.
 #[utoipa::path(get, path = "/v1/events", tag = "events", params(EventQuery),
     responses(
         (status = 200, body = v1::EventList),
@@ -139,7 +139,7 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     number.map(Some).ok_or_else(|| Problem::invalid_field("Last-Event-ID", "is not a sequence number"))
 }
 
-/// Where a watch begins, and the frame that says so.
+/// The start position of a watch, and the frame that announces it.
 struct Position {
     next: u64,
     frame: String,
@@ -167,18 +167,18 @@ struct Watcher {
     wanted: EventFilter,
     applied: watch::Receiver<u64>,
     next: u64,
-    /// By then something is said, if only that we are here.
+    /// Deadline for the next message, if only a keep-alive.
     silent_until: Instant,
     _place: OwnedSemaphorePermit,
 }
 
 impl Watcher {
-    /// What is sent, piece by piece.
+    /// The stream of frames to send.
     fn frames(self) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
         stream::unfold(self, async |mut watcher| Some((Ok(watcher.batch().await?), watcher)))
     }
 
-    /// The next frames; none when the watch ends: the token does, or the node.
+    /// The next frames, or `None` when the watch ends because the token expired or the node stops.
     async fn batch(&mut self) -> Option<Bytes> {
         loop {
             self.applied.borrow_and_update();
@@ -205,7 +205,7 @@ impl Watcher {
             }
             match timeout_at(self.silent_until, self.applied.changed()).await {
                 Ok(changed) => changed.ok()?,
-                // A comment: nothing happened, and we are here.
+                // Send an SSE comment as a keepalive.
                 Err(_) => return Some(self.said(Bytes::from_static(b":\n\n"))),
             }
         }

@@ -17,7 +17,7 @@ use crate::{
     view,
 };
 
-/// The sizes there are.
+/// The available flavors.
 #[utoipa::path(get, path = "/v1/flavors", tag = "flavors", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::Flavor>),
@@ -29,7 +29,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.ok(&filter.page(&call.state.compute.flavors, keeps, |it| view::flavor(&call.state, it)))
 }
 
-/// One size.
+/// One flavor.
 #[utoipa::path(get, path = "/v1/flavors/{flavor}", tag = "flavors", params(("flavor", description = "id or name")),
     responses(
         (status = 200, body = v1::Flavor),
@@ -40,10 +40,11 @@ pub(crate) async fn show(call: Call, Path(flavor): Path<String>) -> Answer {
     call.one(Subject::Flavor(found.id), &view::flavor(&call.state, found))
 }
 
-/// libvirt starts no guest with more, unless it has an IOMMU, which ours have not. The state accepts 288.
+/// Maximum number of vCPUs. libvirt starts no guest with more unless it has an IOMMU, which ours lack. The
+/// state accepts 288.
 pub(crate) const VCPUS_MAX: u64 = 255;
 
-/// A new size.
+/// Create a flavor.
 #[utoipa::path(post, path = "/v1/flavors", tag = "flavors", request_body = v1::FlavorCreate,
     responses(
         (status = 201, body = v1::Flavor),
@@ -68,7 +69,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::FlavorCreate>) -
     call.created(&view::flavor(&call.state, call.made(call.state.compute.flavors.get(&id))?))
 }
 
-/// Delete a size. VMs keep the size that they were made with.
+/// Delete a flavor. VMs keep the size that they were created with.
 #[utoipa::path(delete, path = "/v1/flavors/{flavor}", tag = "flavors", params(("flavor", description = "id or name")),
     responses(
         (status = 204),

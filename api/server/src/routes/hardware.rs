@@ -12,7 +12,7 @@ use crate::{
     v1,
 };
 
-/// `drive` is the one that the VM has now.
+/// Applies a hardware change. `drive` is the VM's current CD drive.
 pub(super) fn change(
     state: &State,
     project: ProjectId,

@@ -23,10 +23,11 @@ use crate::{
     view::node_reference,
 };
 
-/// A node that hangs keeps nobody from seeing the records of the others.
+/// Timeout, so that a hung node does not hide the records of the others.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 const ASKED_AT_ONCE: usize = 64;
-/// Nodes sample when a step ends. A step that only some of them have recorded yet would look like a drop in load.
+/// Delay after which a step counts as recorded. Nodes sample when a step ends, and a step that only some have
+/// recorded would look like a drop in load.
 const RECORDED_AFTER_S: u64 = 4;
 
 /// The load of the city, a node, a VM, a volume, a database or an application over time.
@@ -71,7 +72,7 @@ async fn ask(call: &Call, node: NodeId, request: GetHistory) -> Option<(NodeId, 
     Some((node, call.cluster().call(node, request, ANSWERS_WITHIN).await.ok()?))
 }
 
-/// What the query names, if the caller may see it. None: the city.
+/// The object that the query names, if the caller may see it; `None` for the city.
 fn find(call: &Call, query: &v1::HistoryQuery) -> Result<Option<Object>, Problem> {
     let project = query.project.as_deref();
     let id = || query.id.as_deref().ok_or_else(|| Problem::invalid_field("id", "is needed for this kind"));

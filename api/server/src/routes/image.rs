@@ -38,7 +38,7 @@ use crate::{
     view,
 };
 
-/// The images that the asker may see: those of their projects, and public ones.
+/// The images that the caller may see: those of their projects, and public ones.
 #[utoipa::path(get, path = "/v1/images", tag = "images", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::Image>),
@@ -62,7 +62,7 @@ pub(crate) async fn list(call: Call, Params(query): Params<v1::ListQuery>) -> An
     call.ok(&filter.page_of(&call.state, &call.state.compute.images, keep, |it| view::image(&call.state, it)))
 }
 
-/// One image, with how far its replication is.
+/// One image, with its replication progress.
 #[utoipa::path(get, path = "/v1/images/{image}", tag = "images",
     params(("image", description = "id or name"), v1::OneQuery),
     responses(
@@ -78,10 +78,10 @@ pub(crate) async fn show(
     call.one(Subject::Image(image.id), &view::image(&call.state, image))
 }
 
-/// Upload an image: the id is made by the client, the body is the file, with its Content-Length. The
-/// format is found in the bytes; VMDK, VHD, VHDX and VDI are converted. A repeat with the same id is answered with the image that is there.
-/// With `volume` there is no body: the image is a snapshot of that volume. Nor with `backup`: it is what was saved then. Nor
-/// with `from`: it is a copy of another city's.
+/// Upload an image. The client chooses the ID, and the body is the file, with its Content-Length. The format
+/// is detected from the content; VMDK, VHD, VHDX and VDI are converted. A repeat with the same ID returns the
+/// existing image. There is no body with `volume` (a snapshot of that volume), `backup` (the contents of that
+/// backup) or `from` (a copy of another city's image).
 #[utoipa::path(put, path = "/v1/images/{image}", tag = "images",
     params(("image", description = "id"), v1::ImageUpload),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),
@@ -153,7 +153,7 @@ async fn stored(call: &Call, id: ImageId, about: &v1::ImageUpload) -> Result<v1:
     })
 }
 
-/// None: the data is in the request's body.
+/// Returns `None` if the data is in the request's body.
 fn source(call: &Call, about: &v1::ImageUpload) -> Result<Option<CopySource>, Problem> {
     let (project, origin) = (about.project.as_deref(), about.from.as_deref().map(pull::origin).transpose()?);
     Ok(match (&about.volume, &about.backup) {
@@ -204,7 +204,7 @@ async fn take_body(
     })
 }
 
-/// How far the conversion of an upload is. Only the node that receives the upload knows.
+/// The progress of an upload's conversion. Only the node that receives the upload knows it.
 #[utoipa::path(get, path = "/v1/images/{image}/conversion", tag = "images",
     params(("image", description = "id of the upload"), v1::OneQuery),
     responses(
@@ -224,7 +224,7 @@ pub(crate) async fn conversion(
     call.ok(&v1::ImageConversion { percent: call.cluster().conversion_percent(id) })
 }
 
-/// What changing or deleting an image needs.
+/// The permission needed to change or delete an image.
 pub fn action_for(visibility: Visibility) -> Action {
     match visibility {
         Visibility::Public => Action::ImagePublish,
@@ -285,7 +285,7 @@ fn stated_firmware(firmware: v1::Firmware) -> Firmware {
     }
 }
 
-/// What VMs start by from an image, and why they would not.
+/// The firmware that boots VMs from an image, and why they would not boot.
 pub(crate) fn firmware(
     asked: Option<Firmware>,
     found: Option<Result<Firmware, String>>,
@@ -305,7 +305,7 @@ pub(crate) fn firmware(
     }
 }
 
-/// What is known of an image before its bytes.
+/// An image's metadata, known before its data arrives.
 pub struct About {
     pub id: ImageId,
     pub project: ProjectId,
@@ -352,7 +352,7 @@ fn about_image(call: &Call, id: &str, about: &v1::ImageUpload) -> Result<About, 
     Ok(About { id: valid(id), project: valid(project).id, name: valid(name), visibility })
 }
 
-/// What would be refused anyway is refused before gigabytes are sent. `apply` has the last word.
+/// Refuses early what would be refused anyway, before gigabytes are sent. `apply` makes the final decision.
 pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(), Problem> {
     let Some(project) = call.state.tenancy.projects.get(&about.project) else {
         return Err(Problem::not_found("project", &about.project.to_string()));
@@ -370,14 +370,15 @@ pub(crate) fn worth_sending(call: &Call, about: &About, images: u64) -> Result<(
     Ok(())
 }
 
-/// The bytes come to this node first.
+/// Checks that the data may be on this node, which receives it first.
 pub fn may_be_here(call: &Call, about: &About) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban_of_new_image(&call.state, about.project, about.visibility, node);
     refuse_here(ban, format!("image {}", about.name), node)
 }
 
-/// The same for a copy of a volume, which also contains the data of the volume's image.
+/// Checks that a volume's data may be on this node, including the data of its image, which a copy also
+/// contains.
 pub fn volume_may_be_here(call: &Call, volume: &Resource) -> Result<(), Problem> {
     let Some(node) = call.state.nodes.get(&call.cluster().node()) else { return Ok(()) };
     let ban = feasibility::ban(&call.state, Holding::VolumeBackup(volume.id), node);

@@ -18,7 +18,7 @@ use crate::{
     view,
 };
 
-/// The keypairs that the asker may see.
+/// The keypairs that the caller may see.
 #[utoipa::path(get, path = "/v1/keypairs", tag = "keypairs", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::Keypair>),
@@ -49,7 +49,7 @@ pub(crate) async fn show(
     call.one(Subject::Keypair(keypair.id), &view::keypair(&call.state, keypair))
 }
 
-/// A new keypair: the public half of one.
+/// Create a keypair from its public key.
 #[utoipa::path(post, path = "/v1/keypairs", tag = "keypairs", request_body = v1::KeypairCreate,
     responses(
         (status = 201, body = v1::Keypair),

@@ -26,7 +26,7 @@ pub(super) async fn set(call: &mut Call, subject: Subject, body: &v1::LabelsChan
     call.commit_labels(subject).await
 }
 
-/// Set labels of an image, or take them away.
+/// Set or remove labels of an image.
 #[utoipa::path(patch, path = "/v1/images/{image}", tag = "images", request_body = v1::LabelsChange,
     params(("image", description = "id or name"), v1::OneQuery),
     responses(
@@ -50,7 +50,7 @@ pub(crate) async fn image(
     call.one(Subject::Image(id), &view::image(&call.state, image))
 }
 
-/// Set labels of a keypair, or take them away.
+/// Set or remove labels of a keypair.
 #[utoipa::path(patch, path = "/v1/keypairs/{keypair}", tag = "keypairs", request_body = v1::LabelsChange,
     params(("keypair", description = "id or name"), v1::OneQuery),
     responses(
@@ -70,7 +70,7 @@ pub(crate) async fn keypair(
     call.one(Subject::Keypair(id), &view::keypair(&call.state, keypair))
 }
 
-/// Set labels of a project, or take them away.
+/// Set or remove labels of a project.
 #[utoipa::path(patch, path = "/v1/projects/{project}", tag = "tenancy", request_body = v1::LabelsChange,
     params(("project", description = "id, name or department/name")),
     responses(
@@ -88,7 +88,7 @@ pub(crate) async fn project(
     call.one(Subject::Project(id), &view::project(&call.state, project))
 }
 
-/// Set labels of a node, or take them away.
+/// Set or remove labels of a node.
 #[utoipa::path(patch, path = "/v1/nodes/{node}", tag = "nodes", request_body = v1::LabelsChange,
     params(("node", description = "id or name")),
     responses(
@@ -105,7 +105,7 @@ pub(crate) async fn server(
     node::shown(&call, id)
 }
 
-/// Set labels of a flavor, or take them away.
+/// Set or remove labels of a flavor.
 #[utoipa::path(patch, path = "/v1/flavors/{flavor}", tag = "flavors", request_body = v1::LabelsChange,
     operation_id = "label_flavor", params(("flavor", description = "id or name")),
     responses(
@@ -123,7 +123,7 @@ pub(crate) async fn flavor(
     call.one(Subject::Flavor(id), &view::flavor(&call.state, flavor))
 }
 
-/// Set labels of a department, or take them away.
+/// Set or remove labels of a department.
 #[utoipa::path(patch, path = "/v1/departments/{department}", tag = "tenancy", request_body = v1::LabelsChange,
     operation_id = "label_department", params(("department", description = "id or name")),
     responses(

@@ -40,7 +40,7 @@ const TEXT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 type Labels = Vec<(&'static str, String)>;
 type Number = Gauge<u64, AtomicU64>;
 
-/// Reads what this node has: scraping goes on without a quorum.
+/// Serves metrics from this node's own state, so that scraping works without a quorum.
 pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answer {
     if !server.shared.options.open_metrics {
         parts.headers.insert(CONSISTENCY, HeaderValue::from_static("stale"));
@@ -148,7 +148,7 @@ fn services(registry: &mut Registry, services: &[ServiceHealth]) {
     registry.register("service_failing", "Whether a service keeps failing", failing);
 }
 
-/// What each node says of itself.
+/// Registers the live metrics that each node reports about itself.
 fn live(registry: &mut Registry, state: &City, live: &BTreeMap<NodeId, LiveNode>) {
     let family = Family::<Labels, Number>::default();
     let versions = Family::<Labels, Number>::default();

@@ -16,7 +16,7 @@ use crate::{
     view,
 };
 
-/// Move it to another node while it runs. The VM's `migration` shows the progress.
+/// Move a running VM to another node. The VM's `migration` shows the progress.
 #[utoipa::path(post, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     request_body = v1::VmMigrate,
     responses(
@@ -34,7 +34,7 @@ pub(crate) async fn migrate_vm(
     commit(call, id, MigrationStep::Begin { to }).await
 }
 
-/// Cancel its live migration. Refused once the destination has taken over.
+/// Cancel a VM's live migration. Refused once the destination has taken over.
 #[utoipa::path(delete, path = "/v1/vms/{vm}/migration", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::Vm),

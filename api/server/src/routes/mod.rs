@@ -69,7 +69,7 @@ pub(crate) fn all() -> OpenApiRouter<Server> {
         .merge(resource::all())
 }
 
-/// What carries out many requests of the others.
+/// Routes that execute many requests to the other routes.
 pub(crate) fn of_many() -> OpenApiRouter<Many> {
     OpenApiRouter::new().routes(routes!(batch::carry_out))
 }

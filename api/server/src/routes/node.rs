@@ -63,7 +63,7 @@ pub(crate) async fn show(call: Call, Path(node): Path<String>) -> Answer {
     shown(&call, node)
 }
 
-/// No new placements go there.
+/// Cordon a node, so that nothing new is placed on it.
 #[utoipa::path(post, path = "/v1/nodes/{node}/cordon", tag = "nodes", params(("node", description = "id or name")),
     responses(
         (status = 200, body = v1::Node),
@@ -72,7 +72,7 @@ pub(crate) async fn cordon(call: Call, Path(node): Path<String>) -> Answer {
     set_schedulable(call, &node, Schedulable::No).await
 }
 
-/// New placements may go there again; ends a drain.
+/// Allow new placements on a node again. This ends a drain.
 #[utoipa::path(post, path = "/v1/nodes/{node}/uncordon", tag = "nodes", params(("node", description = "id or name")),
     responses(
         (status = 200, body = v1::Node),
@@ -95,7 +95,7 @@ async fn set_schedulable(mut call: Call, node: &str, schedulable: Schedulable) -
     shown(&call, node)
 }
 
-/// What would become of what is there if it were drained now. Changes nothing.
+/// Preview what a drain would do with the node's workloads. Changes nothing.
 #[utoipa::path(get, path = "/v1/nodes/{node}/drain", tag = "nodes", params(("node", description = "id or name")),
     responses(
         (status = 200, body = v1::DrainPreview),
@@ -106,7 +106,7 @@ pub(crate) async fn preview_drain(call: Call, Path(node): Path<String>) -> Answe
     call.ok(&view::drain_preview(&call.state, node, staying, call.names()))
 }
 
-/// Move its VMs away, and place no new ones there.
+/// Drain a node: move its VMs away, and place no new ones on it.
 #[utoipa::path(post, path = "/v1/nodes/{node}/drain", tag = "nodes",
     params(("node", description = "id or name"), v1::NodeDrainQuery),
     responses(
@@ -124,7 +124,7 @@ pub(crate) async fn drain(
     shown(&call, node)
 }
 
-/// Restart the server itself. Drain it before: VMs that are there are ended with it.
+/// Restart a node's server. Drain it first, because VMs on it are stopped.
 #[utoipa::path(post, path = "/v1/nodes/{node}/restart", tag = "nodes",
     params(("node", description = "id or name"), v1::NodeRestartQuery),
     responses(
@@ -162,7 +162,7 @@ async fn check_mail_queue(call: &Call, id: NodeId) -> Result<(), Problem> {
     )))
 }
 
-/// End its membership; with force, of one that is down and will not come back.
+/// Remove a node from the city. With force, remove one that is down and will not return.
 #[utoipa::path(delete, path = "/v1/nodes/{node}", tag = "nodes",
     params(("node", description = "id or name"), v1::NodeRemoveQuery),
     responses(
@@ -206,7 +206,7 @@ pub(crate) async fn list_join_tokens(call: Call, Params(query): Params<v1::ListQ
     call.ok(&filter.page(&call.state.join_tokens, |_| true, |token| view::join_token(&call.state, token)))
 }
 
-/// A token with which one server may join, once. Its secret is told in this answer only.
+/// Create a token with which one server may join, once. Its secret appears only in this response.
 #[utoipa::path(post, path = "/v1/join-tokens", tag = "nodes", request_body = v1::JoinTokenCreate,
     responses(
         (status = 201, body = v1::JoinTokenCreated),
@@ -247,7 +247,7 @@ pub(crate) async fn create_join_token(mut call: Call, Body(body): Body<v1::JoinT
     })
 }
 
-/// Take a join token back.
+/// Revoke a join token.
 #[utoipa::path(delete, path = "/v1/join-tokens/{token}", tag = "nodes", params(("token", description = "id")),
     responses(
         (status = 204),

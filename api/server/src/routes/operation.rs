@@ -21,7 +21,7 @@ use crate::{
     view::operation as view,
 };
 
-/// An operator who copies a public image has no role in its project.
+/// Whether the operation copies a public image for the caller, who as an operator has no role in its project.
 fn is_own_public_image(call: &Call, operation: &Operation) -> bool {
     view::is_own(call, operation)
         && matches!(&operation.work, Work::CopyImage(it) if call.allowed(Action::ImagePublish, Scope::Project(it.project)))

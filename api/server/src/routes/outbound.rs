@@ -171,7 +171,8 @@ fn hosts(list: &[String]) -> Result<Vec<String>, String> {
     list.iter().map(|it| it.trim()).filter(|it| !it.is_empty()).map(read).collect()
 }
 
-/// None for an empty text. Every tenant can read the proxy's CA, and Squid stores it in one file with its key.
+/// Returns `None` for an empty text. Every tenant can read the proxy's CA, and Squid stores it in one file
+/// with its key.
 fn authority(pem: &str) -> Result<Option<String>, &'static str> {
     if pem.is_empty() {
         return Ok(None);

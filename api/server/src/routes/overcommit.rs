@@ -11,7 +11,7 @@ use crate::{
     view,
 };
 
-/// How much more than it has the city promises to VMs.
+/// The ratios by which the city may allocate more to VMs than it has.
 #[utoipa::path(get, path = "/v1/overcommit", tag = "city",
     responses(
         (status = 200, body = v1::Overcommit),
@@ -21,8 +21,8 @@ pub(crate) async fn show_overcommit(call: Call) -> Answer {
     call.one(Subject::City, &view::overcommit(call.state.overcommit))
 }
 
-/// Set all three ratios. What is placed stays, also where a node has then promised more than it offers:
-/// it takes no further VMs until there is room again.
+/// Set all three ratios. Placed VMs stay, even if a node is then over its capacity. Such a node accepts no
+/// further VMs until it has capacity again.
 #[utoipa::path(put, path = "/v1/overcommit", tag = "city", request_body = v1::Overcommit,
     responses(
         (status = 200, body = v1::Overcommit),

@@ -94,7 +94,7 @@ fn systems(state: &State, project: &Project) -> Vec<String> {
     all.into_iter().collect()
 }
 
-/// A suspended treaty counts: it can be resumed at any time.
+/// Lists the project's partner cities. A suspended treaty counts, because it can be resumed at any time.
 fn partners(state: &State, project: &Project, now: Timestamp) -> Vec<String> {
     let partners = state.each::<Treaty>().filter(|(city, treaty)| {
         let may_see = now < treaty.until

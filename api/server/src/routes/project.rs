@@ -41,7 +41,7 @@ pub(crate) async fn show_department(call: Call, Path(department): Path<String>) 
     call.one(Subject::Department(department.id), &view::department(&call.state, department))
 }
 
-/// A new department.
+/// Create a department.
 #[utoipa::path(post, path = "/v1/departments", tag = "tenancy", request_body = v1::DepartmentCreate,
     responses(
         (status = 201, body = v1::Department),
@@ -73,7 +73,7 @@ pub(crate) async fn delete_department(mut call: Call, Path(department): Path<Str
     call.no_content()
 }
 
-/// The projects that the asker may see.
+/// The projects that the caller may see.
 #[utoipa::path(get, path = "/v1/projects", tag = "tenancy", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::Project>),
@@ -98,7 +98,7 @@ pub(crate) async fn show(call: Call, Path(project): Path<String>) -> Answer {
     call.one(Subject::Project(project.id), &view::project(&call.state, project))
 }
 
-/// A new project.
+/// Create a project.
 #[utoipa::path(post, path = "/v1/projects", tag = "tenancy", request_body = v1::ProjectCreate,
     responses(
         (status = 201, body = v1::Project),
@@ -124,7 +124,7 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::ProjectCreate>) 
     call.created(&view::project(&call.state, call.made(call.state.tenancy.projects.get(&id))?))
 }
 
-/// `base` with what is given, each within its bounds.
+/// Applies the given fields to `base`, and checks each against its bounds.
 fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Quota {
     let mut number = |field: &str, base: u64, set: Option<u64>| {
         invalid.number(&format!("{prefix}{field}"), set, base, 0..=QUOTA_MAX)
@@ -139,7 +139,7 @@ fn quota(base: Quota, set: &QuotaSet, prefix: &str, invalid: &mut Invalid) -> Qu
     }
 }
 
-/// Delete a project that has nothing any more.
+/// Delete an empty project.
 #[utoipa::path(delete, path = "/v1/projects/{project}", tag = "tenancy",
     params(("project", description = "id, name or department/name")),
     responses(
@@ -155,7 +155,7 @@ pub(crate) async fn delete(mut call: Call, Path(project): Path<String>) -> Answe
     call.no_content()
 }
 
-/// What a project may have, and has.
+/// A project's quota and usage.
 #[utoipa::path(get, path = "/v1/projects/{project}/quota", tag = "tenancy",
     params(("project", description = "id, name or department/name")),
     responses(
@@ -166,7 +166,7 @@ pub(crate) async fn show_quota(call: Call, Path(project): Path<String>) -> Answe
     call.one(Subject::Project(project.id), &view::quota_usage(&call.state, project))
 }
 
-/// Change what a project may have; what is not given stays. May be set below what is in use.
+/// Change a project's quota. Absent fields keep their values. It may be set below the current usage.
 #[utoipa::path(put, path = "/v1/projects/{project}/quota", tag = "tenancy", request_body = QuotaSet,
     params(("project", description = "id, name or department/name")),
     responses(
@@ -183,7 +183,8 @@ pub(crate) async fn set_quota(
     let mut invalid = Invalid::default();
     quota(base, &body, "", &mut invalid);
     invalid.finish()?;
-    // What was not given is left out, not repeated: another request may be changing it just now.
+    // Omit the limits that were not given instead of repeating them: another request may be changing them
+    // right now.
     let QuotaSet { vms, vcpus, memory_mib, disk_mib, images, keypairs } = body;
     let quota = QuotaChange { vms, vcpus, memory_mib, disk_mib, images, keypairs };
     call.commit(Command::SetQuota(SetQuota { project: id, quota })).await?;
@@ -191,7 +192,7 @@ pub(crate) async fn set_quota(
     call.one(Subject::Project(id), &view::quota_usage(&call.state, project))
 }
 
-/// Change how many of a kind a project may have: networks, floating addresses and the like.
+/// Change a project's limit for one kind of resource, such as networks or floating IPs.
 #[utoipa::path(put, path = "/v1/projects/{project}/quota/{kind}", tag = "tenancy", request_body = v1::ResourceQuotaSet,
     params(
         ("project", description = "id, name or department/name"),

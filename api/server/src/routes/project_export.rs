@@ -147,7 +147,7 @@ pub(crate) async fn take_export_snapshot(
     }))
 }
 
-/// Delete such a snapshot, if it exists.
+/// Delete a snapshot that was taken for an export, if it exists.
 #[utoipa::path(delete, path = "/v1/projects/{project}/export/snapshots/{id}", tag = "residency",
     params(("project", description = "id, name or department/name"), ("id", description = "id")),
     responses(

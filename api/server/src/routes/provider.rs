@@ -26,7 +26,7 @@ use crate::{
     view,
 };
 
-/// A login must be able to try them all within its time limit.
+/// Maximum number of URLs. A login must be able to try them all within its time limit.
 const URLS_MAX: usize = 3;
 
 fn group_role(state: &State, group: &str, role: MappedRole) -> v1::GroupRole {

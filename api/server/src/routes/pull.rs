@@ -31,14 +31,15 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// Chunks on their way at once: they fill a link of 1 Gbit/s to another country.
+/// Number of chunks in transit at once, which fills a 1 Gbit/s link to another country.
 const AHEAD: usize = 4;
 /// A copy waits this long for the other city, and continues at the same piece. An operation fails after 15 minutes without data.
 const OUTAGE_MAX: Duration = Duration::from_secs(14 * 60);
 /// How often a piece may fail for another reason.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_secs(2);
-/// A treaty counts questions by the minute, and a large image has more pieces than that.
+/// Pause at the treaty's rate limit. It counts requests per minute, and a large image has more pieces than it
+/// allows.
 const PAUSE_AT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A piece of an image: its list of chunks, or one of them, by digest.
@@ -53,7 +54,7 @@ pub(crate) async fn piece(
     Params(query): Params<v1::OneQuery>,
 ) -> Answer {
     let image: &Image = call.find(Action::ImageRead, &image, query.project.as_deref())?;
-    // It may be a snapshot: its bytes are for those who may read a volume's.
+    // The image may be a snapshot, whose data only those who may read a volume may see.
     if image.visibility == Visibility::Private {
         call.may(Action::ImageManage, Scope::Project(image.project))?;
     }
@@ -66,12 +67,12 @@ pub(crate) async fn piece(
     let wanted: Digest = digest.parse().map_err(|_| not_of_it())?;
     let list = call.cluster().image_piece(image, image.content.manifest).await?;
     if wanted == image.content.manifest {
-        // Once for the image: whoever copies it begins with the list.
+        // Record the export once per image: every copy starts with the chunk list.
         call.export(Subject::Image(image.id)).await?;
         return Ok(call.stamp(list.into_response()));
     }
     call.may_read(scp_model::command::Access::Export, Subject::Image(image.id)).await?;
-    // Nothing else that the store keeps is given away.
+    // Serve no other chunk from the store.
     if !chunks(&list).any(|chunk| chunk == wanted) {
         return Err(not_of_it());
     }
@@ -106,7 +107,7 @@ pub(crate) async fn snapshot_content(
     Ok(call.bytes(length, bytes))
 }
 
-/// An image of another city, and how it is asked for there.
+/// An image of another city, and how to request it there.
 struct Source {
     call: Call,
     city: Name,
@@ -114,7 +115,7 @@ struct Source {
     headers: HeaderMap,
 }
 
-/// `CITY:IMAGE`
+/// Parses `CITY:IMAGE`.
 pub(super) fn origin(text: &str) -> Result<Origin, Problem> {
     let unread = || Problem::invalid_field("from", "is CITY:IMAGE, for example valladolid:debian-12");
     let (city, image) = text.split_once(':').ok_or_else(unread)?;
@@ -122,7 +123,7 @@ pub(super) fn origin(text: &str) -> Result<Origin, Problem> {
     Ok(Origin { city: name(city)?, image: name(image)?, class: None })
 }
 
-/// Takes in an image of another city, and notes its class in `origin`.
+/// Imports an image of another city, and records its class in `origin`.
 pub(crate) async fn take(
     run: &Run,
     origin: &mut Origin,
@@ -153,7 +154,7 @@ pub(crate) async fn take(
     run.expect_bytes(about.size_bytes);
     let bytes = run.counted(Box::pin(source.contents(wanted)));
     let content = match about.format {
-        // It may be a copy of a disk, whose guest can write any header.
+        // The image may be a copy of a disk, whose guest can write any header.
         v1::ImageFormat::Raw if !about.is_iso => call.cluster().take_disk(image, bytes).await?,
         v1::ImageFormat::Qcow2 | v1::ImageFormat::Raw => call.cluster().take_image(image, bytes).await?,
     };
@@ -163,7 +164,7 @@ pub(crate) async fn take(
     Ok(content)
 }
 
-/// The class that the copy keeps, unless it is public. Checked before the other city gives anything away.
+/// The class that the copy keeps, unless it is public. It is checked before the other city sends any data.
 fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Option<DataClass>, Problem> {
     let class = about.data_class.as_deref().map(str::parse::<DataClass>).transpose();
     let class = class.map_err(|_| broken("its data class is unknown here"))?;
@@ -186,7 +187,7 @@ fn kept_class(call: &Call, about: &v1::Image, project: ProjectId) -> Result<Opti
     }
 }
 
-/// Asked again, the other city would say the same.
+/// Whether the other city would give the same response again.
 fn is_final(problem: &Problem) -> bool {
     [Code::NoTreaty, Code::NotFound, Code::DataForbidden].iter().any(|code| problem.code == code.text())
 }
@@ -198,7 +199,7 @@ fn broken(why: &str) -> Problem {
 impl Source {
     async fn ask(&self, below: &[&str]) -> Result<Bytes, Problem> {
         let path = [&["/v1/images", &encoded(&self.image)], below].concat().join("/");
-        // For each piece: a copy takes minutes, and ends with its treaty.
+        // Check for each piece: a copy takes minutes, and must end when its treaty does.
         let treaty = treaty_in_force(&self.call, &self.city).await?;
         let question = CityQuestion { treaty, path, headers: self.headers.clone() };
         let answer = self.call.cluster().ask_city(question).await?;
@@ -209,7 +210,7 @@ impl Source {
         bytes.map_err(|_| Problem::new(Code::Timeout, "the other city's answer broke off"))
     }
 
-    /// One piece, whole and checked. Links break; only what is refused for good is not asked for again.
+    /// Fetches and verifies one piece. Links break, so everything except a final refusal is retried.
     async fn piece(&self, digest: Digest) -> Result<Bytes, Problem> {
         let (mut failures, started) = (0, Instant::now());
         loop {
@@ -237,7 +238,7 @@ impl Source {
     }
 }
 
-/// A segment of a path.
+/// Encodes a text as a path segment.
 fn encoded(text: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~".contains(byte);
     let write = |byte: u8| if plain(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };

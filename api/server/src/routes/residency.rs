@@ -26,7 +26,7 @@ fn told(call: &Call, project: &Project) -> Answer {
     call.ok(&view::project_data(&call.state, project, call.cluster().now(), shows_data))
 }
 
-/// What a project says of its data, and what is where it may not be.
+/// A project's data rules, and the data that violates them.
 #[utoipa::path(get, path = "/v1/projects/{project}/data-rules", tag = "residency",
     params(("project", description = "id, name or department/name")),
     responses(
@@ -67,7 +67,8 @@ fn all_of<T: FromStr, All: FromIterator<T>>(texts: &[String]) -> Result<All, T::
     texts.iter().map(|text| text.parse()).collect()
 }
 
-/// Say how sensitive a VM, an image, a volume or a database is. Refused while it is where that forbids it.
+/// Set the data class of a VM, an image, a volume or a database. Refused while the object is in a place that
+/// the class forbids.
 #[utoipa::path(put, path = "/v1/projects/{project}/data-class", tag = "residency", request_body = v1::DataClassSet,
     params(("project", description = "id, name or department/name")),
     responses(
@@ -147,8 +148,8 @@ pub(crate) async fn set_legal_basis(
     call.ok(&view::legal_basis(&call.state, country))
 }
 
-/// Everything that holds bytes, with its place: copies of volumes and images, snapshots, databases, backups, VMs, the city's
-/// own log. Of other projects only for administrators and auditors.
+/// The locations of all stored data: replicas of volumes and images, snapshots, databases, backups, VMs and
+/// the city's own log. Only administrators and auditors see those of other projects.
 #[utoipa::path(get, path = "/v1/where", tag = "residency", params(v1::WhereQuery),
     responses(
         (status = 200, body = v1::Where),
@@ -157,7 +158,8 @@ pub(crate) async fn show_where(call: Call, Params(query): Params<v1::WhereQuery>
     call.ok(&said(&call, &query)?)
 }
 
-/// The same as a text that this node signs. It can be checked without the city: `scpctl verify`.
+/// The locations of all stored data, as a document that this node signs. It can be checked without the city:
+/// `scpctl verify`.
 #[utoipa::path(get, path = "/v1/where/signed", tag = "residency", params(v1::WhereQuery),
     responses(
         (status = 200, body = v1::SignedText),
@@ -180,7 +182,7 @@ pub(crate) async fn confirm_erasure(mut call: Call, Body(body): Body<v1::Erasure
     call.ok(&body)
 }
 
-/// Who answers for the personal data in the city.
+/// The city's data controller.
 #[utoipa::path(get, path = "/v1/controller", tag = "residency",
     responses(
         (status = 200, body = v1::Controller),

@@ -24,7 +24,7 @@ use crate::{
     view,
 };
 
-/// For the quorum and for each node. All steps together take less than a client's attempt.
+/// Timeout for the quorum and for each node. All steps together take less than a client's attempt.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A call that is authenticated against the current state, or without a quorum against this node's.

@@ -38,14 +38,15 @@ use crate::{
 };
 
 const PENDING_COOKIE: &str = "__Host-scp-pending";
-/// The time that a person has at the provider.
+/// Time that a person has to log in at the provider, in seconds.
 const PENDING_S: u32 = 900;
 
 pub(super) fn redirect_uri(provider: &Provider) -> String {
     format!("{}/login/callback", provider.console_url)
 }
 
-/// `Lax`, because the callback is a navigation from the provider's site.
+/// Builds the cookie of a pending login. It is `Lax`, because the callback is a navigation from the
+/// provider's site.
 fn pending_cookie(pending: &str, lifetime_s: u32) -> HeaderValue {
     let cookie =
         format!("{PENDING_COOKIE}={pending}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={lifetime_s}");
@@ -76,7 +77,7 @@ pub(crate) async fn list_login_methods(State(server): State<Server>) -> Answer {
     Ok(Json(v1::LoginMethods { providers }).into_response())
 }
 
-/// `/login/start?directory=NAME&then=ROUTE`
+/// Handles `/login/start?directory=NAME&then=ROUTE`.
 pub(crate) async fn start(State(server): State<Server>, parts: Parts) -> Response {
     let query = parts.uri.query().unwrap_or_default();
     providers::limited(&server, redirect(&server, query)).await.unwrap_or_else(as_text)

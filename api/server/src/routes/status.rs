@@ -16,7 +16,7 @@ use crate::{
     view,
 };
 
-/// The city in one answer.
+/// A summary of the city's status.
 #[utoipa::path(get, path = "/v1/status", tag = "city",
     responses(
         (status = 200, body = v1::Status),
@@ -64,7 +64,8 @@ pub(crate) async fn show(State(server): State<Server>, mut parts: Parts) -> Answ
     Ok(answer)
 }
 
-/// Applications that serve private files: all of them for who sees nodes, and otherwise the caller's own.
+/// Warns of applications that serve private files: all of them for a caller who sees nodes, and otherwise the
+/// caller's own.
 async fn exposed(call: &Call) -> Vec<v1::Warning> {
     let sees_all = call.allowed(Action::NodeRead, Scope::City);
     let is_own = |project| call.allowed(Action::VmRead, Scope::Project(project));

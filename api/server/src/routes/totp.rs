@@ -64,7 +64,7 @@ pub(crate) async fn enable_totp(
     invalid.check(fits, "code", "is not the current code of this secret; check the authenticator's clock");
     invalid.check(body.password.len() <= v1::PASSWORD_BYTES_MAX, "password", "is too long");
     invalid.finish()?;
-    // Not 401, at which clients would log in again.
+    // Avoid 401, which would make clients log in again.
     let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
         true => Problem::invalid_field("password", "is wrong"),
         false => problem,

@@ -47,7 +47,7 @@ pub(super) fn deletion(state: &State, query: &v1::DeleteQuery, for_good: Command
     }
 }
 
-/// What is needed to see a subject, and to change it.
+/// The permissions needed to see and to change a subject.
 fn actions(subject: Subject) -> (Action, Action) {
     match subject {
         Subject::Vm(_) => (Action::VmRead, Action::VmManage),
@@ -56,7 +56,7 @@ fn actions(subject: Subject) -> (Action, Action) {
 }
 
 impl Call {
-    /// Has the next commit protect the object that it creates, if the query requests that.
+    /// Makes the next commit protect the object that it creates, if the query requests that.
     pub(super) fn protect_new(&mut self, query: v1::CreateQuery) {
         self.protects = query.protected == Some(true) && self.state.level >= Level::FOURTH;
     }
@@ -70,7 +70,7 @@ impl Call {
         self.may(actions(subject).1, self.state.project_of(subject).map_or(Scope::City, Scope::Project))
     }
 
-    /// By id or name, among what the asker may see.
+    /// Finds an entry by id or name, among those that the caller may see.
     fn find_entry(&self, text: &str, query: &v1::TrashQuery) -> Result<&Resource, Problem> {
         let project =
             query.project.as_deref().map(|text| self.find_project(text)).transpose()?.map(|it| it.id);
@@ -131,7 +131,7 @@ fn view(state: &State, entry: &Resource) -> Option<v1::TrashEntry> {
     })
 }
 
-/// The deleted VMs, volumes and databases that the asker may see.
+/// The deleted VMs, volumes and databases that the caller may see.
 #[utoipa::path(get, path = "/v1/trash", tag = "trash", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::TrashEntry>),
@@ -144,7 +144,7 @@ pub(crate) async fn list_trash(call: Call, Params(query): Params<v1::ListQuery>)
         call.state.trash().filter(|it| !disks_of_vms.contains(&it.key())).filter(|it| {
             filter.keeps(it.trash_subject(), it.trash_name(), it.project) && call.sees_entry(it)
         });
-    // With the kind, because two kinds may have the same id.
+    // The key includes the kind, because two kinds may have the same id.
     let key = |subject: Subject| format!("{}/{}", subject.id(), subject.kind());
     let mut entries: Vec<(String, &Resource)> = kept.map(|it| (key(it.trash_subject()), it)).collect();
     entries.sort_by(|(a, _), (b, _)| a.cmp(b));
@@ -191,7 +191,7 @@ pub(crate) async fn restore_trash_entry(
     call.no_content()
 }
 
-/// The general remedies are about creating something.
+/// Replaces a problem's remedy, because the general ones are about creating something.
 fn with_remedy(problem: Problem, subject: Subject, name: &str) -> Problem {
     let id = subject.id();
     if problem.code == Code::NameTaken.text() {
@@ -230,7 +230,7 @@ fn settings(call: &Call, project: ProjectId) -> Answer {
     call.ok(&v1::TrashSettings { retention_s, available })
 }
 
-/// For how long deletions in a project can be undone.
+/// How long deletions in a project can be undone.
 #[utoipa::path(get, path = "/v1/projects/{project}/trash-settings", tag = "trash",
     params(("project", description = "id, name or department/name")),
     responses(

@@ -28,14 +28,15 @@ use crate::{
     view,
 };
 
-/// Users see themselves; admins and auditors see all.
+/// Finds a user. Users see themselves, and administrators and auditors see all.
 pub(super) fn find<'a>(call: &'a Call, text: &str) -> Result<&'a User, Problem> {
     let user = call.state.find_user(text);
     let visible = user.filter(|user| call.allowed(Action::UserRead, Scope::User(user.id)));
     visible.ok_or_else(|| Problem::not_found("user", text))
 }
 
-/// As much of a user as the asker may see: a project's manager sees who the user is, and their role there.
+/// The part of a user that the caller may see. A project's manager sees who the user is, and their role
+/// there.
 pub(super) fn shown(call: &Call, id: UserId) -> Answer {
     let user = call.made(call.state.tenancy.users.get(&id))?;
     let mut view = view::user(&call.state, user);
@@ -123,7 +124,7 @@ pub(crate) async fn show(call: Call, Path(user): Path<String>) -> Answer {
     shown(&call, user)
 }
 
-/// A new user.
+/// Create a user.
 #[utoipa::path(post, path = "/v1/users", tag = "users", request_body = v1::UserCreate,
     responses(
         (status = 201, body = v1::User),
@@ -157,8 +158,8 @@ pub(crate) async fn create(mut call: Call, Body(body): Body<v1::UserCreate>) -> 
     call.created(&view::user(&call.state, call.made(call.state.tenancy.users.get(&id))?))
 }
 
-/// Change a user's city roles or labels, enable or disable them, or end their access tokens. What is not given
-/// stays.
+/// Change a user's city roles or labels, enable or disable them, or end their access tokens. Absent fields
+/// keep their values.
 #[utoipa::path(patch, path = "/v1/users/{user}", tag = "users", request_body = v1::UserUpdate,
     params(("user", description = "id or name")),
     responses(
@@ -206,7 +207,7 @@ pub(crate) async fn delete(mut call: Call, Path(user): Path<String>) -> Answer {
     call.no_content()
 }
 
-/// A new password. Every access token of the user ends with it.
+/// Set a new password. This revokes all access tokens of the user.
 #[utoipa::path(put, path = "/v1/users/{user}/password", tag = "users", request_body = v1::PasswordSet,
     params(("user", description = "id or name")),
     responses(
@@ -235,8 +236,8 @@ pub(crate) async fn set_password(
     invalid.check(bounded, "current_password", "is too long");
     invalid.finish()?;
     if let Some(current) = body.current_password.filter(|_| own) {
-        // Whoever has only stolen a token cannot guess either.
-        // Their token is good: not 401, at which programs would log in again.
+        // Somebody who has only stolen a token must not be able to guess the password either. The token is
+        // valid, so avoid 401, which would make clients log in again.
         let wrong = |problem: Problem| match problem.code == Code::LoginFailed.text() {
             true => Problem::new(Code::Forbidden, "the current password is wrong"),
             false => problem,
@@ -251,7 +252,7 @@ pub(crate) async fn set_password(
     shown(&call, id)
 }
 
-/// A user's role in a project, in place of the one they had.
+/// Set a user's role in a project, replacing the previous one.
 #[utoipa::path(put, path = "/v1/users/{user}/grants/{project}", tag = "users", request_body = v1::GrantSet,
     params(("user", description = "id or name"), ("project", description = "id, name or department/name")),
     responses(
@@ -278,7 +279,7 @@ pub(crate) async fn remove_grant(call: Call, Path((user, project)): Path<(String
 async fn grant(mut call: Call, user: &str, project: &str, role: Option<ProjectRole>) -> Answer {
     let project = call.find_project(project)?.id;
     call.may(Action::GrantManage, Scope::Project(project))?;
-    // Managers name users whom they cannot see otherwise: they have to know whom they let in.
+    // Managers may name users whom they cannot otherwise see, in order to grant them a role.
     let user = call.state.find_user(user).ok_or_else(|| Problem::not_found("user", user))?.id;
     let command = UpdateUser { grants: BTreeMap::from([(project, role)]), ..unchanged(user) };
     call.commit(Command::UpdateUser(command)).await?;

@@ -28,7 +28,7 @@ use crate::{
 
 const DAY_S: u64 = 24 * 3600;
 const KEEP_S: u64 = 30 * DAY_S;
-/// As long as the audit log is kept.
+/// Maximum retention, the same as that of the audit log.
 const KEEP_S_MAX: u64 = 400 * DAY_S;
 /// A city may have both a vault and a backup target here. The target is exported, unless it is this far behind.
 const TARGET_BEHIND_MS_MAX: u64 = 2 * DAY_S * 1000;
@@ -183,7 +183,7 @@ fn unexpected() -> Problem {
     Problem::new(Code::Internal, "the vault answered another request")
 }
 
-/// What a partner city stores of this one: the newest backup of each object.
+/// This city's backups in a partner city: the newest backup of each object.
 #[utoipa::path(get, path = "/v1/vaults/{city}/backups", tag = "resources",
     params(("city", description = "the partner's name"), v1::VaultMoment),
     responses(
@@ -242,7 +242,7 @@ async fn ask_host(call: &Call, city: &str, request: VaultRequest) -> Result<Vaul
         .map_err(ClusterError::refused)?)
 }
 
-/// What this city stores of a partner city: the newest backup of each object.
+/// A partner city's backups in this city: the newest backup of each object.
 #[utoipa::path(get, path = "/v1/hosted-vaults/{city}/backups", tag = "resources",
     params(("city", description = "the partner's name"), v1::VaultMoment),
     responses(

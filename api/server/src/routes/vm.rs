@@ -37,7 +37,7 @@ use crate::{
     view,
 };
 
-/// The VMs that the asker may see.
+/// The VMs that the caller may see.
 #[utoipa::path(get, path = "/v1/vms", tag = "vms", params(v1::ListQuery),
     responses(
         (status = 200, body = v1::List<v1::Vm>),
@@ -70,7 +70,7 @@ pub(crate) async fn show(call: Call, Path(vm): Path<String>, Params(query): Para
     call.one(Subject::Vm(vm.id), &shown)
 }
 
-/// A new VM. It is placed and started by itself; watch its phase.
+/// Create a VM. It is placed and started automatically; watch its phase.
 #[utoipa::path(post, path = "/v1/vms", tag = "vms", params(v1::CreateQuery), request_body = v1::VmCreate,
     responses(
         (status = 201, body = v1::Vm),
@@ -103,7 +103,7 @@ pub(super) fn creation(call: &mut Call, body: v1::VmCreate) -> Result<CreateVm, 
     Ok(command)
 }
 
-/// The request as a command, with everything filled in that is not deterministic.
+/// Converts the request to a command, and fills in everything that is not deterministic.
 fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<CreateVm, Problem> {
     let project = call.project_for(Action::VmManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
@@ -164,7 +164,7 @@ fn understood(call: &Call, body: v1::VmCreate, mut invalid: Invalid) -> Result<C
     Ok(CreateVm { id, spec, attachments: Some(VmAttachments { network, disk }), volumes })
 }
 
-/// None: the disk is blank, or the request is invalid.
+/// Returns `None` if the disk is blank, or the request is invalid.
 fn base_image(
     state: &State,
     project: ProjectId,
@@ -214,14 +214,14 @@ fn boot_volume(
     Some((attached, volume))
 }
 
-/// The card with the VM's hardware address is the guest's first.
+/// Returns the MAC of the VM's first port. The NIC with the VM's MAC is the guest's first.
 fn mac_of_first_port(state: &State, vm: VmId, network: &VmNetwork) -> Option<[u8; 6]> {
     let NewPortId::Existing(port) = network.ports.first()?.id else { return None };
     let is_free = |mac: &[u8; 6]| state.derived.macs.get(mac).is_none_or(|owner| *owner == vm);
     state.spec_of::<Port>(port)?.mac.filter(|mac| mac[0] & 0b11 == 0b10 && is_free(mac))
 }
 
-/// The size that is asked for; without one `small`, or the smallest that the image fits.
+/// The requested flavor; by default `small`, or the smallest that the image fits.
 fn flavor<'a>(state: &'a State, text: &str, image: Option<&Image>) -> Result<&'a Flavor, Unusable> {
     if !text.is_empty() {
         return state.find_flavor(text).ok_or_else(|| Unusable::missing("flavor", text));
@@ -245,7 +245,7 @@ pub(super) fn starts_with(flavor: Option<&Flavor>, invalid: &mut Invalid) {
     invalid.check(flavor.is_none_or(|flavor| flavor.resources.vcpus <= VCPUS_MAX), "flavor", why);
 }
 
-/// Change its name, its size, its hardware or its labels. A guest that runs has its new size from its next start on.
+/// Change a VM's name, size, hardware or labels. A running guest gets its new size at its next start.
 #[utoipa::path(patch, path = "/v1/vms/{vm}", tag = "vms", request_body = v1::VmChange,
     params(("vm", description = "id or name"), v1::OneQuery),
     responses(
@@ -302,8 +302,8 @@ fn ssh_keys(state: &State, project: ProjectId, keypairs: &[String], invalid: &mu
     lines
 }
 
-/// A locally administered hardware address that no other VM has. It follows from the VM's id, which is
-/// random: a repeated request makes the same one and is the same request.
+/// Returns a locally administered MAC that no other VM has. It is derived from the VM's random ID, so a
+/// repeated request yields the same command.
 fn mac(state: &State, vm: VmId) -> [u8; 6] {
     for attempt in 0u32.. {
         let mut hash = Sha256::new();
@@ -312,7 +312,7 @@ fn mac(state: &State, vm: VmId) -> [u8; 6] {
         hash.update(attempt.to_be_bytes());
         let hash: [u8; 32] = hash.finalize().into();
         let mut mac: [u8; 6] = *hash.first_chunk().expect("SHA-256 has 32 bytes");
-        // Locally administered, unicast.
+        // Make the address locally administered and unicast.
         mac[0] = (mac[0] & 0xfc) | 0x02;
         if state.derived.macs.get(&mac).is_none_or(|owner| *owner == vm) {
             return mac;
@@ -321,7 +321,7 @@ fn mac(state: &State, vm: VmId) -> [u8; 6] {
     unreachable!("there are more addresses than VMs")
 }
 
-/// Start it.
+/// Start a VM.
 #[utoipa::path(post, path = "/v1/vms/{vm}/start", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::Vm),
@@ -330,7 +330,7 @@ pub(crate) async fn start(call: Call, Path(vm): Path<String>, Params(query): Par
     order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Running })).await
 }
 
-/// Shut it down through ACPI and its guest agent; after its `shutdown_timeout_s`, power it off.
+/// Shut a VM down through ACPI and its guest agent, and power it off after its `shutdown_timeout_s`.
 #[utoipa::path(post, path = "/v1/vms/{vm}/stop", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::Vm),
@@ -339,7 +339,7 @@ pub(crate) async fn stop(call: Call, Path(vm): Path<String>, Params(query): Para
     order(call, &vm, query, |vm| Command::SetVmPower(SetVmPower { vm, power: Power::Stopped })).await
 }
 
-/// Reboot it in place.
+/// Reboot a VM in place.
 #[utoipa::path(post, path = "/v1/vms/{vm}/reboot", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::Vm),
@@ -360,7 +360,8 @@ async fn order(mut call: Call, text: &str, query: v1::OneQuery, command: fn(VmId
     shown(&call, id)
 }
 
-/// Begin its deletion. It is done when the VM is not found any more; then it is in the trash, unless its disk is ephemeral.
+/// Start a VM's deletion. It is complete when the VM is no longer found. The VM is then in the trash, unless
+/// its disk is ephemeral.
 #[utoipa::path(delete, path = "/v1/vms/{vm}", tag = "vms", params(("vm", description = "id or name"), v1::DeleteQuery),
     responses(
         (status = 204),
@@ -380,7 +381,7 @@ pub(crate) async fn delete(
     call.no_content()
 }
 
-/// Why it is where it is, or nowhere: one line a node.
+/// Why a VM is on its node, or unplaced: one line per node.
 #[utoipa::path(get, path = "/v1/vms/{vm}/explain", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::Explanation),
@@ -400,7 +401,7 @@ pub(crate) async fn explain(
     call.ok(&view::explanation(&explanation, names))
 }
 
-/// Its usage, from its hypervisor.
+/// A VM's resource usage, from its hypervisor.
 #[utoipa::path(get, path = "/v1/vms/{vm}/stats", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     responses(
         (status = 200, body = v1::VmStats),

@@ -21,7 +21,8 @@ use crate::{
     view,
 };
 
-/// Pause, power off, hard reboot, lock, rebuild or resize it. The action is done when `observed_generation` has reached `generation`.
+/// Pause, power off, hard reboot, lock, rebuild or resize a VM. The action is done when `observed_generation`
+/// has reached `generation`.
 #[utoipa::path(post, path = "/v1/vms/{vm}/actions", tag = "vms", params(("vm", description = "id or name"), v1::OneQuery),
     request_body = v1::VmAction,
     responses(
@@ -95,17 +96,17 @@ fn size(state: &State, vm: &Vm, flavor: Option<&str>, invalid: &mut Invalid) -> 
     Some(size_with(state, vm, flavor))
 }
 
-/// A disk never shrinks, and a boot volume has its own size.
+/// Returns the VM's size with another flavor. A disk never shrinks, and a boot volume has its own size.
 pub(super) fn size_with(state: &State, vm: &Vm, flavor: &Flavor) -> VmSize {
     let least = if state.boot_volume_of(vm.id).is_some() { 0 } else { flavor.resources.disk_mib };
     let disk_mib = vm.spec.resources.disk_mib.max(least);
     VmSize { flavor: flavor.name.clone(), resources: Resources { disk_mib, ..flavor.resources } }
 }
 
-/// The time of a hash grows with the square of the password's length.
+/// Maximum password length. The time of a hash grows with the square of the length.
 const PASSWORD_BYTES_MAX: usize = 255;
 
-/// The salt follows from the VM's id, so a repeated request has the same hash.
+/// Hashes a root password. The salt is derived from the VM's ID, so a repeated request has the same hash.
 pub fn password_hash(vm: VmId, password: Option<&str>, invalid: &mut Invalid) -> Option<String> {
     let password = password?;
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {

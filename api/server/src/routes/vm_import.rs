@@ -242,7 +242,7 @@ fn plan(call: &Call, project: ProjectId, body: &mut v1::VmImport) -> Result<Vec<
     Ok(disks.iter().zip(images).enumerate().map(volume).collect())
 }
 
-/// Tries the VM out with one blank disk as large as the volumes that are still to be created.
+/// Validates the VM by a trial with one blank disk as large as the volumes that are still to be created.
 fn check(call: &Call, project: ProjectId, vm: &v1::VmCreate, volumes: &[NewVolume]) -> Result<(), Problem> {
     let new = || volumes.iter().filter(|it| !call.state.resources.contains_key(&it.key));
     let disk_mib = new().filter_map(|it| it.order.size_mib).fold(0, u64::saturating_add).max(1);
@@ -296,7 +296,8 @@ async fn create(call: &mut Call, vm: v1::VmCreate, volumes: &[NewVolume]) -> Res
     call.commit(Command::CreateVm(Box::new(command))).await
 }
 
-/// The VM works without this step, so a refusal is only a warning. The step is repeated if the city is unavailable.
+/// Releases the imported images. The VM works without this step, so a rejection is only a warning. The step
+/// is repeated if the city is unavailable.
 async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Problem> {
     let (state, mut notes) = (call.state.clone(), Vec::new());
     for (resource, volume) in state.volumes_of(vm).filter(|(_, volume)| volume.is_encrypted) {
@@ -322,8 +323,8 @@ async fn release_images(call: &mut Call, vm: VmId) -> Result<Vec<String>, Proble
     Ok(notes)
 }
 
-/// The city keeps a deleted image until the volume has all of its data. An image that was not uploaded for an import may have
-/// other uses, and stays.
+/// Deletes an image that was uploaded for an import. The city keeps it until the volume has all of its data.
+/// Any other image may have other uses, and stays.
 async fn release(call: &mut Call, volume: ResourceId, image: &Image) -> Result<(), Problem> {
     if call.state.spec_of::<Volume>(volume).is_some_and(|it| it.flattening == Flattening::Off) {
         let change = v1::VolumeChange { encrypt: true, ..v1::VolumeChange::default() };

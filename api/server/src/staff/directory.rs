@@ -23,11 +23,11 @@ use crate::{
     v1::Problem,
 };
 
-/// A working day.
+/// Lifetime of a login: a working day.
 const LIFETIME_MS: u64 = 10 * 3_600_000;
-/// Of a login that cannot be rechecked.
+/// Lifetime of a login that cannot be rechecked.
 const UNCHECKED_LIFETIME_MS: u64 = 5 * 60_000;
-/// A pass must fit a cookie, after the token is encoded in Base64 twice.
+/// Maximum size of a refresh token. A pass must fit a cookie after the token is encoded in Base64 twice.
 const REFRESH_TOKEN_BYTES_MAX: usize = 1700;
 
 fn cipher(client_secret: &str) -> LessSafeKey {
@@ -48,7 +48,7 @@ fn encrypt(client_secret: &str, token: &str) -> Option<String> {
     Some(BASE64URL_NOPAD.encode(&[nonce.as_slice(), bytes.as_slice()].concat()))
 }
 
-/// None: the client secret has changed.
+/// Returns `None` if the client secret has changed.
 fn decrypt(client_secret: &str, text: &str) -> Option<String> {
     let mut bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
     let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
@@ -88,7 +88,8 @@ async fn exchange<T>(
     providers::limited(server, logged).await.map_err(refusal)
 }
 
-/// Exempt from the limit on logins, which a leaver could exhaust to feign an outage. The router bounds the number of rechecks.
+/// Runs a recheck. It is exempt from the limit on logins, which a departed user could exhaust to feign an
+/// outage. The router bounds the number of rechecks.
 async fn rechecked<T>(
     provider: &Opened,
     work: impl Future<Output = Result<Option<T>, String>>,

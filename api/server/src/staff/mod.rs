@@ -18,7 +18,7 @@ use scp_state::State;
 use self::pass::Claims;
 use crate::Server;
 
-/// A session that was idle for longer may be a leaver's, so it needs an answer of the directory.
+/// A session that was idle for longer may belong to a departed user, so the directory must confirm it.
 const IDLE_MS_MAX: u64 = 5 * 60_000;
 
 /// The people whom the directory has confirmed to this node, by subject, with the time of their last recheck.

@@ -29,13 +29,13 @@ pub(crate) fn is_upload(method: &Method, route: &str) -> bool {
         || *method == Method::POST && route == "/v1/packages"
 }
 
-/// The bytes of an upload, and its place among the node's uploads.
+/// Returns the bytes of an upload, and its permit among the node's uploads.
 pub(crate) fn receive(call: &Call, request: Request) -> Result<(OwnedSemaphorePermit, ByteStream), Problem> {
     let length = content_length(&request)?;
     receive_within(call, request, length..=length)
 }
 
-/// The same for a client that need not know the length.
+/// Receives an upload from a client that need not know the length.
 pub fn receive_within(
     call: &Call,
     request: Request,

@@ -50,7 +50,7 @@ type Key = (Uuid, [u8; 32]);
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<BTreeMap<Key, Session>>);
 
-/// The upload ends when this is dropped.
+/// The state of a resumable upload, which ends when this is dropped.
 struct Session {
     parts: mpsc::Sender<Part>,
     status: watch::Receiver<Status>,
@@ -168,7 +168,7 @@ pub(crate) async fn resumable(State(server): State<Server>, mut request: Request
 /// Passes the bytes of the current request to the route.
 struct Relay {
     status: watch::Sender<Status>,
-    /// None: the route needs no more bytes.
+    /// `None` once the route needs no more bytes.
     output: Option<mpsc::Sender<Bytes>>,
     part: Option<Part>,
     idle: Duration,

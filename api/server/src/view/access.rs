@@ -9,7 +9,8 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings},
 };
 
-/// A token that was made for months is forgotten by the time it expires. Shorter ones are rotated by programs.
+/// Warns of long-lived tokens that are about to expire, because people forget them. Shorter ones are rotated
+/// by programs.
 fn warn_of_expiring_tokens(state: &State, names: Names, out: &mut Warnings) {
     const DAY_MS: u64 = 24 * 3600 * 1000;
     const NOTICE_MS: u64 = 14 * DAY_MS;
@@ -57,7 +58,7 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// For an upgraded city, until an administrator has decided either way.
+/// A note for an upgraded city, shown until an administrator has decided either way.
 pub(super) fn join_approval_note(state: &State) -> Option<&'static str> {
     let is_undecided = state.city.as_ref().is_some_and(|city| city.requires_join_approval.is_none());
     let note = "an operator can add a server, and root on a server is an administrator; recommended: scpctl node approval on";

@@ -145,7 +145,7 @@ pub(super) fn healthy(state: &State, app: AppRecord<'_>) -> usize {
     live.filter(|(_, it)| it.is_healthy() && is_up(state, it)).count()
 }
 
-/// Its phase, and why.
+/// The application's phase, and the reason for it.
 pub(super) fn standing(state: &State, app: AppRecord<'_>) -> (v1::AppPhase, Option<String>) {
     let (status, healthy) = (app.status, healthy(state, app));
     let failed = status.releases.iter().next_back().and_then(|(number, release)| match &release.phase {
@@ -262,10 +262,10 @@ pub(crate) fn task(number: u64, task: &Task) -> v1::AppTask {
     }
 }
 
-/// Registries take a token in place of the user name, too.
+/// Removes the login from a URL, including the user name, because registries also take a token there.
 fn without_login(url: &str) -> String {
     match url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
-        // Not the scope of an npm package in the path.
+        // An `@` after a slash starts the scope of an npm package, not a host.
         Some((scheme, (login, rest))) if !login.ends_with('/') => format!("{scheme}://***@{rest}"),
         _ => url.to_owned(),
     }

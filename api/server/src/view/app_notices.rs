@@ -18,9 +18,10 @@ use super::{
 };
 use crate::v1;
 
-/// Replacing an instance or a share's server takes seconds.
+/// Time within which a service is expected to recover. Replacing an instance or a share's server takes
+/// seconds.
 const RECOVERED_WITHIN_MS: u64 = 60_000;
-/// Time to buy a certificate.
+/// Notice period before a certificate expires, which leaves time to buy a new one.
 const EXPIRY_NOTICE_MS: u64 = 21 * 24 * 3600 * 1000;
 
 pub(super) fn word(event: &AppEvent) -> &'static str {
@@ -124,7 +125,8 @@ pub(super) fn warn(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// An application that has lost all of its healthy instances is reported at once.
+/// Whether an application's problem has lasted long enough to be reported. One that has lost all of its
+/// healthy instances is reported immediately.
 fn is_lasting(state: &State, app: AppRecord<'_>) -> bool {
     // A persistent application restarts for each release, while the router holds its requests.
     let is_young =
@@ -183,7 +185,7 @@ fn warn_of_shares(state: &State, names: Names, out: &mut Warnings) {
     }
 }
 
-/// ACME's certificates may live for days only, and are renewed in time.
+/// Warns of a certificate's expiry. ACME's certificates may live for only days, and are renewed in time.
 fn expiry(now: Timestamp, issued: Option<&Issued>, is_acme: bool, host: &str) -> Option<String> {
     let notice_ms = if is_acme { 0 } else { EXPIRY_NOTICE_MS };
     let end = issued.map(|it| it.not_after).filter(|end| end.since_ms(now) <= notice_ms)?;

@@ -16,7 +16,7 @@ pub(crate) fn instance_of_services(app: AppRecord<'_>) -> Option<(Epoch, &Instan
     app.status.instances.iter().rfind(|(_, it)| it.is_web()).map(|(epoch, it)| (*epoch, it))
 }
 
-/// `facts` are from that instance's node.
+/// Builds the status of each service. `facts` are from the node of the instance that runs them.
 pub(crate) fn app_services(app: AppRecord<'_>, facts: &[ServiceFact]) -> Vec<v1::AppServiceStatus> {
     let release = instance_of_services(app).and_then(|(_, it)| app.status.releases.get(&it.release));
     let template = release.map_or(&app.spec.template, |it| &it.template);

@@ -51,7 +51,7 @@ pub(crate) fn approval(state: &State, number: u64, approval: &Approval, now: Tim
     }
 }
 
-/// What takes effect without approvers, for the projects that `shows` lets through.
+/// Warns of actions that take effect without approvers, for the projects that `shows` accepts.
 fn warn_of_exceptions(
     state: &State,
     now: Timestamp,
@@ -84,7 +84,7 @@ fn warn_of_exceptions(
     }
 }
 
-/// For somebody who sees no other warning.
+/// Project warnings for a caller who sees no other warning.
 pub(crate) fn project_warnings(
     state: &State,
     now: Timestamp,

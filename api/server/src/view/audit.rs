@@ -57,7 +57,7 @@ fn outcome(entry: &AuditEntry, concealed: impl Fn(Rejection) -> Rejection) -> (A
     }
 }
 
-/// Without its outcome.
+/// Converts an audit entry, without its outcome.
 fn audit_entry(state: &State, entry: &AuditEntry) -> v1::AuditEntry {
     let AuditEntry { index, proposal, note, hash } = entry;
     let (subject, command) = (note.subject, &proposal.command);
@@ -155,7 +155,7 @@ fn looked(access: &RecordAccess, on: &str) -> String {
     }
 }
 
-/// Before what it is done to.
+/// The verb that precedes the command's object.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn verb(command: &Command) -> &'static str {
     match command {
@@ -229,7 +229,7 @@ fn verb(command: &Command) -> &'static str {
     }
 }
 
-/// Of the commands that serve data protection.
+/// The verbs of the data protection commands.
 fn protection_verb(command: &Command) -> &'static str {
     match command {
         Command::ChangeVault(it) => match it.change {

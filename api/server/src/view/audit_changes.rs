@@ -19,9 +19,9 @@ use serde_json::Value;
 use super::project_reference;
 use crate::v1;
 
-/// Further changes of one entry are only counted.
+/// Maximum number of changes listed for one entry. Further ones are only counted.
 const CHANGES_MAX: usize = 20;
-/// A longer value, such as a certificate, is not shown.
+/// Maximum length of a value that is shown. A longer one, such as a certificate, is omitted.
 const VALUE_BYTES_MAX: usize = 200;
 
 pub(super) fn changes(state: &State, command: &Command, previous: Option<&AuditPrevious>) -> Vec<String> {

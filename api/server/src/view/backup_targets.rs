@@ -24,7 +24,7 @@ use crate::{health::duration_ms, v1};
 
 /// The servers of a rebuilt city have this long to try a target.
 const FIRST_REACH_MS: u64 = 10 * MINUTE_MS;
-/// The warning outlasts a weekend.
+/// How long the warning about vanished backups is shown, which outlasts a weekend.
 const VANISHED_SHOWN_MS: u64 = 4 * DAY_MS;
 
 pub(crate) fn title(state: &State, subject: Subject, names: Names) -> String {
@@ -245,7 +245,8 @@ impl TargetView<'_> {
         out.list.extend(own.list.into_iter().take(WARNINGS_EACH));
     }
 
-    /// A folder may be on one server only, so one server that reaches the target is enough.
+    /// Warns of a target that no server reaches. One server is enough, because a folder may exist on only
+    /// one.
     fn warn_of_reach(&self, remedy: &str, out: &mut Warnings) {
         let Self { state, name, target, now, .. } = *self;
         let is_reached = state.nodes_up().any(|it| target.is_reached_by(it.id));

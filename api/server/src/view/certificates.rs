@@ -14,7 +14,7 @@ use crate::v1;
 
 /// MD5 with RSA, SHA-1 with RSA, and SHA-1 with ECDSA.
 const WEAK_SIGNATURES: [&str; 3] = ["1.2.840.113549.1.1.4", "1.2.840.113549.1.1.5", "1.2.840.10045.4.1"];
-/// The CA's clock may be ahead of the city's.
+/// Tolerance for a CA's clock that is ahead of the city's.
 const CLOCK_SKEW_S: i64 = 300;
 
 /// The subjects of the CAs that this server trusts, which stand for those of clients.

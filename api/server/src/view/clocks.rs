@@ -10,9 +10,10 @@ use super::{
 };
 use crate::health;
 
-/// The city's time is the latest that anybody proposed, and clocks differ a little.
+/// How far the city's time may be ahead. It is the latest time that any node proposed, and clocks differ a
+/// little.
 const AHEAD_MS_MAX: u64 = 600_000;
-/// Clocks that are further apart are not both good.
+/// Maximum offset between two clocks that are both correct.
 const APART_MS_MAX: u64 = 30_000;
 
 pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -42,7 +43,7 @@ pub(super) fn warn(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Before most clocks were compared nobody knows which one is wrong, but that one is.
+/// Until most clocks have been compared, it is known that some clock is wrong, but not which.
 fn apart(state: &State, seen: &Seen, out: &mut Warnings) {
     let clock = |id| match seen.contacts.get(id)? {
         Contact::Answers(Some(Standing { clock, .. })) => Some(*clock),

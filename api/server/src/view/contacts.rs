@@ -16,7 +16,7 @@ use super::{
 };
 use crate::health;
 
-/// Whoever is up asks every second whether it has everything; so long it may have been busy.
+/// A node that is up confirms its state every second. This limit allows for it being busy.
 const CURRENT_MS_MAX: u64 = 15_000;
 /// The services that fail on a locked node because no volume opens.
 const NEED_KEYS: [&str; 2] = ["iscsi", "shares"];
@@ -43,7 +43,7 @@ pub(super) fn warn(state: &State, quorum: Quorum, seen: &Seen, out: &mut Warning
     }
 }
 
-/// What keeps failing on a node, without the consequences of its being locked.
+/// Reports what keeps failing on a node, except the consequences of its being locked.
 fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &mut Warnings) {
     let is_locked = standing.keys.is_locked;
     for service in &standing.failing_services {
@@ -81,7 +81,7 @@ fn failures(state: &State, node: &str, standing: &Standing, names: Names, out: &
 fn silent(name: &str, since: Option<Timestamp>, out: &mut Warnings) {
     let message = format!("{name} does not answer");
     let remedy = format!("See whether it runs and is connected. On {name}: systemctl status scpd");
-    // The city declares it down a moment later, if it can: that is no further warning.
+    // The city declares the node down a moment later if it can, which is the same warning.
     out.add("node_silent", message, remedy).known_as(format!("node_down:{name}")).since(since).critical();
 }
 
@@ -127,7 +127,7 @@ fn undelivered(state: &State, standing: &Standing, out: &mut Warnings) {
     }
 }
 
-/// VMs and databases say for themselves what they fail at.
+/// VMs and databases report their own failures.
 fn fails(state: &State, node: &str, failing: &Failing, names: Names, out: &mut Warnings) {
     let Failing { subject, tries, why } = failing;
     let volume = |id| state.resources.get(&ResourceKey { kind: Kind::Volume, id });

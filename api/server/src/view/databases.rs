@@ -9,7 +9,7 @@ use scp_state::State;
 use super::Names;
 use super::warnings::{WARNINGS_EACH, Warnings, plural};
 
-/// A large transaction delays a replica for some seconds.
+/// Replication lag above which a warning is raised. A large transaction delays a replica for a few seconds.
 const LAG_S_MAX: u64 = 30;
 const OOM_KILL_SHOWN_FOR_MS: u64 = 60 * 60 * 1000;
 

@@ -15,11 +15,12 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings, named, plural},
 };
 
-/// Guests' disks grow into what was promised to them: there has to be time to do something.
+/// Usage from which a disk is reported as nearly full. Guests' disks grow into their allocated size, so there
+/// must be time to react.
 const NEARLY_FULL_PERCENT: u64 = 80;
-/// What is left is gone at any moment.
+/// Usage at which a disk counts as full: the remainder can be gone at any moment.
 const FULL_PERCENT: u64 = 97;
-/// A new export has a server within that time.
+/// Time within which a new export gets a server.
 const SERVED_WITHIN_MS: u64 = 60_000;
 
 fn old_heads(state: &State, seen: &Seen, out: &mut Warnings) {
@@ -129,7 +130,8 @@ fn sans_and_exports(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// A restore into a new volume is no warning: no service is missing.
+/// Warns of volumes that are being restored. A restore into a new volume gets no warning, because no service
+/// is missing.
 fn restoring(state: &State, seen: &Seen, out: &mut Warnings) {
     let volumes =
         state.resources_of(Kind::Volume).filter(|it| state.fill_of(it.id).is_some_and(|fill| !fill.is_new));
@@ -262,11 +264,11 @@ fn plural_copies(count: usize) -> String {
     if count == 1 { "1 copy".into() } else { format!("{count} copies") }
 }
 
-/// Current copies on servers that are up.
+/// The current replicas on servers that are up.
 enum Copies {
     Some,
     None,
-    /// On no server, up or down.
+    /// No server, up or down, has a replica.
     Gone,
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn drain_preview(
     let leaving = vms.iter().filter(|vm| vm.spec.power == Power::Running && !stays(vm));
     let restart = |vm: &&Vm| {
         let why = state.migration_target(vm).err()?;
-        // What a node lacks may name other VMs.
+        // The reason may name other VMs.
         let why = state.why_not_live(vm).unwrap_or_else(|| names.words(&why)).to_owned();
         Some(v1::StayingVm { vm: vm_reference(vm, names), why })
     };
@@ -73,7 +73,7 @@ fn vm_reference(vm: &Vm, names: Names) -> v1::Reference {
     v1::Reference { id: vm.id.to_string(), name: names.of(&vm.spec.name, vm.id) }
 }
 
-/// What a unit belongs to, behind the word for its kind.
+/// The name of a unit's kind, and the object that the unit belongs to.
 pub(super) fn reference(state: &State, unit: Unit, names: Names) -> Option<(&'static str, v1::Reference)> {
     let (kind, id) = match unit {
         Unit::Vm(vm) => return Some(("VM", vm_reference(state.compute.vms.get(&vm)?, names))),

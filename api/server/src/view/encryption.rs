@@ -49,7 +49,7 @@ pub(crate) fn of_database(state: &State, id: ResourceId, database: &Database) ->
     let mut members = state.storage.databases.get(&id).into_iter().flat_map(|status| status.members.values());
     match database.encryption.is_on() {
         false => EncryptionState::Unencrypted,
-        // Its secret is not wrapped yet.
+        // The database's secret is not wrapped yet.
         true if database.encryption == Encryption::Converted => EncryptionState::Converting,
         true if members.all(|member| member.is_encrypted) => EncryptionState::Encrypted,
         true => EncryptionState::Converting,
@@ -101,7 +101,7 @@ pub(crate) fn of_city(state: &State, answers: &BTreeMap<NodeId, KeyStanding>) ->
     }
 }
 
-/// What `status` says about a city with data whose disks are not safe to lose.
+/// The note in `status` for a city with data whose disks are not safe to lose.
 pub(super) fn note(state: &State) -> Option<&'static str> {
     [Kind::Volume, Kind::Database].into_iter().find_map(|kind| state.resources_of(kind).next())?;
     let Some(dealing) = &state.keys.dealing else {

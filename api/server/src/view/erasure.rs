@@ -25,12 +25,14 @@ use super::{
 use crate::v1::{self, ErasedData, RemainingData};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// An audit file covers up to 30 days, and is removed when its last entry has expired.
+/// Maximum time for which audit entries are kept. A file covers up to 30 days, and is removed when its last
+/// entry has expired.
 const AUDIT_KEPT_MS: u64 = RETENTION_MS + 30 * DAY_MS;
-/// Pruning a large backup folder takes a while.
+/// Time within which an erasure is expected to finish. Pruning a large backup folder takes a while.
 const EXPECTED_WITHIN_MS: u64 = 3600 * 1000;
 
-/// Instances drain for 20 seconds, and a server looks for obsolete logs every 30.
+/// Time within which logs are removed. Instances drain for 20 seconds, and a server checks for obsolete logs
+/// every 30.
 const LOGS_REMOVED_WITHIN_MS: u64 = 60 * 1000;
 
 const LIMITS: [&str; 5] = [
@@ -174,7 +176,7 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     let left = held.filter_map(|((node, holding), held)| {
         let it = awaited(state, *node, holding.word(), &held.name);
         match holding {
-            // Listed by its folder.
+            // This backup is listed under its folder.
             Holding::VolumeBackup(_) if record.removed_at.is_none() => None,
             Holding::Image(image)
                 if record.removed_at.is_some() && state.compute.images.contains_key(image) =>
@@ -204,7 +206,8 @@ fn on_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<Rema
     left.collect()
 }
 
-/// A server that is up removes the logs of a deleted application by itself, before it confirms the removal of the package.
+/// Lists the logs on servers that are down. A server that is up removes a deleted application's logs by
+/// itself, before it confirms the removal of the package.
 fn logs_on_down_servers(state: &State, id: ProjectId, record: &ProjectErasure) -> Vec<RemainingData> {
     let now = state.residency.holdings.iter().map(|((_, holding), held)| (*holding, held));
     let mut all = now.chain(state.residency.past_holdings.iter().map(|it| (it.holding, &it.held)));

@@ -53,7 +53,7 @@ fn subject_text(state: &State, subject: &Subject) -> String {
     format!("{} {}", subject.kind().replace('_', " "), name)
 }
 
-/// The kind's word.
+/// The name of the event kind.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn word(kind: &EventKind) -> &'static str {
     match kind {
@@ -205,7 +205,7 @@ fn disk_word(to: &DiskChange) -> &'static str {
     }
 }
 
-/// What happened, behind the subject.
+/// Describes what happened, as the clause that follows the subject.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn clause(state: &State, kind: &EventKind) -> String {
     let node = |id: &NodeId| node_reference(state, *id).name;
@@ -304,7 +304,7 @@ fn disk_clause(disk: &str, to: &DiskChange) -> String {
     }
 }
 
-/// What was changed of something that goes on.
+/// Describes a change to an object that continues to exist.
 fn changed(kind: &EventKind) -> String {
     match kind {
         EventKind::VmRenamed { name } => format!("was renamed to {name}"),
@@ -313,7 +313,7 @@ fn changed(kind: &EventKind) -> String {
     }
 }
 
-/// What happened to the city as a whole, or to the rules for its data.
+/// Describes an event about the entire city, or about its data rules.
 fn city_clause(kind: &EventKind) -> String {
     match kind {
         EventKind::LevelRaised { level } => format!("is at {level}: all servers are upgraded"),
@@ -336,7 +336,7 @@ fn city_clause(kind: &EventKind) -> String {
     }
 }
 
-/// What happened to a member of a database, or by it.
+/// Describes an event that concerns a member of a database.
 fn member_clause(kind: &EventKind, node: &str) -> String {
     match kind {
         EventKind::MemberAssigned { .. } => format!("was assigned a member on node {node}"),
@@ -388,7 +388,7 @@ fn down_details(evidence: &Evidence) -> Value {
     json!({ "leader_silence_ms": evidence.leader_silence_ms, "observers": observers })
 }
 
-/// What went wrong on a node, or had to stop there.
+/// Details of a failure or forced stop on a node.
 fn trouble(state: &State, kind: &EventKind) -> Value {
     match kind {
         EventKind::ImageReplicaFailed { node, message } => {
@@ -405,7 +405,7 @@ fn phase_details(from: VmPhase, to: VmPhase, message: Option<&str>) -> Value {
     json!({ "from": vm_phase(from), "to": vm_phase(to), "message": message })
 }
 
-/// What else is known, by name.
+/// An event's additional details, by name.
 #[rustfmt::skip] // It would give each alternative of a pattern its own line.
 fn details(state: &State, kind: &EventKind) -> Value {
     match kind {

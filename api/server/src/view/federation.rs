@@ -15,7 +15,7 @@ use super::{
     warnings::{WARNINGS_EACH, Warnings},
 };
 
-/// The leader keeps the links, and reports those that are cut.
+/// Warns of cut links to other cities. The leader keeps the links, and reports those that are cut.
 pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     for (city, _) in state.each::<Treaty>().filter(|(_, it)| it.has_new_authority).take(WARNINGS_EACH) {
         let city = &city.name;
@@ -50,7 +50,8 @@ pub(super) fn warn_of_links(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Earlier releases took `UK`, `EL` and `EU` for countries without a legal basis.
+/// Warns of invalid country codes. Earlier releases took `UK`, `EL` and `EU` for countries without a legal
+/// basis.
 pub(super) fn warn_of_countries(state: &State, out: &mut Warnings) {
     for country in state.countries().into_iter().filter(|it| !state.residency.legal_bases.contains_key(it)) {
         let Some(meant) = country.misnomer() else { continue };

@@ -125,7 +125,8 @@ pub(crate) fn node(state: &State, agreement: &Agreement, node: &Node, said: Opti
     }
 }
 
-/// A drain is not over while a guest that is to move still shuts down: whoever waits for it switches the server off next.
+/// A drain is not over while a moving guest is still shutting down: the user who waits for it switches the
+/// server off next.
 fn vms(state: &State, node: &Node) -> u64 {
     let is_awaited = node.draining && node.is_up();
     let leaving = state.evictions_on(node.id).filter(|eviction| is_awaited && eviction.vm().is_some());

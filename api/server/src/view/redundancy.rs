@@ -30,7 +30,7 @@ fn current_members(state: &State, status: &DatabaseStatus) -> usize {
     members.filter(|(node, _)| state.nodes.get(*node).is_some_and(Node::is_up)).count()
 }
 
-/// Of the volume or database that has the fewest, among those that hold data and should have several.
+/// The lowest replica count among the volumes and databases that hold data and should have several replicas.
 pub(super) fn fewest_replicas(state: &State) -> Option<usize> {
     let volumes = state.each::<Volume>().filter(|(_, volume)| volume.replicas > 1);
     let volumes = volumes.filter_map(|(resource, _)| {
@@ -48,7 +48,7 @@ pub(super) fn fewest_replicas(state: &State) -> Option<usize> {
     volumes.chain(databases).min()
 }
 
-/// For data that its owner has chosen not to replicate.
+/// A note about data that its owner has chosen not to replicate.
 pub(super) fn note(state: &State, seen: &Seen) -> Option<String> {
     let volumes = state.each::<Volume>().filter(|(_, it)| it.replicas == 1).map(|(resource, _)| resource);
     let databases = state.each::<Database>().filter(|(_, it)| it.members == 1).map(|(resource, _)| resource);
@@ -106,7 +106,7 @@ fn warn_of_databases(state: &State, seen: &Seen, out: &mut Warnings) {
     let few = state.each::<Database>().filter(|(resource, database)| {
         let wanted = usize::from(database.members).min(state.nodes.len());
         let status = state.storage.databases.get(&resource.id);
-        // One that takes no writes has a warning of its own.
+        // A database that accepts no writes has its own warning.
         state.takes_writes(resource.id) && status.is_some_and(|it| current_members(state, it) < wanted)
     });
     let names: Vec<String> = few.map(|(resource, _)| seen.names.of(&resource.name, resource.id)).collect();

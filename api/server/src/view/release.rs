@@ -8,19 +8,19 @@ use scp_model::{
 };
 use scp_state::{State, level};
 
-/// Later releases compare greater: by what they can read, then by their numbers.
+/// Returns a sort key in which later releases are greater: by format level, then by version numbers.
 fn release(profile: &NodeProfile) -> (u32, Vec<u32>) {
     let numbers = profile.software.split(|letter: char| !letter.is_ascii_digit());
     (profile.protocol, numbers.filter_map(|number| number.parse().ok()).collect())
 }
 
-/// A node and what it runs.
+/// Formats a node's name with the release that it runs.
 fn named(node: &Node) -> String {
     let NodeProfile { name, software, protocol, .. } = &node.profile;
     format!("node {name} (release {software}, {})", Level(*protocol))
 }
 
-/// Each node that runs an older release than another one: its name, what is so, and what fixes it.
+/// Each node that runs an older release than another node: its name, the problem, and the remedy.
 pub(super) fn behind(state: &State, now: Timestamp) -> Vec<(String, String, String)> {
     let Some(newest) = state.nodes.values().max_by_key(|node| release(&node.profile)) else {
         return Vec::new();

@@ -55,22 +55,22 @@ pub(crate) fn legal_basis(state: &State, country: Country) -> v1::LegalBasis {
     }
 }
 
-/// What is told of holdings.
+/// The period for which holdings are reported.
 pub(crate) struct Period {
     pub(crate) now: Timestamp,
     pub(crate) at: Timestamp,
-    /// Also what ended after that.
+    /// Also include holdings that ended after this time.
     pub(crate) since: Option<Timestamp>,
 }
 
-/// Those that `shows` lets through by their owner, in an order that people can follow.
+/// The holdings whose owner `shows` accepts, in a readable order.
 pub(crate) fn holdings(
     state: &State,
     period: &Period,
     shows: impl Fn(Option<ProjectId>) -> bool,
 ) -> Vec<v1::Holding> {
     let is_there = |held: &Held| held.since <= period.at && shows(held.project);
-    // Where a volume is written to there is its VM, or a copy: both are told.
+    // Omit heads: a head's node also has the VM or a replica, and both are listed.
     let is_told_alone = |holding: Holding| !matches!(holding, Holding::Unit(Unit::Head(_)));
     let present = state
         .residency
@@ -109,8 +109,8 @@ pub(crate) fn holdings(
     all
 }
 
-/// Any server that may serve an application can have its router's log, and the logs of instances that have ended. The other
-/// servers delete them.
+/// Lists the places of applications' logs. Any server that may serve an application can have its router's
+/// log, and the logs of instances that have ended. The other servers delete them.
 fn app_logs(state: &State, period: &Period, shows: impl Fn(Option<ProjectId>) -> bool) -> Vec<v1::Holding> {
     let mut entries = Vec::new();
     for app in state.resources_and_trash_of(Kind::App).filter(|app| shows(app.project)) {
@@ -146,7 +146,7 @@ fn entry(state: &State, holding: Holding, held: &Held, location: Location, at: T
     }
 }
 
-/// What `status` warns of: a code, and what is the matter.
+/// The warnings for `status`, each as a code and a message.
 pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, String)> {
     let misplaced = state.misplaced(now).len();
     let misplaced = (misplaced > 0).then(|| {
@@ -160,7 +160,7 @@ pub(super) fn matters(state: &State, now: Timestamp) -> Vec<(&'static str, Strin
     misplaced.into_iter().chain(ending).collect()
 }
 
-/// What will have to go elsewhere soon, a sentence for each decision that ends.
+/// Warnings about data that will have to move soon, one sentence for each expiring decision.
 pub(crate) fn warnings(state: &State, now: Timestamp) -> Vec<String> {
     let ending = state.ending_soon(now).into_iter();
     let ending = ending.map(|(location, affected)| {

@@ -22,9 +22,10 @@ use super::{
 use crate::v1;
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// A mirror may be unreachable for a night, and a restart waits for the next window.
+/// Time after which an update is overdue. A mirror may be unreachable for a night, and a restart waits for
+/// the next window.
 const OVERDUE_MS: u64 = 3 * DAY_MS;
-/// Nothing updates an added runtime.
+/// Age limit for an added runtime, which nothing updates.
 const ADDED_AGE_MAX_MS: u64 = 90 * DAY_MS;
 
 /// A running application or a database, with its root.
@@ -32,9 +33,9 @@ struct Service<'a> {
     resource: &'a Resource,
     root: RootSpec,
     is_outdated: bool,
-    /// Its restart with the newest revision has failed since the last request for updates.
+    /// The service's restart with the newest revision has failed since the last request for updates.
     has_failed: bool,
-    /// Only databases have one.
+    /// Only databases have an update obstacle.
     obstacle: Option<UpdateObstacle>,
 }
 
@@ -78,7 +79,7 @@ pub(super) fn is_end_of_life(state: &State, root: &RootSpec) -> bool {
         .map_or_else(|| root.recipe().is_some_and(|it| it.is_end_of_life(state.time)), |it| it.is_end_of_life)
 }
 
-/// Each language as the servers have it, and then each named root.
+/// Lists each language as installed on the servers, then each named root.
 pub(super) fn list(state: &State, now: Timestamp) -> Vec<v1::AppRuntime> {
     let own = Runtime::ALL.into_iter().filter(|it| *it != Runtime::Ruby).map(|runtime| {
         let nodes = state
@@ -143,7 +144,7 @@ fn describe(state: &State, root: &RootSpec) -> v1::AppRuntime {
     }
 }
 
-/// Their names, each with its root.
+/// Lists the services' names, each with its root.
 fn listed<'a>(services: impl Iterator<Item = &'a Service<'a>>, names: Names) -> Option<String> {
     let all = services.map(|it| format!("{} ({})", names.of(&it.resource.name, it.resource.id), it.root));
     Some(named(&all.collect::<Vec<_>>())).filter(|list| !list.is_empty())

@@ -33,7 +33,8 @@ pub(crate) fn without_outside_backup(
     data.filter(|it| is_visible(it.project) && !is_in_vault(state, it, now)).map(Resource::key).collect()
 }
 
-/// A repository in an empty mount point is on that server's disk, even if other servers have mounted a NAS there.
+/// Whether a schedule's folder is outside the servers. A repository in an empty mount point is on that
+/// server's disk, even if other servers have mounted a NAS there.
 fn is_outside(state: &State, schedule: &BackupSchedule, folders: &Evidence) -> bool {
     let probes = plan::folder(state, schedule);
     let is_found = |place| probes.iter().any(|probe| folders.get(probe) == Some(&Outcome::Folder(place)));

@@ -12,9 +12,9 @@ use crate::{
     v1::{self, ServiceKind, ServiceState},
 };
 
-/// Bounds the size of the status when a large city fails.
+/// Maximum number of problems listed, which bounds the size of the status when a large city fails.
 const PROBLEMS_MAX: usize = 100;
-/// Leaves time to enlarge a share.
+/// Usage from which a share is reported as nearly full, which leaves time to enlarge it.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
 pub(crate) fn facts(services: &[Checked]) -> [ServiceFacts; 4] {

@@ -21,26 +21,26 @@ use crate::{
     v1,
 };
 
-/// Before that it is just being placed.
+/// A shorter wait is just normal placement.
 const WAITING_MS_MIN: u64 = 2_000;
 
-/// Whether the answering node could agree with the others.
+/// Whether the responding node had a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Quorum {
     Reached,
     Missed,
 }
 
-/// By whom, when and how the city is seen.
+/// The viewpoint of a status report: which node sees the city, when and how.
 #[derive(Debug, Clone)]
 pub(crate) struct Seen {
-    /// The node that answers.
+    /// The node that serves the request.
     pub by: NodeId,
-    /// Its clock.
+    /// That node's current time.
     pub at: Timestamp,
-    /// Whether the asker may see nodes.
+    /// Whether the caller may see nodes.
     pub nodes_shown: bool,
-    /// Whether the asker may see what tenants have.
+    /// Whether the caller may see the names of tenants' resources.
     pub names: Names,
     /// The services that the caller may see, with the results of their probes.
     pub services: Vec<Checked>,
@@ -48,13 +48,13 @@ pub(crate) struct Seen {
     pub without_outside_backup: Vec<ResourceKey>,
     /// Nodes that are down while their servers answer.
     pub servers_there: BTreeSet<NodeId>,
-    /// Servers that came as a copy.
+    /// Servers that connected with a copy of another's identity.
     pub copies: Vec<ServerCopy>,
-    /// What nodes say of themselves.
+    /// Live data that the nodes report about themselves.
     pub live: BTreeMap<NodeId, LiveNode>,
-    /// Who answers the node that answers.
+    /// Which nodes respond to the node that serves the request.
     pub contacts: BTreeMap<NodeId, Contact>,
-    /// Nodes that are to become empty, with what finds no place elsewhere.
+    /// Draining nodes, each with the units that fit on no other node.
     pub stuck_drains: Vec<(NodeId, Vec<Staying>)>,
     /// A node, and a VM that would stay off if that node were lost.
     pub without_spare_room: Option<(NodeId, VmId)>,
@@ -66,19 +66,19 @@ impl Seen {
         if self.nodes_shown { self.names } else { Names::Told }
     }
 
-    /// Whoever was not asked is not taken for silent.
+    /// A node that was not contacted does not count as unresponsive.
     pub(super) fn answers(&self, node: NodeId) -> bool {
         !matches!(self.contacts.get(&node), Some(Contact::Silent(_)))
     }
 }
 
-/// Nodes that have been down for so short a time that they keep their VMs if their servers are there.
+/// Nodes that went down so recently that they keep their VMs if their servers still respond.
 pub(crate) fn in_grace(state: &State, now: Timestamp) -> Vec<NodeId> {
     let is_recent = |node: &&Node| grace_left_ms(node, now).is_some();
     state.nodes.values().filter(is_recent).map(|node| node.id).collect()
 }
 
-/// How long a node that is down still keeps its VMs if its server is there.
+/// How much longer a node that is down keeps its VMs if its server still responds.
 pub(super) fn grace_left_ms(node: &Node, now: Timestamp) -> Option<u64> {
     match node.liveness {
         Liveness::Up => None,
@@ -141,7 +141,7 @@ fn notes(state: &State, seen: &Seen) -> Vec<String> {
         .collect()
 }
 
-/// What the sentence is made of.
+/// Collects the inputs of the health summary.
 fn facts(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen, warnings: &Warnings) -> Facts {
     let fact = |node: &Node| NodeFacts {
         name: node.profile.name.to_string(),

@@ -13,7 +13,7 @@ use scp_state::State;
 use super::{Names, node_reference, server_health::disk_warning};
 use crate::v1;
 
-/// So many copies are told one by one.
+/// Maximum number of replicas that are listed individually.
 const WAITS_MAX: usize = 20;
 
 /// The system disk of a node, then those that were added to it.
@@ -99,7 +99,7 @@ pub(crate) fn iscsi_server(state: &State, export: &IscsiExport) -> Option<NodeId
         .filter(|node| has_head(node) && state.nodes.get(node).is_some_and(Node::is_up))
 }
 
-/// What has to happen before a copy can go.
+/// What has to happen before a replica can be removed.
 fn waits_for(state: &State, node: NodeId, id: ResourceId, status: &VolumeStatus, names: Names) -> String {
     let known = state.resources.get(&ResourceKey { kind: Kind::Volume, id });
     let name = known.map_or_else(|| id.to_string(), |volume| names.of(&volume.name, id));

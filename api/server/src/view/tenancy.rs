@@ -155,7 +155,7 @@ fn permitted_nodes<'a>(state: &'a State, image: &'a Image) -> impl Iterator<Item
     state.nodes.values().filter(is_permitted)
 }
 
-/// On how many nodes an image should be: three, or all that may have it.
+/// Desired number of replicas of an image: three, or all nodes that may have it.
 fn replicas_wanted(state: &State, image: &Image) -> u64 {
     if let Some(status) = holding_volume(state, image) {
         return status.replicas.len().max(1) as u64;

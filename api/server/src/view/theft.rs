@@ -30,7 +30,8 @@ pub(super) fn note(state: &State) -> Option<String> {
     })
 }
 
-/// `current`: the nodes whose certificates are all from the present CA.
+/// Describes what a theft has exposed. `current` are the nodes whose certificates are all from the present
+/// CA.
 pub(crate) fn exposure(state: &State, current: &[NodeId]) -> v1::Exposure {
     let is_replaced = state.city.as_ref().is_some_and(|city| !city.former_authorities.is_empty());
     let behind = state.nodes.keys().filter(|node| is_replaced && !current.contains(node));
@@ -45,7 +46,7 @@ fn step(code: &str, what: impl Into<String>, remedy: impl Into<String>) -> v1::E
     v1::ExposureStep { code: code.into(), what: what.into(), remedy: remedy.into() }
 }
 
-/// "a, b and 3 more", or none.
+/// Formats names as "a, b and 3 more", or returns `None` if there are none.
 fn listed(names: impl Iterator<Item = String>) -> Option<String> {
     let names: Vec<String> = names.collect();
     (!names.is_empty()).then(|| named(&names))

@@ -15,7 +15,7 @@ pub(super) fn word(event: &TrashEvent) -> &'static str {
     }
 }
 
-/// For programs, and for people.
+/// The reason as a machine-readable code and as human-readable text.
 fn words(reason: PurgeReason) -> (&'static str, &'static str) {
     match reason {
         PurgeReason::Requested => ("requested", "on request"),

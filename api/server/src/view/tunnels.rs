@@ -41,7 +41,7 @@ pub(super) fn encryption(state: &State) -> v1::TunnelEncryption {
     }
 }
 
-/// The smallest that any node announces.
+/// The smallest MTU that any node announces.
 pub fn mtu(state: &State) -> u32 {
     let mtu = |address| state.tunnel_encryption().guest_mtu(address);
     let each = state.nodes.values().map(|node| mtu(node.profile.mesh_address.ip()));

@@ -111,7 +111,8 @@ pub(crate) fn merge(listing: &mut Listing, newer: Vec<StoredBackup>) {
     }
 }
 
-/// `owner`: the state of the city whose backups they are, if that is this one.
+/// Builds the view of a vault's contents. `owner` is the state of the city whose backups they are, if that is
+/// this one.
 pub(crate) fn contents(owner: Option<&State>, listing: &Listing) -> v1::VaultContents {
     let backup = |&StoredBackup { record, stored_at, count }: &StoredBackup| {
         let find = |kind| owner?.resources.get(&ResourceKey { kind, id: record.object });

@@ -92,14 +92,14 @@ fn volumes(state: &State, vm: &Vm) -> Vec<v1::Reference> {
         .collect()
 }
 
-/// A port may have been given its own MAC address, as in an import.
+/// Returns the MAC of the VM's first NIC. A port may have been given its own MAC, as in an import.
 fn first_mac(state: &State, vm: &Vm) -> [u8; 6] {
     let ports = state.ports_of(vm.id);
     let first = ports.min_by_key(|(port, spec)| (spec.mac != Some(vm.spec.mac), port.created_at, port.id));
     first.and_then(|(_, port)| port.mac).unwrap_or(vm.spec.mac)
 }
 
-/// Those of the card that it was created with come first, and IPv4 before IPv6.
+/// The VM's addresses. Those of the NIC that it was created with come first, and IPv4 before IPv6.
 fn addresses(state: &State, vm: &Vm) -> Vec<String> {
     let mut ports: Vec<_> = state.ports_of(vm.id).collect();
     ports.sort_by_key(|(port, spec)| (spec.mac != Some(vm.spec.mac), port.created_at, port.id));
@@ -140,7 +140,7 @@ fn obstacle_code(obstacle: &Obstacle) -> &'static str {
     }
 }
 
-/// Whether tenants' names may stand in the answer.
+/// Whether tenants' names may appear in the response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Names {
     Told,
@@ -148,7 +148,7 @@ pub(crate) enum Names {
 }
 
 impl Names {
-    /// The name; its id, where that is all that may be told.
+    /// The name, or only the id if the caller may see no more.
     pub(super) fn of(self, name: &Name, id: impl std::fmt::Display) -> String {
         match self {
             Self::Told => name.to_string(),
@@ -156,7 +156,7 @@ impl Names {
         }
     }
 
-    /// What was said about something of a tenant's; it may name other things of theirs.
+    /// Filters a message about a tenant's object, which may name other objects of that tenant.
     pub(super) fn words(self, words: &str) -> &str {
         match self {
             Self::Told => words,
@@ -183,7 +183,7 @@ pub(crate) fn verdicts(from: &[NodeVerdict], names: Names) -> Vec<v1::NodeVerdic
 }
 
 pub(crate) fn explanation(from: &Explanation, names: Names) -> v1::Explanation {
-    // The sentences are free text, in which names may stand.
+    // The sentences are free text, which may contain names.
     let (summary, remedy) = match names {
         Names::Told => (from.summary.clone(), from.remedy.clone()),
         Names::Withheld => (format!("VM {}: see the nodes", from.vm), None),

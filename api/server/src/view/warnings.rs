@@ -22,20 +22,21 @@ use crate::{health, v1};
 
 /// A VM that has waited this long for a node is worth a warning.
 const PENDING_MS_MAX: u64 = 30_000;
-/// Starts that failed in a row; a server that was just started may need several.
+/// Number of consecutive failed starts that raises a warning. A server that was just started may need
+/// several.
 const FAILURES_MIN: u32 = 3;
-/// A server with much memory needs many minutes to boot.
+/// Time within which a reboot is expected to finish. A server with much memory needs many minutes.
 const REBOOTED_WITHIN_MS: u64 = 15 * 60_000;
-/// Warnings of one kind are summed up beyond this many.
+/// Maximum number of warnings of one kind, beyond which they are summarised.
 pub(super) const WARNINGS_EACH: usize = 20;
-/// So many things are named in one warning.
+/// Maximum number of objects named in one warning.
 const NAMED_MAX: usize = 3;
 
 pub(super) fn plural(count: u64, word: &str) -> String {
     format!("{count} {word}{}", if count == 1 { "" } else { "s" })
 }
 
-/// The first of them, and how many more there are.
+/// Formats the first few names, and how many more there are.
 pub(super) fn named(names: &[String]) -> String {
     let (first, more) = names.split_at(names.len().min(NAMED_MAX));
     let first = first.join(", ");
@@ -45,7 +46,7 @@ pub(super) fn named(names: &[String]) -> String {
 #[derive(Default)]
 pub(super) struct Warnings {
     pub(super) list: Vec<v1::Warning>,
-    /// What does not work, for the sentence.
+    /// Failures to mention in the health summary.
     pub(super) failures: Vec<String>,
 }
 
@@ -72,14 +73,14 @@ impl Added<'_> {
         self.0.list.last_mut().expect("it was just added")
     }
 
-    /// There may be others of its kind, about something else.
+    /// Distinguishes the warning from others of its kind that concern other objects.
     pub(super) fn about(mut self, what: impl Display) -> Self {
         let it = self.it();
         it.id = format!("{}:{what}", it.code);
         self
     }
 
-    /// It is the same matter as another warning's.
+    /// Marks the warning as the same issue as another warning.
     pub(super) fn known_as(mut self, id: String) -> Self {
         self.it().id = id;
         self
@@ -95,7 +96,7 @@ impl Added<'_> {
         self
     }
 
-    /// Critical, and the city counts as degraded by it.
+    /// Makes the warning critical, and marks the city as degraded.
     pub(super) fn failure(self, in_short: String) -> Self {
         let added = self.critical();
         added.0.failures.push(in_short);
@@ -103,7 +104,7 @@ impl Added<'_> {
     }
 }
 
-/// What needs a look, the most important first.
+/// All conditions that need attention, the most important first.
 pub(super) fn warnings(state: &State, agreement: &Agreement, quorum: Quorum, seen: &Seen) -> Warnings {
     let state = &state.at(seen.at);
     let mut out = Warnings::default();
@@ -184,7 +185,8 @@ fn down_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// Removal cannot be undone, so it is mentioned only after a reboot would have ended, and with what it loses.
+/// Returns the remedy for a node that is down. Removal cannot be undone, so it is mentioned only after a
+/// reboot would have ended, and with what it loses.
 fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     let name = &node.profile.name;
     let check = format!("Check the power and the cables of {name}, and start it; it rejoins automatically.");
@@ -202,7 +204,7 @@ fn down_remedy(state: &State, node: &Node, seen: &Seen) -> String {
     }
 }
 
-/// `node remove` refuses such a node.
+/// Whether the node has a volume's only replica, in which case `node remove` refuses it.
 fn has_only_replica(state: &State, node: NodeId) -> bool {
     let mut volumes = state.resources_of(Kind::Volume).filter(|volume| !volume.is_trashed());
     volumes.any(|volume| state.is_only_copy(volume.id, node))
@@ -248,7 +250,7 @@ fn node_warnings(state: &State, agreement: &Agreement, out: &mut Warnings) {
         let message = format!("only {} among {up} nodes", plural(agreement.voters.len() as u64, "voter"));
         out.add("few_voters", message, "Wait a minute: voters are chosen automatically.");
     }
-    // Where compute is switched off, somebody wanted it so: nothing to look at.
+    // Compute that is switched off is intended, and needs no warning.
     let failed = |node: &&Node| matches!(node.profile.compute, Compute::None { .. });
     for node in state.nodes_up().filter(failed).take(WARNINGS_EACH) {
         let name = &node.profile.name;
@@ -324,7 +326,7 @@ fn vm_warnings(state: &State, shown: Names, out: &mut Warnings) {
     }
 }
 
-/// Nodes that are to become empty and cannot.
+/// Warns of drains that cannot finish.
 fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     for (node, staying) in &seen.stuck_drains {
         let name = name_of(state, *node);
@@ -338,7 +340,8 @@ fn drain_warnings(state: &State, seen: &Seen, out: &mut Warnings) {
     }
 }
 
-/// The city would go on agreeing without a node, but could not start all of its VMs elsewhere.
+/// Warns if the city would keep its quorum without a node, but could not start all of that node's VMs
+/// elsewhere.
 fn spare_room_warning(state: &State, seen: &Seen, out: &mut Warnings) {
     let Some((node, vm)) = seen.without_spare_room else { return };
     let Some(vm) = state.compute.vms.get(&vm) else { return };

@@ -13,15 +13,15 @@ use super::{
 use crate::{Error, Exit, Result, text::bytes};
 
 const SECTOR_BYTES: u64 = 512;
-/// As in a standard GPT.
+/// The number of partitions in a standard GPT.
 const PARTITIONS_MAX: usize = 128;
 
 /// A partition, or a disk without a table.
 struct Partition {
     device: String,
-    /// As blkid names it.
+    /// The format as blkid names it.
     format: String,
-    /// Starts with the options that select it.
+    /// Description of the partition, starting with the options that select it.
     title: String,
 }
 

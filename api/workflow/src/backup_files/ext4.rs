@@ -55,7 +55,7 @@ impl Ext4 {
     fn exchange(&mut self, command: &str, output: &mut dyn Write) -> io::Result<String> {
         let input = self.debugfs.child.stdin.as_mut().expect("standard input is a pipe");
         input.write_all(format!("{command}\n{}", self.marker).as_bytes())?;
-        // The command's echo.
+        // Skip the command's echo.
         self.output.skip_until(b'\n')?;
         let mut held = Vec::<u8>::new();
         while held != self.marker.as_bytes() {

@@ -29,7 +29,7 @@ use crate::{Error, Result, job::sandboxed::SOCKET, text::quoted};
 
 /// The argument that makes `scpd` this job.
 pub const COMMAND: &str = "backup-files-job";
-/// Linux's limit. It also ends a cycle of directories in a damaged file system.
+/// Maximum path length, which is Linux's limit. It also ends a cycle of directories in a damaged file system.
 const PATH_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -37,9 +37,9 @@ pub struct Order {
     /// The object's kind and name, for messages.
     pub kind: String,
     pub name: String,
-    /// In the order of the view.
+    /// The disks, in the order of the view.
     pub disks: Vec<Disk>,
-    /// None: the disks' partitions are searched.
+    /// If `None`, the disks' partitions are searched.
     pub shares: Option<Shares>,
     pub partition: Option<u32>,
     pub path: String,

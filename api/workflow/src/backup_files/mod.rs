@@ -21,7 +21,7 @@ use std::io;
 use scp_client::v1::FileRecord;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
-/// The limit of a line, and of the data after it.
+/// Maximum size of a line, and of the data after it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 
 /// A record, and the bytes that follow it.
@@ -44,7 +44,7 @@ impl Frame {
         bytes
     }
 
-    /// The end of the input is an error.
+    /// Reads a frame. The end of the input is an error.
     pub async fn read(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Self> {
         let mut line = Vec::new();
         (&mut *input).take(FRAME_BYTES_MAX as u64).read_until(b'\n', &mut line).await?;
@@ -62,7 +62,8 @@ impl Frame {
     }
 }
 
-/// Turns `C:\Users` or `Users\ana` into a path with slashes and without a drive. None: it is not spelled for Windows.
+/// Turns `C:\Users` or `Users\ana` into a path with slashes and without a drive. `None` if it is not a
+/// Windows path.
 pub fn from_windows(path: &str) -> Option<String> {
     let rest = path.strip_prefix(|it: char| it.is_ascii_alphabetic()).and_then(|it| it.strip_prefix(':'));
     let rest = rest.or((path.contains('\\') && !path.contains('/')).then_some(path))?;

@@ -16,9 +16,9 @@ use super::{
 };
 
 const ROOT_INODE: u64 = 5;
-/// Lower numbers are metadata, such as `$MFT`.
+/// First inode of user files. Lower numbers are metadata, such as `$MFT`.
 const FIRST_USER_INODE: u64 = 16;
-/// In a reparse tag: the entry stands for another path.
+/// Bit of a reparse tag that marks the entry as standing for another path.
 const NAME_SURROGATE: u64 = 0x2000_0000;
 
 pub(super) struct Ntfs {

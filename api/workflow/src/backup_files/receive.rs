@@ -23,7 +23,7 @@ use tokio::{io::AsyncBufRead, time::timeout};
 use super::Frame;
 use crate::{Error, Exit, Result};
 
-/// Many times the interval of the server's heartbeats.
+/// Maximum silence of the server, which is many times the interval of its heartbeats.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 
 pub struct Receiver<'a, R> {
@@ -35,7 +35,7 @@ pub struct Receiver<'a, R> {
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Saved {
-    /// With links, and without directories.
+    /// Number of files, including links and excluding directories.
     pub files: usize,
     pub size_bytes: u64,
     pub skipped: usize,
@@ -89,7 +89,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         Ok(saved)
     }
 
-    /// `destination` is for messages.
+    /// `destination` is used only in messages.
     async fn unpack(&mut self, top: &Path, destination: &Path) -> Result<Saved> {
         let (mut saved, mut directories) = (Saved::default(), BTreeMap::<PathBuf, Option<Time>>::new());
         while let Some(entry) = self.next_entry().await? {
@@ -138,7 +138,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         Ok(saved)
     }
 
-    /// Pieces that contain only zeros become holes.
+    /// Writes the received data to a file. Pieces that contain only zeros become holes.
     async fn fill(&mut self, file: &File, size_bytes: u64, shown: &Path) -> Result<()> {
         let mut offset = 0;
         while offset < size_bytes {
@@ -156,7 +156,7 @@ impl<R: AsyncBufRead + Unpin> Receiver<'_, R> {
         file.set_len(size_bytes).map_err(|error| Error::file(shown, &error))
     }
 
-    /// None: the stream is complete.
+    /// Returns `None` when the stream is complete.
     async fn next_entry(&mut self) -> Result<Option<SavedFile>> {
         match self.next().await?.record {
             FileRecord::Entry(entry) => Ok(Some(entry)),

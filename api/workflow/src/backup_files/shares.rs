@@ -24,9 +24,9 @@ const EXPORTED: &str = "files";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Shares {
-    /// Where relative paths start.
+    /// The directory at which relative paths start.
     base: String,
-    /// Those whose directory does not exist are ignored.
+    /// Mounts whose directory does not exist are ignored.
     mounts: Vec<Mount>,
     /// The share with what an OCI image has written outside its volumes.
     image_share: Option<ResourceId>,

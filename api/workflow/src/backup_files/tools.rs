@@ -9,7 +9,7 @@ use std::{
     rc::Rc,
 };
 
-/// The first messages name the cause.
+/// Maximum size of the error messages that are kept. The first ones name the cause.
 const MESSAGES_BYTES_MAX: u64 = 2 << 10;
 
 #[derive(Clone)]
@@ -17,10 +17,10 @@ pub(super) struct Tools {
     mount: Rc<OwnedFd>,
 }
 
-/// Dropping it kills the program.
+/// A running program, which is killed when this is dropped.
 pub(super) struct Tool {
     pub(super) child: Child,
-    /// The sandbox's temporary files are in memory.
+    /// File with the program's error output. The sandbox's temporary files are in memory.
     errors: File,
 }
 

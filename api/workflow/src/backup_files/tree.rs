@@ -9,13 +9,13 @@ use std::{
 
 use scp_client::v1::{SavedFile, SavedFileKind};
 
-/// As in Linux.
+/// The same limit as in Linux.
 const LINKS_MAX: usize = 40;
 
 pub(super) trait FileSystem {
     fn root(&self) -> Inode;
     fn ignores_case(&self) -> bool;
-    /// Without `.` and `..`.
+    /// Lists a directory, without `.` and `..`.
     fn list(&mut self, directory: &Inode) -> io::Result<Vec<(OsString, Inode)>>;
     fn stat(&mut self, inode: &Inode) -> io::Result<Stat>;
     fn copy(&mut self, file: &Inode, size_bytes: u64, output: &mut dyn Write) -> io::Result<()>;
@@ -24,7 +24,7 @@ pub(super) trait FileSystem {
 #[derive(Clone)]
 pub(super) struct Inode {
     pub(super) number: u64,
-    /// Only for NTFS: ntfsls takes no number.
+    /// Used only for NTFS, because ntfsls takes no inode number.
     pub(super) path: String,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Stat {
 
 #[derive(Clone)]
 pub(super) struct Node {
-    /// Absolute.
+    /// Absolute path.
     pub(super) path: PathBuf,
     /// Inodes, each with the index of its file system. The first counts, and directories are merged. A directory that only leads
     /// to a mount point has none.
@@ -46,7 +46,7 @@ pub(super) struct Node {
 #[derive(Default)]
 pub(super) struct Tree {
     pub(super) systems: Vec<Box<dyn FileSystem>>,
-    /// Each hides what is at its path, also an earlier mount.
+    /// Each mount hides whatever is at its path, including an earlier mount.
     pub(super) mounts: Vec<Node>,
 }
 
@@ -67,7 +67,7 @@ impl Tree {
         self.systems[*system].copy(inode, size_bytes, output)
     }
 
-    /// Empty unless the node is a directory.
+    /// Lists a node's children. Empty unless it is a directory.
     pub(super) fn children(&mut self, node: &Node) -> io::Result<BTreeMap<OsString, Node>> {
         let mut children = BTreeMap::<OsString, Node>::new();
         let empty = |name: &OsString| Node { path: node.path.join(name), layers: Vec::new() };
@@ -91,7 +91,7 @@ impl Tree {
         Ok(children)
     }
 
-    /// Follows links, also in the last component.
+    /// Resolves a path, following links in every component including the last.
     pub(super) fn find(&mut self, root: &Node, path: &Path) -> io::Result<Option<Node>> {
         let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
         let (mut trail, mut links) = (Vec::<Node>::new(), 0);

@@ -70,7 +70,7 @@ struct Printed<'a> {
     table: &'a str,
     column: &'a Column,
     text: &'a [u8],
-    /// Its name, its type, and the rest.
+    /// The tokens of the name, the type, and the rest.
     tokens: Vec<Token>,
 }
 

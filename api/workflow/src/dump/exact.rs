@@ -22,11 +22,11 @@ use tokio::{
 use super::definition;
 
 pub(super) const SYNTAX: lexer::Syntax = lexer::Syntax { engine: Engine::MariaDb, backslash_escapes: true };
-/// The kind of an error after which the connection goes on.
+/// The kind of error after which the connection is still usable.
 pub(super) const REFUSED: io::ErrorKind = io::ErrorKind::InvalidInput;
-/// How `mariadb-dump` asks for a table's definition, after the protocol's code for a query.
+/// The prefix with which `mariadb-dump` requests a table's definition, after the protocol's code for a query.
 const DEFINITION_QUERY: &[u8] = b"\x03show create table ";
-/// How it starts the query for the rows, which follows.
+/// The prefix of the query that reads a table's rows.
 const ROWS_QUERY: &[u8] = b"\x03SELECT /*!40001 SQL_NO_CACHE */ ";
 /// A row for each column: its [`Column::kind`], 1 if it is visible, and its name.
 const COLUMNS: &str = "
@@ -49,12 +49,12 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub(super) struct Column {
     pub(super) kind: u8,
     is_visible: bool,
-    /// Quoted.
+    /// The column's name, quoted.
     pub(super) name: String,
 }
 
 impl Column {
-    /// From a row of [`COLUMNS`].
+    /// Parses a row of [`COLUMNS`].
     fn parse(row: &[u8]) -> Option<Self> {
         let [kind, visible, name @ ..] = row else { return None };
         let name = format!("`{}`", String::from_utf8_lossy(name).replace('`', "``"));
@@ -81,13 +81,13 @@ impl Column {
     }
 }
 
-/// What follows [`ROWS_QUERY`].
+/// The part of a query that follows [`ROWS_QUERY`].
 struct RowsQuery<'a> {
     /// Quoted names, `row_start` and `row_end`; from older clients `*`.
     columns: Vec<&'a str>,
-    /// Quoted.
+    /// The table's name, quoted.
     table: &'a str,
-    /// From `FROM` on.
+    /// The rest of the query, starting at `FROM`.
     rest: &'a str,
 }
 
@@ -196,13 +196,14 @@ struct Packet {
 
 struct Session {
     server: TcpStream,
-    /// Those of the table whose definition was read last.
+    /// The numbered columns of the table whose definition was read last.
     numbered: BTreeSet<String>,
     findings: mpsc::Sender<Finding>,
 }
 
 impl Session {
-    /// The client has read all earlier answers when it sends a request, so the relay can ask questions of its own first.
+    /// The client has read all earlier responses when it sends a request, so the relay can run its own
+    /// queries first.
     async fn pass(&mut self, mut packet: Packet) -> io::Result<()> {
         if let (1, [low, high, ..]) = (packet.number, &packet.body[..])
             && u16::from_le_bytes([*low, *high]) & OPAQUE != 0
@@ -264,7 +265,7 @@ impl Session {
     }
 }
 
-/// `table` is quoted.
+/// `table` must already be quoted.
 pub(super) async fn columns(server: &mut TcpStream, table: &str) -> io::Result<Vec<Column>> {
     let name = table.strip_prefix('`').and_then(|name| name.strip_suffix('`')).unwrap_or(table);
     let name = HEXUPPER.encode(name.replace("``", "`").as_bytes());
@@ -289,7 +290,7 @@ async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Ve
     let (mut values, mut is_described) = (Vec::new(), false);
     loop {
         match &read_packet(server).await?.body[..] {
-            // Its code and its SQL state come first.
+            // The error code and the SQL state precede the message.
             [ERROR, rest @ ..] => {
                 return Err(io::Error::new(REFUSED, String::from_utf8_lossy(rest.get(8..).unwrap_or(rest))));
             }
@@ -302,7 +303,7 @@ async fn read_values(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<Ve
     }
 }
 
-/// Each value follows its length, which takes one, three or four bytes.
+/// Each value is prefixed with its length, which takes one, three or four bytes.
 fn last_value(mut row: &[u8]) -> Option<&[u8]> {
     loop {
         let (length, rest) = match row {
@@ -325,7 +326,7 @@ async fn read_packet(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> 
     Ok(Packet { number, body })
 }
 
-/// A table's 1,017 columns make a query far below the 16 MiB of one packet.
+/// Writes one packet. Even a table's 1,017 columns make a query far below the 16 MiB limit of a packet.
 async fn write_packet(to: &mut TcpStream, packet: &Packet) -> io::Result<()> {
     to.write_all(&[&packet.body.len().to_le_bytes()[..3], &[packet.number], &packet.body].concat()).await
 }

@@ -23,7 +23,7 @@ const FORCED_TABLES: &str = "
         SELECT ' (' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
         WHERE attrelid = pg_class.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''), ''), oid::regclass
     FROM pg_class WHERE relkind = 'r' AND relrowsecurity AND relforcerowsecurity";
-/// As `pg_dump` sets up its own session.
+/// The settings with which `pg_dump` sets up its own session.
 const DUMP_SETTINGS: &str = "
     SET client_encoding = 'UTF8'; SET search_path = ''; SET DateStyle = ISO; SET IntervalStyle = postgres;
     SET extra_float_digits = 3; SET row_security = off; SET statement_timeout = 0; SET lock_timeout = 0;

@@ -31,7 +31,7 @@ const EMPTY: &str = "empty";
 const STARTED: &str = "started";
 const COMMITTING: &str = "committing";
 const DONE: &str = "done";
-/// Without it, the running statement of a cancelled import would keep its locks until it ends.
+/// Without this setting, the running statement of a cancelled import would keep its locks until it ends.
 const ENDS_WITH_CLIENT: &str = "SET client_connection_check_interval = '2s'";
 /// The start of the custom format of `pg_dump`.
 const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
@@ -39,7 +39,8 @@ const ARCHIVE_MAGIC: &[u8; 5] = b"PGDMP";
 pub(super) const SETTING_COMMENT: &str = "-- Setting of the database: ";
 /// Bounds the memory for those comments.
 const COMMENTS_BYTES_MAX: u64 = 1 << 20;
-/// MariaDB cannot import in one transaction. This table exists meanwhile, so a part is never taken for the whole.
+/// Name of a table that exists while an import runs. MariaDB cannot import in one transaction, so this keeps
+/// a partial import from being taken for a complete one.
 const MARKER: &str = "scp_import_incomplete";
 const MARIADB_TABLES: &str =
     "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()";
@@ -65,7 +66,7 @@ pub struct Load {
     pub dump: Dump,
     pub purpose: Purpose,
     pub attempt: Option<Attempt>,
-    /// What an earlier attempt has saved last.
+    /// The last checkpoint that an earlier attempt saved.
     pub checkpoint: Option<String>,
     /// The operation has created the database, and no application is bound to it. Any other may hold somebody's writes.
     pub is_disposable: bool,
@@ -95,7 +96,7 @@ impl Load {
     }
 }
 
-/// What an import that has ended at this checkpoint has left in its database.
+/// Describes what an import that ended at this checkpoint left in its database.
 pub fn what_remains(checkpoint: &str, attempt: Attempt) -> String {
     match checkpoint {
         DONE => "all of the dump was imported, so do not import it again".into(),
@@ -120,7 +121,7 @@ fn io_failed(error: io::Error) -> Error {
     Error::failed(format!("the import failed: {error}"))
 }
 
-/// The methods that load return none if they leave the database alone.
+/// The loading methods return `None` if they leave the database unchanged.
 impl Import<'_> {
     fn save(&self, value: &str) -> io::Result<()> {
         let publishes = self.load.purpose == Purpose::Import && [COMMITTING, DONE].contains(&value);
@@ -172,7 +173,7 @@ impl Import<'_> {
     fn load_mariadb(&self) -> Result<Option<Report>> {
         let (Self { load, target }, name) = (self, &self.target.login.name);
         for session in self.earlier_sessions() {
-            // It fails if that session has ended.
+            // The statement fails if that session has already ended.
             target.attempt(&format!("KILL CONNECTION (IS_USED_LOCK('{session}'))"))?;
         }
         let contents = format!("{MARIADB_TABLES}; {MARIADB_PROGRAMS}");
@@ -205,7 +206,7 @@ impl Import<'_> {
         self.save(DONE).map(|()| Some(report)).map_err(io_failed)
     }
 
-    /// Also true if a restore has removed the tables of an interrupted one.
+    /// Also true if a restore has removed the tables of an interrupted import.
     fn has_no_tables(&self) -> Result<bool> {
         let (Login { name, database, .. }, tables) = (self.target.login, self.target.query(MARIADB_TABLES)?);
         let is_partial = tables.lines().any(|table| table == MARKER) && tables.lines().count() > 1;
@@ -221,7 +222,7 @@ impl Import<'_> {
         }
     }
 
-    /// If it fails, there are no tables afterwards.
+    /// Seeds a MariaDB database. After a failure, it has no tables.
     fn seed_mariadb(&self, first: &str) -> Result<()> {
         self.target.query(&format!("CREATE TABLE IF NOT EXISTS {MARKER} (id INT PRIMARY KEY)"))?;
         self.send_to_mariadb(first).map_err(|mut error| {
@@ -270,7 +271,8 @@ fn apply_settings(target: &Target) -> Result<Vec<String>> {
 }
 
 fn archived_settings(target: &Target, mut archive: impl Read + Send + 'static) -> Result<Vec<String>> {
-    // With an empty list it prints only the database's own properties, and stops reading after the table of contents.
+    // With an empty list, `pg_restore` prints only the database's own properties, and stops reading after the
+    // table of contents.
     let mut restore = postgres_program("pg_restore", None);
     restore
         .args(["--create", "--use-list=/dev/null", "--file=-"])

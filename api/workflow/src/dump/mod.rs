@@ -37,7 +37,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Dump {
     /// The id from `PUT /v1/files`.
     pub file: String,
-    /// What messages call the file; `-` is standard input.
+    /// The file's name in messages; `-` is standard input.
     pub name: String,
     /// The database to take from a dump that has several.
     pub only: Option<String>,
@@ -52,9 +52,9 @@ pub struct DatabaseLogin {
     /// The database's id or name.
     pub name: String,
     pub project: Option<String>,
-    /// One of the databases within it. Default: the first.
+    /// The logical database to use. Default: the first.
     pub database: Option<String>,
-    /// Default: the first user.
+    /// The user to log in as. Default: the first user.
     pub user: Option<String>,
     /// Without a user and a password, an operation logs in as a temporary user.
     pub password: Option<String>,

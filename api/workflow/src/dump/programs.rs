@@ -37,7 +37,7 @@ pub struct Login {
     pub database: String,
     pub is_database_stated: bool,
     pub user: String,
-    /// None: the program asks for it, or finds it in its environment.
+    /// If `None`, the program prompts for the password, or finds it in its environment.
     pub password: Option<String>,
 }
 
@@ -89,7 +89,8 @@ impl<'a> Target<'a> {
         command
     }
 
-    /// The caller adds the database's name, after its own options.
+    /// Builds a command for a MariaDB client program. The caller adds the database's name, after its own
+    /// options.
     pub fn mariadb(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         // A password in ~/.my.cnf would win over ours.

@@ -37,7 +37,7 @@ pub(super) struct Import<'a> {
     pub(super) target: &'a Target<'a>,
 }
 
-/// What the client printed.
+/// Progress as read from the client program's output.
 #[derive(Default)]
 struct Progress {
     has_started: bool,
@@ -57,7 +57,7 @@ struct Sent {
 }
 
 impl Import<'_> {
-    /// What messages call the dump.
+    /// The dump's name in messages.
     pub(super) fn shown(&self) -> &str {
         match self.load.dump.name.as_str() {
             "-" => "standard input",

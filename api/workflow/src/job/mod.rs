@@ -21,7 +21,7 @@ use crate::{
 pub enum Job {
     ImportDump(Login, dump::Load),
     ExportDump(Login),
-    /// Into the share with this id.
+    /// Unpack an archive into the share with this ID.
     UnpackShare(String),
 }
 
@@ -30,7 +30,7 @@ pub enum Job {
 pub struct Outcome {
     /// The id of the file that the job has written, if the city stores it.
     pub file: Option<String>,
-    /// What the queries of a script have printed, if the host could not pass it on.
+    /// The output of a script's queries, if the host could not pass it on.
     pub printed: String,
     /// The settings of a dump that the engine has refused.
     pub refused_settings: Vec<String>,
@@ -40,7 +40,7 @@ pub trait Input: Read + Seek + Send {}
 
 impl<T: Read + Seek + Send> Input for T {}
 
-/// What a job can reach.
+/// The resources that a job can access.
 pub trait Context: Sync {
     /// The port of 127.0.0.1 that leads to the job's database.
     fn port(&self) -> u16;
@@ -78,7 +78,7 @@ impl Job {
         }
     }
 
-    /// A job without an input takes data out of the city.
+    /// Whether the job has an input. One without takes data out of the city.
     pub fn has_input(&self) -> bool {
         match self {
             Self::ImportDump(..) | Self::UnpackShare(_) => true,
@@ -90,7 +90,7 @@ impl Job {
         self.login().map(Login::checkpoint_name).unwrap_or_default()
     }
 
-    /// Blocks, and needs a thread from which tokio's runtime is reachable.
+    /// Runs the job. It blocks, and needs a thread from which tokio's runtime is reachable.
     pub fn run(&self, context: &dyn Context) -> Result<Outcome> {
         match self {
             Self::ImportDump(login, load) => load.run(&Target::new(login, context)),

@@ -23,7 +23,8 @@ use crate::{Exit, Result};
 pub const COMMAND: &str = "operation-job";
 /// The socket's name in the job's working directory.
 pub const SOCKET: &str = "runner";
-/// The operation's record holds the end of the programs' errors, and the start of what queries print.
+/// Maximum size of the text in the operation's record: the end of the programs' errors, and the start of what
+/// queries print.
 const TEXT_BYTES_MAX: usize = 4 << 10;
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -99,7 +100,7 @@ async fn forward(listener: TcpListener) -> io::Result<()> {
 struct Sandbox {
     port: u16,
     input_bytes: u64,
-    /// The sandbox's temporary files are in memory.
+    /// File with the programs' error output. The sandbox's temporary files are in memory.
     errors: File,
     printed: Mutex<String>,
 }

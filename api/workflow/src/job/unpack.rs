@@ -12,7 +12,7 @@ use std::{
 use super::{Context, Job, Outcome};
 use crate::{Error, Host, Result, wait};
 
-/// Where the share is in the job's sandbox.
+/// Mount point of the share in the job's sandbox.
 pub const MOUNT: &str = "/run/share";
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
 

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Exit, Result};
 
-/// Raised when an older `scpctl` would import an export wrongly.
+/// Version of the export format. It is raised when an older `scpctl` would import an export wrongly.
 pub const FORMAT: u32 = 1;
-/// Of an export with a staff-only site, which release 0.3 would import as a public one.
+/// The format of an export with a staff-only site, which release 0.3 would import as a public one.
 pub const STAFF_ONLY_FORMAT: u32 = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct Description {
     pub format: u32,
     pub project: v1::Project,
     pub data_rules: v1::DataRules,
-    /// By the object's id.
+    /// Data classes, keyed by object id.
     pub data_classes: BTreeMap<String, String>,
     pub roles: BTreeMap<String, v1::ProjectRole>,
     pub keypairs: Vec<v1::Keypair>,
@@ -57,11 +57,11 @@ pub enum Item<'a> {
     Image(&'a v1::Image),
     Volume(&'a Resource<v1::Volume>),
     Share(&'a Resource<v1::Volume>),
-    /// One of the databases within a managed database.
+    /// One logical database of a managed database.
     Dump(&'a Resource<v1::Database>, &'a str),
     /// The live release, as it was pushed.
     Package(&'a Resource<v1::App>),
-    /// The same with the dependencies that its build installed.
+    /// The live release with the dependencies that its build installed.
     Built(&'a Resource<v1::App>),
 }
 
@@ -80,7 +80,7 @@ impl Item<'_> {
         }
     }
 
-    /// Its object, as `--without` names it.
+    /// The item's object, as `--without` names it.
     pub fn object(self) -> String {
         match self {
             Self::Image(it) => format!("image/{}", it.name),
@@ -91,7 +91,8 @@ impl Item<'_> {
         }
     }
 
-    /// Differs when a file of an interrupted export no longer matches the description of its object.
+    /// Returns a version that changes when a file of an interrupted export no longer matches the description
+    /// of its object.
     pub fn version(self) -> String {
         match self {
             Self::Image(it) if it.in_replicas => it.id.clone(),
@@ -107,7 +108,7 @@ fn query(project: &str) -> v1::ListQuery {
     v1::ListQuery { project: Some(project.into()), limit: Some(v1::LIMIT_MAX), ..Default::default() }
 }
 
-/// Ordered by id.
+/// Lists a project's resources of one kind, ordered by id.
 pub async fn list<T: ResourceKind>(client: &Client, project: &str) -> Result<Vec<Resource<T>>> {
     Ok(collect(query(project), |query| client.list_resources::<T>(query)).await?)
 }
@@ -120,7 +121,7 @@ pub async fn list_keypairs(client: &Client, project: &str) -> Result<Vec<v1::Key
     Ok(collect(query(project), |query| client.list_keypairs(query)).await?)
 }
 
-/// Without those that other projects share.
+/// Lists a project's images, excluding those shared by other projects.
 pub async fn list_images(client: &Client, project: &str) -> Result<Vec<v1::Image>> {
     let all = collect(query(project), |query| client.list_images(query)).await?;
     Ok(all.into_iter().filter(|it| it.project.id == project).collect())
@@ -130,7 +131,7 @@ fn remove<T>(all: &mut Vec<T>, is_it: impl Fn(&T) -> bool) -> bool {
     all.iter().position(is_it).map(|at| all.remove(at)).is_some()
 }
 
-/// The names of one kind become paths and arguments, and identify the objects.
+/// Validates the names of one kind, which become paths and arguments, and identify the objects.
 fn check_names<'a>(kind: &str, names: impl IntoIterator<Item = &'a String>) -> Result<()> {
     let mut seen = BTreeSet::new();
     for name in names {
@@ -153,7 +154,7 @@ impl Description {
         let id = &project.id.clone();
         let volumes = list::<v1::Volume>(client, id).await?;
         let (shares, volumes) = volumes.into_iter().partition(|it| it.spec.share.is_some());
-        // Those of instances come and go with them.
+        // Skip the ports of instances, which come and go with them.
         let mut ports = list::<v1::Port>(client, id).await?;
         ports.retain(|it| it.spec.app.is_none());
         let apps = list::<v1::App>(client, id).await?;
@@ -244,7 +245,7 @@ impl Description {
         is_found.then_some(()).ok_or_else(|| Error::not_found(format!("the project has no {kind} {name}")))
     }
 
-    /// The exported volumes of a VM, in the guest's order. None without the one that it boots from.
+    /// The exported volumes of a VM, in the guest's order. `None` if its boot volume is not exported.
     pub fn disks_of(&self, vm: &v1::Vm) -> Option<Vec<&Resource<v1::Volume>>> {
         let disks = vm.volumes.iter().filter_map(|disk| self.volumes.iter().find(|it| it.id == disk.id));
         Some(disks.collect::<Vec<_>>()).filter(|disks| disks.first().is_some_and(|it| it.spec.boots))
@@ -302,7 +303,8 @@ impl Description {
         Ok(())
     }
 
-    /// An application's settings describe its newest release, which has to be the exported one.
+    /// Fails unless each application's newest release is the exported one, because its settings describe the
+    /// newest.
     pub fn require_settled(&self) -> Result<()> {
         let Some(it) = self.apps.iter().find(|it| it.spec.next_release.is_some()) else { return Ok(()) };
         let (name, project) = (&it.name, &self.project.name);

@@ -21,7 +21,7 @@ use crate::{
 pub struct ProjectDump {
     /// The managed database's id or name.
     pub name: String,
-    /// One of the databases within it.
+    /// The logical database that is dumped.
     pub database: String,
     /// The start of the temporary user's name.
     pub user: String,

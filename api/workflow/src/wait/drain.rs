@@ -26,7 +26,8 @@ pub async fn drained(host: &dyn Host, client: &Client, id: &str) -> Result<v1::N
     .await
 }
 
-/// The instances and shares that a node still has, beyond so many instances that cannot move.
+/// Describes the instances and shares that a node still has, apart from the `staying` instances that cannot
+/// move.
 fn serving(node: &v1::Node, staying: usize) -> Option<String> {
     let (instances, shares) =
         (to_usize(node.app_instances).saturating_sub(staying), to_usize(node.shares_served));
@@ -51,7 +52,7 @@ pub async fn warn_of_forced_stops(host: &dyn Host, client: &Client, node: &str) 
         forced.filter_map(|it| it.details.get("vm")?.as_str()).collect()
     };
     for id in forced {
-        // An operator is not told the names of tenants' VMs.
+        // An operator may not see the names of tenants' VMs.
         let name = client.get_vm(id, None).await.map_or_else(|_| id.to_owned(), |vm| vm.name);
         host.say(format!("warning: VM {name} did not shut down, and was switched off by force."));
     }

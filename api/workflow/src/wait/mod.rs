@@ -17,7 +17,7 @@ use crate::{Error, Exit, Host, Result};
 
 /// Extends the default wait for work that grows with the data, or includes a reboot.
 pub const SLOW_WORK_S: u64 = 3600;
-/// The longest time between two looks.
+/// Maximum interval between two polls.
 pub const LOOK: Duration = Duration::from_secs(1);
 
 /// Waits until a volume has as many current replicas as it should, or as the servers can take. A share also has to answer.
@@ -37,7 +37,7 @@ pub async fn volume(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Re
     works(host, client, &volume).await.map(|()| volume)
 }
 
-/// Waits until a database takes writes, with everything that was asked for.
+/// Waits until a database accepts writes and has applied its entire spec.
 pub async fn database(host: &dyn Host, client: &Client, id: &str) -> Result<v1::Resource<v1::Database>> {
     let refusal = |database: &v1::Database| {
         let mut messages = database.members.iter().filter_map(|it| it.message.clone());

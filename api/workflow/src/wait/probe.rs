@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{Error, Exit, Host, Result};
 
-/// Longer than a server waits for a service.
+/// Deadline of a probe request. It is longer than a server waits for a service.
 const PROBE_DEADLINE: Duration = Duration::from_secs(30);
 /// Routers and proxies follow a change within moments, so a failed probe is repeated quickly for this long.
 const QUICK_RETRY_FOR: Duration = Duration::from_millis(300);

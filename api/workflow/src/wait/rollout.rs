@@ -20,9 +20,9 @@ use crate::{
 
 type Application = v1::Resource<v1::App>;
 
-/// Short, because a rollback has five seconds.
+/// Polling interval. It is short because a rollback must finish in five seconds.
 const POLL: Duration = Duration::from_millis(150);
-/// Draining instances make room within this time.
+/// How long an instance may stay unplaceable. Draining instances free their capacity within this time.
 const UNPLACEABLE_FOR: Duration = Duration::from_secs(10);
 const FAILURE_LINES: u64 = 30;
 
@@ -52,7 +52,7 @@ pub fn instance(it: &v1::AppInstance) -> String {
     format!("{} of release {} on {}: {}{load}{message}", it.name, it.release, it.node.name, it.phase)
 }
 
-/// `release` is the one that the change has created.
+/// Judges the state of a rollout. `release` is the one that the change has created.
 fn judge(it: &v1::App, release: Option<u64>) -> Verdict {
     let Some(number) = release else {
         let wanted = usize::from(it.wanted_instances);
@@ -184,7 +184,7 @@ async fn failure(now: &Application, release: Option<u64>, why: String, client: &
     error.remedy(format!("correct that and repeat the command. The whole log: scpctl app logs {name}"))
 }
 
-/// For a wait that has ended because no node is feasible.
+/// The error for a wait that ended because no node is feasible.
 fn unplaceable(what: String, it: &v1::CopiesExplanation) -> Error {
     let mut error = Error::new(Exit::Refused, "unplaceable", what).because(&it.summary);
     error.why.extend(it.nodes.iter().filter_map(|it| Some(format!("{} {}", it.node.name, it.why.as_ref()?))));

@@ -43,7 +43,7 @@ pub fn location(url: &str) -> Result<TargetLocation> {
 }
 
 impl TargetLogin {
-    /// Only what the options give.
+    /// Returns only the values that the options supply.
     pub fn given(&self, url: Option<&str>, app: &App) -> Result<BackupTargetAddress> {
         let text = |file: Option<&Path>| file.map(|it| files::text(it, FILE_BYTES_MAX)).transpose();
         let url = url.map(location).transpose()?.map(|it| it.url());
@@ -63,7 +63,7 @@ impl TargetLogin {
         })
     }
 
-    /// Credentials that no option gives come from the environment or a prompt.
+    /// Completes the address. Credentials that no option gives come from the environment or a prompt.
     pub fn complete(&self, url: &str, app: &App) -> Result<BackupTargetAddress> {
         let mut address = self.given(Some(url), app)?;
         let key = |name: &str, prompt: &str| match std::env::var(name) {

@@ -79,7 +79,8 @@ async fn services(order: &List, app: &App) -> Result<Vec<ServiceBackups>> {
     }
 }
 
-/// A lost folder or a deleted project must not hide the backups in targets.
+/// Tolerates an error in listing the older backups, because a lost folder or a deleted project must not hide
+/// the backups in targets.
 fn beside<T>(services: &[ServiceBackups], older: Result<Vec<T>>, app: &App) -> Result<Vec<T>> {
     match older {
         Err(error) if !services.is_empty() => {
@@ -90,7 +91,7 @@ fn beside<T>(services: &[ServiceBackups], older: Result<Vec<T>>, app: &App) -> R
     }
 }
 
-/// JSON is one array: the schedules or their backups, and then the services.
+/// Prints the backups. In JSON they are one array: the schedules or their backups, and then the services.
 fn print<T: Serialize>(
     older: &[T],
     rows: fn(&[T]) -> String,

@@ -94,7 +94,7 @@ pub enum Command {
     },
 }
 
-/// The state of the largest city is below it.
+/// Maximum size of a backup file. The state of the largest city is smaller.
 const BACKUP_BYTES_MAX: usize = 4 << 30;
 
 pub async fn run(command: &Command, app: &App) -> Result<()> {
@@ -151,7 +151,7 @@ fn new_passphrase(file: Option<&Path>, app: &App) -> Result<String> {
     Ok(passphrase)
 }
 
-/// The file is whole or not there, and readable by its owner alone.
+/// Writes a file atomically, readable only by its owner.
 fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
@@ -164,7 +164,7 @@ fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
     written().inspect_err(|_| drop(fs::remove_file(&new)))
 }
 
-/// The backup in a file, and its passphrase if it has one: those that servers keep by themselves have none.
+/// Reads a backup file, and its passphrase if it has one. Those that servers write automatically have none.
 pub fn read(path: &Path, passphrase_file: Option<&Path>, app: &App) -> Result<(Vec<u8>, Option<String>)> {
     let backup = files::bytes(path, BACKUP_BYTES_MAX)?;
     let is_encrypted = backup.starts_with(ENCRYPTED_BACKUP.as_bytes());

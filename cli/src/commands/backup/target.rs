@@ -183,7 +183,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
     }
 }
 
-/// Ends early if the removal will be refused for another reason.
+/// Waits for the target's deletions. Returns early if the removal will be refused for another reason.
 async fn await_deletions(name: &str, app: &App) -> Result<()> {
     app.extend_wait(SLOW_WORK_S);
     let client = app.client().await?.clone().with_consistency(Consistency::Linearizable);
@@ -207,7 +207,7 @@ struct Added {
     password: Option<String>,
 }
 
-/// The password is printed before the wait, which may fail.
+/// Adds a target. The password is printed before the wait, which may fail.
 async fn add(name: &str, request: &BackupTargetSet, app: &App) -> Result<()> {
     let client = app.slow_client().await?;
     let poll = async || client.add_backup_target(name, request).await.map(tested);

@@ -105,7 +105,7 @@ fn minutes_of(every: BackupEvery) -> u64 {
     }
 }
 
-/// `every day at 02:00 UTC`.
+/// Describes a schedule, as in `every day at 02:00 UTC`.
 fn rhythm(schedule: &BackupSchedule) -> String {
     const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
     let (day, hour, minute) =
@@ -230,7 +230,7 @@ async fn backups_of(volume: &str, app: &App) -> Result<Vec<(String, Backup)>> {
     backups_named(volume, app, Named::Volume).await
 }
 
-/// What a name may stand for.
+/// The objects that a name may refer to.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Named {
     Volume,
@@ -266,7 +266,7 @@ async fn backups_named(name: &str, app: &App, named: Named) -> Result<Vec<(Strin
     }
 }
 
-/// What there is of one volume, or by one schedule.
+/// Lists the backups of one volume, or of one schedule.
 pub(super) async fn list(volume: &str, app: &App) -> Result<Vec<Backup>> {
     let mut found = backups_of(volume, app).await?;
     if found.is_empty() {
@@ -330,7 +330,8 @@ fn has_all_disks(backup: &Backup) -> bool {
     backup.set.as_ref().is_some_and(|set| set.complete)
 }
 
-/// As a snapshot of the VM. If the VM is gone, as an image of its boot disk and a volume for each other disk.
+/// Restores a set as a snapshot of the VM. If the VM is gone, it becomes an image of the boot disk and a
+/// volume for each other disk.
 async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore, app: &App) -> Result<()> {
     let (client, name) = (app.client().await?, order.new.as_deref().unwrap_or("restored"));
     match client.get_vm(vm, None).await {
@@ -352,7 +353,8 @@ async fn restore_set(schedule: &str, backup: &Backup, vm: &str, order: &Restore,
     Ok(())
 }
 
-/// Returns the id of the new volume. None: the city still runs release 0.3, which restores only through an image.
+/// Restores a backup, and returns the ID of the new volume. `None` if the city still runs release 0.3, which
+/// restores only through an image.
 async fn fill(schedule: &str, backup: &Backup, name: &str, app: &App) -> Result<Option<String>> {
     let request = BackupScheduleRestore { backup: backup.id.clone(), name: name.to_owned() };
     let started = match app.client().await?.restore_scheduled_backup(schedule, &request).await {

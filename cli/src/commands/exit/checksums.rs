@@ -13,9 +13,9 @@ use sha2::{Digest, Sha256};
 use crate::{commands::image::bar, output::Out};
 
 const READ_BYTES: usize = 1 << 20;
-/// As in `databases/NAME/NAME.sql`.
+/// Maximum path depth, as in `databases/NAME/NAME.sql`.
 const PATH_DEPTH_MAX: usize = 3;
-/// A name and its ending.
+/// Maximum length of a file name, including its extension.
 const FILE_NAME_BYTES_MAX: usize = 80;
 
 /// Digests in hex, by path.

@@ -28,11 +28,11 @@ use crate::{
 };
 
 const QEMU_IMG: Tool = Tool { program: "qemu-img", package: "qemu-utils" };
-/// In the scratch directory: the result, and the raw disk that it is made from.
+/// Names in the scratch directory: the result, and the raw disk that it is made from.
 pub const OUTPUT: &str = "output";
 const RAW: &str = "raw";
 
-/// Fails before hours are spent on other files.
+/// Checks for the required tools, before hours are spent on other files.
 pub fn require_tools(items: &[Item<'_>]) -> Result<()> {
     let mut tools = std::collections::BTreeMap::new();
     for item in items {
@@ -102,7 +102,7 @@ async fn until_unchanged(path: PathBuf, period: Duration) {
     }
 }
 
-/// The format is stated, because a guest can write any header to its disk.
+/// Converts a disk. The format is stated explicitly, because a guest can write any header to its disk.
 async fn convert(scratch: &Path) -> Result<()> {
     let scratch = scratch.to_owned();
     let arguments = ["convert", "-f", "raw", "-O", "qcow2", RAW, OUTPUT];
@@ -139,7 +139,8 @@ async fn image(image: &v1::Image, parts: &Path, to: &Path, app: &App) -> Result<
 
 /// How an export reads databases.
 pub struct Dumps {
-    /// The passwords of a database's users cannot be read, so an export has a user of its own.
+    /// The export's own database user, which is needed because the passwords of existing users cannot be
+    /// read.
     pub user: String,
     pub is_direct: bool,
 }

@@ -58,7 +58,7 @@ struct Journal {
     project: String,
     /// The name of the export's user in each database.
     login: String,
-    /// By path.
+    /// Written files, keyed by path.
     files: BTreeMap<String, Written>,
     #[serde(default)]
     snapshots: Snapshots,
@@ -76,7 +76,7 @@ struct Written {
 struct Report<'a> {
     project: &'a str,
     directory: String,
-    /// Of the files with data.
+    /// Total size of the data files.
     size_bytes: u64,
     files: Vec<&'a String>,
     not_exported: &'a [String],
@@ -279,7 +279,7 @@ impl Directory {
         self.save_journal()
     }
 
-    /// A failed file does not hold up the others.
+    /// Downloads all files. One that fails does not stop the others.
     async fn download_all(&mut self, description: &Description, dumps: &Dumps, app: &App) -> Result<()> {
         let (items, mut failures, mut lost) = (description.items(), Vec::new(), Vec::new());
         self.remove_obsolete(&items)?;
@@ -318,7 +318,8 @@ impl Directory {
         Err(error.because(format!("to do without one, add for example: --without {object}")))
     }
 
-    /// A repeat replaces expired or lost snapshots. It also replaces their complete files, because a VM's disks must be of one moment.
+    /// Forgets expired or lost snapshots, so that a repeat replaces them. Their complete files are replaced
+    /// too, because a VM's disks must be from the same moment.
     fn forget_snapshots(&mut self, lost: &[v1::ExportSnapshot], items: &[Item<'_>]) -> Result<()> {
         let parts = self.parts()?;
         for snapshot in lost {

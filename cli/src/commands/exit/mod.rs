@@ -43,10 +43,10 @@ const SECRETS: &str = "secrets.json";
 const AUTHORITY: &str = "city.pem";
 const CHECKSUMS: &str = "SHA256SUMS";
 const SIGNATURE: &str = "SHA256SUMS.signed";
-/// The journal and the temporary files of an export.
+/// Directory with the journal and the temporary files of an export.
 const UNFINISHED: &str = "unfinished";
 
-/// Every file of an export is private: disks and dumps hold secrets too.
+/// Creates a private file. Every file of an export is private, because disks and dumps hold secrets too.
 fn create_private(path: &Path) -> io::Result<File> {
     File::options().read(true).write(true).create_new(true).mode(0o600).open(path)
 }

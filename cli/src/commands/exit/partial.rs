@@ -20,9 +20,9 @@ use crate::{
     error::{CliError, Result},
 };
 
-/// A killed command loses this much of its download.
+/// Interval at which progress is saved. A killed command loses this much of its download.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// A snapshot that is not deleted expires.
+/// Timeout for deleting a snapshot. One that is not deleted expires.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 const CURSOR: &str = "cursor";
 
@@ -73,7 +73,7 @@ fn volume_of(item: Item<'_>) -> Option<&v1::Resource<v1::Volume>> {
     if let Item::Volume(it) | Item::Share(it) = item { Some(it) } else { None }
 }
 
-/// Where the data with this identity is downloaded to.
+/// The download path of the data with this identity.
 pub fn path(dir: &Path, identity: &[&str]) -> PathBuf {
     dir.join(super::checksums::of_bytes(identity.concat().as_bytes()))
 }
@@ -92,7 +92,8 @@ impl Snapshots {
         }
     }
 
-    /// Takes one for the disks of each VM, and for each other volume. A volume that gets none is read as it is when its turn comes.
+    /// Takes one snapshot for the disks of each VM, and one for each other volume. A volume that gets none is
+    /// read as it is when its turn comes.
     pub async fn take(&mut self, project: &str, missing: &[Item<'_>], app: &App) -> Result<()> {
         let mut groups = BTreeMap::<&str, (&str, Vec<String>)>::new();
         for it in missing.iter().filter(|it| self.of(**it).is_none()).filter_map(|it| volume_of(*it)) {

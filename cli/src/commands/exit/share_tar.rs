@@ -112,7 +112,7 @@ pub fn check(file: &File) -> io::Result<()> {
 
 /// The size of a share for an archive. Sparse files and hard links are stored in full, so it may exceed the exported size.
 pub fn share_size_mib(archive_bytes: u64, exported_mib: u64) -> u64 {
-    // For the journal, the inodes and partly used blocks.
+    // Add headroom for the journal, the inodes and partly used blocks.
     let archive_mib = archive_bytes.div_ceil(1 << 20);
     exported_mib.max(archive_mib + archive_mib / 4)
 }

@@ -41,7 +41,7 @@ const VOLUME: &str = "openstack_blockstorage_volume_v3";
 const SERVER_GROUP: &str = "openstack_compute_servergroup_v2";
 const INSTANCE: &str = "openstack_compute_instance_v2";
 
-/// A string in which nothing is evaluated.
+/// Quotes a string so that nothing in it is evaluated.
 fn string(text: &str) -> String {
     let mut quoted = String::from('"');
     for c in text.replace("${", "$${").replace("%{", "%%{").chars() {
@@ -58,7 +58,7 @@ fn list(items: impl IntoIterator<Item = String>) -> String {
     format!("[{}]", items.into_iter().collect::<Vec<_>>().join(", "))
 }
 
-/// A different identifier for each name. It has no point, and starts with no digit.
+/// Returns a distinct identifier for each name. It has no dot, and does not start with a digit.
 fn label(name: &str) -> String {
     let start = if name.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
     format!("{start}{}", name.replace('_', "__").replace('.', "_-"))
@@ -128,7 +128,7 @@ impl Writer<'_> {
         let _ = write!(self.text, "\nresource \"{kind}\" \"{}\" {{\n{lines}}}\n", label(name));
     }
 
-    /// What OpenStack's core services have no counterpart for.
+    /// Lists the features that have no counterpart in OpenStack's core services.
     fn omissions(&mut self) {
         let it = self.description;
         let bridged = it.networks.iter().filter(|it| it.spec.external_network.is_some());
@@ -375,7 +375,7 @@ impl Writer<'_> {
     }
 }
 
-/// From texts such as `10.9.0.0/16=10.1.0.5`.
+/// Builds routes from texts such as `10.9.0.0/16=10.1.0.5`.
 fn routes(routes: Option<&[String]>) -> impl Iterator<Item = Body> {
     let routes = routes.unwrap_or_default().iter().filter_map(|route| route.split_once('='));
     routes.map(|(to, via)| Body::default().text("destination_cidr", to).text("next_hop", via))

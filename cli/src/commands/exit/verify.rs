@@ -28,7 +28,7 @@ use crate::{
     output::{Out, bytes},
 };
 
-/// Of the files that are held in memory. An object takes about a kilobyte, and user data up to 88.
+/// Size limit of the files that are held in memory. An object takes about a kilobyte, and user data up to 88.
 const TEXT_BYTES_MAX: u64 = 128 << 20;
 const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 
@@ -38,11 +38,11 @@ pub struct Verified {
     pub secrets: Secrets,
     pub checksums: Checksums,
     dir: PathBuf,
-    /// Of each file, when it was verified.
+    /// The identity of each file at the time it was verified.
     identities: BTreeMap<String, Identity>,
 }
 
-/// Changes when a file is written or replaced.
+/// File metadata that changes when the file is written or replaced.
 #[derive(PartialEq, Eq)]
 struct Identity {
     device: u64,
@@ -131,7 +131,7 @@ fn description(text: &str) -> Result<Description> {
 }
 
 impl Verified {
-    /// The files of the objects that are left out `without` are not read.
+    /// Reads and verifies an export. The files of the objects listed in `without` are not read.
     pub fn read(dir: &Path, authority: Option<&str>, without: &[String], out: Out) -> Result<Self> {
         fs::read_dir(dir).map_err(|error| CliError::file(dir, &error))?;
         if !dir.join(SIGNATURE).exists() {

@@ -62,7 +62,7 @@ impl Shown for Alert {
     }
 }
 
-/// An alert may be named by its address.
+/// Derives an alert's name, which may be given as its address.
 fn name_of(text: &str) -> String {
     if alert::read(text).is_ok() { alert::name_of(text) } else { text.to_owned() }
 }
@@ -82,7 +82,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
         }
         Command::Any(list @ Verb::List { .. }) => run_verb::<Alert>(list, app).await,
         Command::Add { address, name, relay } => {
-            // Before anybody is asked: a typing mistake is the usual one.
+            // Validate before contacting the city: the usual mistake is a typo.
             alert::read(address)
                 .map_err(|why| CliError::usage(format!("{address:?} cannot be sent to: {why}")))?;
             let name = name.clone().unwrap_or_else(|| alert::name_of(address));

@@ -246,7 +246,7 @@ pub async fn of_project(project: Option<&Reference>, app: &App) -> Result<Vec<Re
     all(project, app).await
 }
 
-/// Waits until ACME has issued it, or has failed.
+/// Waits until ACME has issued the certificate, or has failed.
 pub async fn issued(set: &Resource<Certificate>, app: &App) -> Result<Resource<Certificate>> {
     let (client, host) = (app.client().await?, &set.spec.host);
     let remedy = format!("scpctl certificate show {}", set.name);

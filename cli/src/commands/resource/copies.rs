@@ -28,7 +28,7 @@ use crate::{
 
 /// A download that can resume connects again after this much silence.
 const RECONNECT_AFTER: Duration = Duration::from_secs(30);
-/// Parts of a file that hold nothing but zeros take no space.
+/// Size of the blocks that become holes if they contain only zeros.
 const HOLE_BYTES: usize = 64 << 10;
 
 pub(super) async fn snapshot(app: &App, volume: &str, name: &str) -> Result<v1::Image> {
@@ -48,7 +48,7 @@ pub(super) async fn copy(app: &App, volume: &str, name: &str) -> Result<v1::Imag
     snapshot_as(app, volume, about).await
 }
 
-/// The same with all that can be said of an image.
+/// Takes a snapshot with all the options that an image can have.
 pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload) -> Result<v1::Image> {
     let client = app.client().await?;
     let about = v1::ImageUpload { volume: Some(volume.into()), ..about };
@@ -81,7 +81,7 @@ pub(crate) async fn snapshot_as(app: &App, volume: &str, about: v1::ImageUpload)
     }
 }
 
-/// Under another name until it is whole.
+/// Exports a volume to a file, which has a temporary name until it is complete.
 pub(super) async fn export(app: &App, volume: &str, file: &Path) -> Result<()> {
     if file.exists() {
         let remedy = "give another name, or move it away";
@@ -176,7 +176,7 @@ pub(crate) fn silence_max(app: &App) -> Duration {
     Duration::from_secs(app.global.timeout.max(SECONDS_MIN))
 }
 
-/// A server that hangs keeps its connections open.
+/// Builds the error for a stalled download. A hung server keeps its connections open.
 pub(crate) fn stalled(silence: Duration) -> CliError {
     CliError::new(
         Exit::Unavailable,

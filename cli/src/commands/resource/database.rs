@@ -215,7 +215,7 @@ async fn create(order: DatabaseCreate, is_protected: bool, app: &App) -> Result<
     )
 }
 
-/// A database with a new password, which is told once.
+/// A database with a new password, which is shown only once.
 #[derive(serde::Serialize)]
 struct Created {
     #[serde(flatten)]

@@ -91,13 +91,14 @@ impl Shown for FloatingIp {
     }
 }
 
-/// `tcp:443 to web, tcp:2222 to db:22`.
+/// Formats the forwards as `tcp:443 to web, tcp:2222 to db:22`.
 fn forwards(floating: &FloatingIp) -> String {
     let told = floating.forwards.iter().map(|it| forward(&it.port, it.to, &name_of(it.vm.as_ref())));
     told.collect::<Vec<_>>().join(", ")
 }
 
-/// `tcp:2222 to db:22`. The VM's port is left out where it is the same one; `vm` where it is known.
+/// Formats a forward as `tcp:2222 to db:22`. The VM's port is omitted if it is the same, and `vm` if it is
+/// implied.
 pub(crate) fn forward(port: &str, to: u16, vm: &str) -> String {
     let is_same = port.rsplit(':').next() == Some(to.to_string().as_str());
     match (vm, is_same) {
@@ -108,7 +109,7 @@ pub(crate) fn forward(port: &str, to: u16, vm: &str) -> String {
     }
 }
 
-/// `db:22`: a VM, and a port of it.
+/// Parses a VM and its optional port, as in `db:22`.
 fn vm_and_port(text: &str) -> (String, Option<u16>) {
     match text.rsplit_once(':').and_then(|(vm, port)| Some((vm, port.parse().ok()?))) {
         Some((vm, port)) => (vm.to_owned(), Some(port)),

@@ -86,23 +86,23 @@ pub enum Protection {
 pub trait Shown: ResourceKind {
     /// Columns of a list between name and project.
     const COLUMNS: [&str; 3];
-    /// What makes the first one.
+    /// The command that creates the first resource of this kind.
     const CREATE: &str;
-    /// It belongs to no project.
+    /// Whether the kind belongs to the city instead of a project.
     const IS_OF_CITY: bool = false;
-    /// What is lost with it for good, if that is worth a question.
+    /// What is lost for good on deletion, if that warrants a confirmation.
     const LOSS: Option<&str> = None;
-    /// Whether scripts, which cannot be asked about that loss, have to say `--yes` where it is final.
+    /// Whether scripts, which cannot be prompted about that loss, have to pass `--yes` for a final deletion.
     const NEEDS_YES: bool = true;
 
-    /// False for one of another kind that has the same routes.
+    /// Whether the resource appears in lists. False for one of another kind that has the same routes.
     fn is_listed(&self) -> bool {
         true
     }
 
     fn columns(&self) -> [String; 3];
 
-    /// What `show` tells beside name, id, project and age.
+    /// The rows that `show` prints in addition to name, id, project and age.
     fn details(&self) -> Vec<(&'static str, String)>;
 
     /// A remark about what its deletion does not delete.
@@ -138,7 +138,7 @@ pub async fn run<T: Shown>(command: &Verb, app: &App) -> Result<()> {
 
 async fn delete<T: Shown>(app: &App, names: &[String], options: deletion::Options) -> Result<()> {
     let client = app.client().await?;
-    // All of them exist, or nothing is asked and nothing is done.
+    // Unless all of them exist, nothing is prompted for and nothing is done.
     let mut found = Vec::new();
     for name in names {
         found.push(client.get_resource::<T>(name, app.within(name).as_deref()).await?);
@@ -172,7 +172,7 @@ async fn protect<T: Shown>(command: &Protection, app: &App) -> Result<()> {
         .await
 }
 
-/// Creates one, and protects it if `is_protected`.
+/// Creates a resource, and protects it if `is_protected`.
 async fn create_protected<T: Shown>(app: &App, order: &T::Create, is_protected: bool) -> Result<Resource<T>> {
     if is_protected {
         deletion::require_protection(app).await?;
@@ -199,20 +199,20 @@ fn within<T: Shown>(app: &App, name: &str) -> Option<String> {
     app.within(name).filter(|_| !T::IS_OF_CITY)
 }
 
-/// Makes one and shows it.
+/// Creates a resource and shows it.
 pub async fn create<T: Shown>(app: &App, order: &T::Create) -> Result<()> {
     let made = app.client().await?.create_resource::<T>(order).await?;
     app.out.data(&made, show)
 }
 
-/// Changes one and shows it as it is now.
+/// Changes a resource and shows its new state.
 pub async fn change<T: Shown>(app: &App, name: &str, change: &T::Change) -> Result<()> {
     let project = within::<T>(app, name);
     let changed = app.client().await?.change_resource::<T>(name, project.as_deref(), change).await?;
     app.out.data(&changed, show)
 }
 
-/// With `--wait`: until the VM's guest has what changed. One that is off gets it with its next start.
+/// With `--wait`, waits until the VM's guest has the change. A guest that is off gets it at its next start.
 async fn taken_up(app: &App, vm: Option<&str>) -> Result<()> {
     let Some(vm) = vm.filter(|_| app.global.wait) else { return Ok(()) };
     let client = app.client().await?;
@@ -248,7 +248,7 @@ pub fn show<T: Shown>(it: &Resource<T>) -> String {
     )
 }
 
-/// Names, with commas.
+/// Joins the names with commas.
 fn names(references: &[v1::Reference]) -> String {
     references.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")
 }

@@ -101,7 +101,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Who is meant, and what is sent. An IPv6 address with a port is in brackets.
+    /// The destination and the packet. An IPv6 address with a port is in brackets.
     fn target(&self) -> (String, String) {
         let is_address = self.to.parse::<std::net::IpAddr>().is_ok();
         match self.to.rsplit_once(':').filter(|(_, port)| !is_address && port.parse::<u16>().is_ok()) {
@@ -172,7 +172,7 @@ fn judged(trace: &NetworkTrace) -> String {
     ])
 }
 
-/// The network with its ranges, or nothing.
+/// Creates the network with all its ranges, or nothing at all.
 async fn create(app: &App, wanted: &Create) -> Result<()> {
     let (name, ranges, router) = (wanted.name.as_str(), &wanted.range, wanted.router.as_deref());
     let client = app.client().await?;
@@ -208,7 +208,7 @@ async fn create(app: &App, wanted: &Create) -> Result<()> {
         Ok(())
     };
     if let Err(error) = completed.await {
-        // What is left of it would be in the way of the next try.
+        // Remove the leftovers, which would block the next attempt.
         for subnet in &subnets {
             let _ = client.delete_resource::<Subnet>(subnet, None).await;
         }

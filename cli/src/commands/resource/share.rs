@@ -10,7 +10,8 @@ use crate::{
     quantity, wait,
 };
 
-/// `hard` makes a takeover a pause instead of an error, and `timeo` keeps that pause short.
+/// NFS mount options. `hard` makes a takeover a pause instead of an error, and `timeo` keeps that pause
+/// short.
 const MOUNT_OPTIONS: &str = "vers=4.1,hard,timeo=20,nosuid,nodev";
 
 /// File systems that applications and VMs share, and that survive their servers
@@ -115,7 +116,7 @@ impl Shown for Share {
     }
 }
 
-/// What `show` says of a volume that is a share.
+/// The rows that `show` prints for a volume that is a share.
 pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str, String); 5] {
     let address = share.address.as_ref().unwrap_or(&share.dns_name);
     [
@@ -127,7 +128,7 @@ pub fn details(volume: &Volume, share: &scp_client::v1::Share) -> [(&'static str
     ]
 }
 
-/// So that a command for shares never changes a VM's disk.
+/// Requires a share, so that a command for shares never changes a VM's disk.
 async fn require(name: &str, app: &App) -> Result<()> {
     match super::find_if_any::<Share>(app, name, app.within(name).as_deref()).await? {
         Some(found) if found.spec.is_listed() => Ok(()),
@@ -141,7 +142,7 @@ async fn require(name: &str, app: &App) -> Result<()> {
 }
 
 impl Command {
-    /// The existing shares that it is about.
+    /// The existing shares that the command refers to.
     fn shares(&self) -> &[String] {
         match self {
             Self::Create(_) | Self::Any(Verb::List { .. }) => &[],

@@ -25,7 +25,7 @@ impl StaffOptions {
         Some(change).filter(|it| *it != StaffOnly::default())
     }
 
-    /// The same for a new application that inherits a rule.
+    /// Returns the changed rule for a new application that inherits one.
     pub fn change_over(&self, inherited: Option<StaffOnly>) -> Option<StaffOnly> {
         match (self.change(), inherited) {
             (Some(own), Some(other)) => Some(StaffOnly {
@@ -37,7 +37,7 @@ impl StaffOptions {
     }
 }
 
-/// Who is admitted.
+/// Describes who is admitted.
 pub fn describe(rule: Option<&StaffOnly>) -> String {
     let Some(StaffOnly { groups, networks }) = rule else { return "everybody".into() };
     let part = |label: &str, list: &Option<Vec<String>>| {

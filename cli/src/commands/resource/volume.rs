@@ -217,7 +217,7 @@ impl Shown for Volume {
     }
 }
 
-/// With `--wait`: until a share or an exported volume answers again after a change.
+/// With `--wait`, waits until a share or an exported volume responds again after a change.
 pub(super) async fn wait_until_served(app: &App, volume: &str) -> Result<()> {
     if !app.global.wait {
         return Ok(());
@@ -255,7 +255,7 @@ async fn may_stem_from(app: &App, volume: &str, image: &str) -> Result<bool> {
     Ok(wanted.map_or(true, |wanted| wanted.id == origin.id))
 }
 
-/// A guest that runs does not lose a disk because another one is to get it.
+/// Fails if another running guest has the volume, so that it does not lose a disk to this VM.
 async fn is_free_for(app: &App, volume: &str, vm: &str) -> Result<()> {
     let client = app.client().await?;
     let found = client.get_resource::<Volume>(volume, app.within(volume).as_deref()).await?.spec;

@@ -11,14 +11,14 @@ use crate::{
     terminal, wait,
 };
 
-/// Repairs have ended when none has succeeded for so long. A volume without a VM needs a head first.
+/// Repairs count as finished when none has succeeded for this long. A volume without a VM needs a head first.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(30);
 
 fn sum(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> u64 {
     volume.replicas.iter().map(count).sum()
 }
 
-/// "3 on n1, 1 on n2"; none if no replica has such blocks.
+/// Formats block counts as "3 on n1, 1 on n2", or returns `None` if no replica has such blocks.
 fn by_node(volume: &Volume, count: fn(&VolumeReplica) -> u64) -> Option<String> {
     let replicas = volume.replicas.iter().filter(|it| count(it) > 0);
     let parts: Vec<String> = replicas.map(|it| format!("{} on {}", count(it), it.node.name)).collect();

@@ -91,7 +91,7 @@ pub(super) async fn run(args: &Files, app: &App) -> Result<()> {
     report(args, &origin, &saved?, &local.to_string_lossy(), app)
 }
 
-/// SIGHUP is left alone, because a handler would defeat nohup.
+/// Waits for an interrupting signal. SIGHUP is not handled, because a handler would defeat nohup.
 async fn interrupted() -> std::io::Result<()> {
     let mut terminated = signal(SignalKind::terminate())?;
     tokio::select! {

@@ -23,7 +23,7 @@ pub struct FirstDisks {
     yes: bool,
 }
 
-/// The lasting names of disks that may be formatted.
+/// The persistent names of disks that may be formatted.
 pub struct ConfirmedDisks(Vec<String>);
 
 impl FirstDisks {

@@ -25,22 +25,22 @@ use super::{
     Filter, FromNode, Note, ORDERS_MAX, Order, Orders, Told, WatchEnd,
 };
 
-/// Events that wait for one subscription's reader. A ring's worth would be no better: who is that far behind
-/// is told so by the node.
+/// Maximum events queued for one subscription's reader. A ring's worth would be no better: the node notifies
+/// a reader that is that far behind.
 pub const WAITING_MAX: usize = 4096;
-/// Orders of callers on their way to the task; beyond it callers wait.
+/// Maximum callers' orders queued for the task; further callers wait.
 const ORDERS_WAITING: usize = 64;
-/// Frames that were read and not handed out yet.
+/// Maximum frames that were read and not delivered yet.
 const FRAMES_WAITING: usize = 2;
 
-/// One stream to one node, for any number of subscriptions; clones are the same. It ends with the last of them
-/// and of its subscriptions.
+/// One stream to one node, for any number of subscriptions. Clones share the stream, which ends with the last
+/// clone and subscription.
 #[derive(Debug, Clone)]
 pub struct WatchClient {
     wishes: mpsc::Sender<Wish>,
 }
 
-/// What callers want of the task.
+/// A caller's request to the background task.
 #[derive(Debug)]
 enum Wish {
     Subscribe { filter: Filter, after: Option<u64>, answer: oneshot::Sender<Result<Subscribed, WatchEnd>> },
@@ -56,19 +56,19 @@ struct Subscribed {
     end: oneshot::Receiver<End>,
 }
 
-/// Events that came together.
+/// Events that arrived together.
 type Run = Arc<[Arc<Event>]>;
 
-/// What a subscription and the task know of each other.
+/// State shared between a subscription and the task.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Events that the program has not taken yet.
+    /// Number of events that the client has not consumed yet.
     waiting: AtomicUsize,
-    /// Said by the node while none waited: nothing else is to be told up to here.
+    /// A position that the node reported while no events were queued: nothing else is due up to here.
     upto: AtomicU64,
 }
 
-/// Why the task tells no more.
+/// Why the task delivers no more events.
 #[derive(Debug)]
 enum End {
     FellBehind,
@@ -80,14 +80,14 @@ fn gone(why: impl std::fmt::Display) -> WatchEnd {
 }
 
 impl WatchClient {
-    /// Says who we are on a stream to a node that has proven itself.
+    /// Authenticates on a stream to a node that has proven its identity.
     pub async fn open(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         token: &str,
     ) -> Result<Self, NativeError> {
         let (mut reader, writer) = greet(stream, token, Purpose::Watch).await?;
         let (frames, told) = mpsc::channel(FRAMES_WAITING);
-        // Frames are read aside: reading one must not be given up half way.
+        // Read frames in a separate task, because reading one must not be cancelled halfway.
         let reading = tokio::spawn(async move {
             while let Ok(Some(said)) = read_frame::<FromNode<Event>>(&mut reader).await {
                 if frames.send(said).await.is_err() {
@@ -103,8 +103,8 @@ impl WatchClient {
         Ok(Self { wishes })
     }
 
-    /// Watches from now on, or from after an event. Returns when the node has begun: what happens after that,
-    /// and what had happened after `after`, is told.
+    /// Watches from now on, or from after an event. Returns when the node has started the subscription, which
+    /// then receives all later events, and all events after `after`.
     pub async fn subscribe(&self, filter: Filter, after: Option<u64>) -> Result<Subscription, WatchEnd> {
         let (answer, answered) = oneshot::channel();
         let wish = Wish::Subscribe { filter, after, answer };
@@ -115,26 +115,27 @@ impl WatchClient {
     }
 }
 
-/// What one subscription is told, in order; its last word is why it ended. Dropping it ends it.
+/// The events of one subscription, in order; the last item says why it ended. Dropping it ends the
+/// subscription.
 #[derive(Debug)]
 pub struct Subscription {
     it: Subscribed,
-    /// Of the last event that the program took.
+    /// Sequence number of the last event that the client consumed.
     position: u64,
     run: Run,
-    /// Which of the run is the next.
+    /// Index of the next event in the run.
     at: usize,
     wishes: mpsc::Sender<Wish>,
 }
 
 impl Subscription {
-    /// Sequence number up to which the program has been told everything that it asked for: a subscription
-    /// after it, here or at another node, goes on from there.
+    /// Sequence number up to which the client has received all matching events. A later subscription, at this
+    /// node or another, continues from there.
     pub fn position(&self) -> u64 {
         self.position.max(self.it.progress.upto.load(Ordering::Relaxed))
     }
 
-    /// The next event; none after the end was told.
+    /// The next event; `None` after the end was reported.
     pub async fn next(&mut self) -> Option<Result<Arc<Event>, WatchEnd>> {
         futures::StreamExt::next(self).await
     }
@@ -168,18 +169,18 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        // Where there is no room for this, the task notices by the next thing it has to tell.
+        // If the queue is full, the task notices the drop at its next delivery.
         let _ = self.wishes.try_send(Wish::End { id: self.it.id });
     }
 }
 
-/// Reads, hands out and asks, until either side has no more to say.
+/// Reads frames, delivers events and sends orders, until either side is done.
 async fn carry(
     writer: WriteHalf<impl AsyncWrite + Send + 'static>,
     mut told: mpsc::Receiver<FromNode<Event>>,
     mut wishes: mpsc::Receiver<Wish>,
 ) {
-    // Orders are written aside: while the node waits for us to read, it may not read.
+    // Write orders in a separate task: while the node waits for us to read, it may not be reading.
     let (orders, ordered) = mpsc::channel(1);
     let writing = tokio::spawn(write(writer, ordered));
     let mut desk = Desk::default();
@@ -213,7 +214,7 @@ async fn write(mut writer: WriteHalf<impl AsyncWrite>, mut ordered: mpsc::Receiv
     }
 }
 
-/// Who is told what.
+/// Dispatches events to subscriptions.
 #[derive(Default)]
 struct Desk {
     next_id: u32,
@@ -249,7 +250,7 @@ impl Desk {
         std::mem::replace(&mut self.orders, rest)
     }
 
-    /// What the node says, or why nothing more is believed.
+    /// Handles a message from the node, or returns why the stream is no longer trusted.
     fn hear(&mut self, said: FromNode<Event>) -> Result<(), WatchEnd> {
         let Told { notes, audiences, events, upto } = match said {
             FromNode::Told(told) => told,
@@ -276,7 +277,7 @@ impl Desk {
         match note {
             Note::Ready { id, sequence } => {
                 let Some(answer) = self.asked.remove(&id) else { return };
-                // Each run has an event at least: the room is that for events.
+                // Each run has at least one event, so the event limit also suffices for runs.
                 let (runs, told) = mpsc::channel(WAITING_MAX);
                 let (end, ended) = oneshot::channel();
                 let progress = Arc::new(Progress::default());
@@ -285,7 +286,7 @@ impl Desk {
                     Ok(()) => {
                         self.subscribers.insert(id, Subscriber { runs, progress, end });
                     }
-                    // Whoever asked has gone.
+                    // The caller has gone away.
                     Err(_) => self.orders.push(Order::End { id }),
                 }
             }
@@ -322,21 +323,21 @@ impl Desk {
 }
 
 impl Subscriber {
-    /// False: its reader is gone, or too far behind.
+    /// Returns false if the subscriber's reader is gone, or too far behind.
     fn take(&self, run: &Run) -> bool {
         let before = self.progress.waiting.fetch_add(run.len(), Ordering::Relaxed);
         before + run.len() <= WAITING_MAX && self.runs.try_send(run.clone()).is_ok()
     }
 
     fn is_upto(&self, sequence: u64) {
-        // Who has events waiting learns from the last of them how far it is.
+        // A subscriber with queued events learns its position from the last of them.
         if self.progress.waiting.load(Ordering::Relaxed) == 0 {
             self.progress.upto.fetch_max(sequence, Ordering::Relaxed);
         }
     }
 }
 
-/// Hands out what anybody may have said.
+/// Dispatches an arbitrary message.
 #[cfg(any(test, fuzzing))]
 pub(super) fn take_any(said: FromNode<Event>) {
     let mut desk = Desk::default();

@@ -40,25 +40,26 @@ use super::Failure;
 use super::{FRAME_BYTES_MAX, VERSION};
 use crate::event_visibility::SubjectKind;
 
-/// Subscriptions of one stream.
+/// Maximum number of subscriptions per stream.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
-/// Subscriptions of all streams of one node: what is kept of each is a number and its share of a filter.
+/// Maximum subscriptions across all streams of one node. Each costs a number and its share of a filter.
 pub const NODE_SUBSCRIPTIONS_MAX: usize = 64 << 10;
-/// Orders of one frame: all the subscriptions of a stream begun, and as many ended.
+/// Maximum orders per frame: enough to start all subscriptions of a stream, and to end as many.
 const ORDERS_MAX: usize = 2 * SUBSCRIPTIONS_MAX;
-/// Events of one frame: few enough that a frame of them, each with an audience of its own, has 1 MiB.
+/// Maximum events per frame: few enough that a full frame, with a separate audience for each event, has 1
+/// MiB.
 const EVENTS_MAX: usize = 256;
-/// At least this often a quiet stream says how far it is.
+/// An idle stream reports its position at least this often.
 pub const STILL_HERE: std::time::Duration = std::time::Duration::from_secs(15);
 
-/// Which events a subscription is about: those that all its parts have.
+/// Selects the events of a subscription: those that match all fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Filter {
-    /// About this kind of thing.
+    /// Only events about this kind of object.
     pub kind: Option<SubjectKind>,
-    /// About this thing.
+    /// Only events about this subject.
     pub subject: Option<Subject>,
-    /// Of this project.
+    /// Only events of this project.
     pub project: Option<ProjectId>,
 }
 
@@ -70,19 +71,19 @@ impl Filter {
     }
 }
 
-/// What a program asks of its stream. Numbers of subscriptions are the program's own.
+/// A client's request on a watch stream. The client chooses the subscription numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Order {
-    /// From after the event `after` on, or from now on.
+    /// Subscribes to the events after `after`, or from now on.
     Subscribe { id: u32, filter: Filter, after: Option<u64> },
-    /// Tell it nothing more. One that is not there has ended already.
+    /// Ends a subscription. An unknown one has already ended.
     End { id: u32 },
 }
 
-/// Orders that travel together.
+/// Orders that are sent together.
 type Orders = Vec<Order>;
 
-/// What a node says on a watch's stream. `E` is an event, or a reference to one.
+/// A node's message on a watch stream. `E` is an event, or a reference to one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum FromNode<E> {
     Told(Told<E>),
@@ -95,16 +96,16 @@ struct Told<E> {
     notes: Vec<Note>,
     /// Lists of subscriptions.
     audiences: Vec<Vec<u32>>,
-    /// In order, each with the number of its audience.
+    /// The events in order, each with the index of its audience.
     events: Vec<(u32, E)>,
-    /// Every subscription of the stream has been told what it is to be told up to here.
+    /// Every subscription of the stream has received all its events up to this sequence number.
     upto: u64,
 }
 
-/// About one subscription, before the events of the same frame.
+/// A note about one subscription, which precedes the events of the same frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Note {
-    /// It is there, and is told everything with a higher sequence number.
+    /// The subscription is active, and receives every event with a higher sequence number.
     Ready {
         id: u32,
         sequence: u64,
@@ -115,26 +116,26 @@ enum Note {
     },
 }
 
-/// Why a subscription tells no more.
+/// Why a subscription has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WatchEnd {
-    /// Events between `asked` and `oldest` are kept no longer: look again at what is watched, then watch
+    /// Events between `asked` and `oldest` are no longer retained. Read the watched objects again, then watch
     /// from `sequence` on.
     #[error("events after {asked} are missing: the oldest that is kept is {oldest}")]
     Gap { asked: u64, oldest: u64, sequence: u64 },
-    /// The program did not take its events: some are lost here. The node still has those after `position`,
-    /// most likely: watch from there.
+    /// The client did not consume its events, and some were dropped here. The node most likely still has
+    /// those after `position`: watch from there.
     #[error("the program did not take its events: watch again after {position}")]
     FellBehind { position: u64 },
-    /// The city says no, or no longer yes.
+    /// The city refuses the subscription, or has withdrawn its permission.
     #[error("{0}")]
     Refused(Failure),
-    /// The stream ended. Watch again at another node, from where this one was.
+    /// The stream ended. Watch again at another node, from this subscription's position.
     #[error("the connection is gone: {why}")]
     Gone { why: String },
 }
 
-/// One frame of either side, for decoding what nobody wrote.
+/// Decodes one frame of either side from arbitrary bytes.
 #[cfg(any(test, fuzzing))]
 pub(super) fn read_any(bytes: &[u8]) {
     let _: Result<Orders, scp_codec::CodecError> = scp_codec::decode(VERSION, bytes, FRAME_BYTES_MAX);

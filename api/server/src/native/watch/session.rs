@@ -34,16 +34,16 @@ use crate::{
     v1::Problem,
 };
 
-/// Orders that were read and not looked at yet, in frames; who sends more is not read from.
+/// Maximum frames of orders that were read and not processed yet. A client that sends more is not read from.
 const ORDERS_WAITING: usize = 4;
-/// A frame that is not taken for so long is not wanted any more.
+/// A frame that is not accepted within this time is no longer wanted.
 const STALLED_MAX: Duration = Duration::from_secs(60);
 
-/// Whose stream it is, and where.
+/// The owner of a stream, and the node that serves it.
 pub(in crate::native) struct Watching {
     pub(in crate::native) cluster: Arc<dyn Cluster>,
     pub(in crate::native) token: Credential,
-    /// Of all streams of the node.
+    /// Subscription limit shared by all streams of the node.
     pub(in crate::native) places: Arc<Semaphore>,
 }
 
@@ -55,7 +55,7 @@ pub(in crate::native) async fn serve_watches(
 ) {
     let (orders, ordered) = mpsc::channel(ORDERS_WAITING);
     let reading = async {
-        // Reading a frame must not be given up half way: it is a loop of its own.
+        // Reading a frame must not be cancelled halfway, so it has its own loop.
         while let Ok(Some(read)) = read_frame::<Orders>(&mut reader).await {
             if read.len() > ORDERS_MAX || orders.send(read).await.is_err() {
                 return;
@@ -83,10 +83,10 @@ async fn write(writer: &mut (impl AsyncWrite + Unpin), said: &FromNode<&Event>) 
     timeout(STALLED_MAX, writing).await.map_err(drop)?.map_err(drop)
 }
 
-/// Subscriptions with one filter and one place.
+/// Subscriptions with the same filter and position.
 struct Class {
     filter: Filter,
-    /// Sequence number of the next event to look at.
+    /// Sequence number of the next event to examine.
     next: u64,
     ids: Vec<u32>,
 }
@@ -98,7 +98,7 @@ struct Session {
     notes: Vec<Note>,
 }
 
-/// The program does what no program does; its stream ends.
+/// The client violated the protocol, so its stream ends.
 struct Nonsense;
 
 impl Session {
@@ -106,7 +106,7 @@ impl Session {
         Self { watching, subscriptions: BTreeMap::new(), classes: Vec::new(), notes: Vec::new() }
     }
 
-    /// Until the program is gone; or until it may watch no longer, and why.
+    /// Runs until the client disconnects, or returns why it may no longer watch.
     async fn run(
         &mut self,
         writer: &mut (impl AsyncWrite + Unpin),
@@ -146,8 +146,8 @@ impl Session {
     }
 
     async fn take(&mut self, orders: Orders) -> Result<(), Nonsense> {
-        // One read for all of them. What a subscription may see is told as of now, not as of what this node
-        // knew before; and "from now on" is after every write that was acknowledged before.
+        // One read serves all orders. A subscription's permissions are evaluated as of now, not from what
+        // this node knew before, and "from now on" is after every previously acknowledged write.
         let mut seen = None;
         for order in orders {
             match order {
@@ -220,7 +220,7 @@ impl Session {
         }
     }
 
-    /// What is to be said now. Everybody is then as far as it says.
+    /// The events to send now. Afterwards all subscriptions are at the reported position.
     fn told<'a>(&mut self, state: &'a State, identity: &Identity) -> Told<&'a Event> {
         self.end_those_left_behind(state);
         self.end_those_without_role(identity);
@@ -263,7 +263,8 @@ impl Session {
         told
     }
 
-    /// Who has been told all before `next`; those that are alike now become one class.
+    /// Advances the subscriptions that have received everything before `next`. Those that are now alike merge
+    /// into one class.
     fn advance(&mut self, next: u64) {
         let is_apart = self.classes.iter().any(|class| class.next != self.classes[0].next);
         self.classes.iter_mut().for_each(|class| class.next = class.next.max(next));
@@ -309,7 +310,7 @@ fn refused(problem: Problem) -> WatchEnd {
     WatchEnd::Refused(Failure::from(problem))
 }
 
-/// What is missing from `next` on.
+/// Describes the events that are missing from `next` on.
 fn gap(state: &State, next: u64) -> WatchEnd {
     let sequence = state.next_event.saturating_sub(1);
     WatchEnd::Gap { asked: next.saturating_sub(1), oldest: oldest(state), sequence }

@@ -146,7 +146,7 @@ impl Adapter<'_> {
     fn other_mac(&self, old: Mac) -> Mac {
         let id = derived(self.operation.0, &[old.as_slice()]);
         let mut mac: Mac = *id.as_bytes().last_chunk().expect("an id has 16 bytes");
-        // Locally administered, unicast.
+        // Make the address locally administered and unicast.
         mac[0] = (mac[0] & 0xfc) | 0x02;
         mac
     }

@@ -39,11 +39,12 @@ use crate::{
 
 /// A treaty or a disk needs people. After this long without progress, the waiting objects fail.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Each try starts restic.
+/// Delay between attempts, each of which starts restic.
 const RETRY_INTERVAL: Duration = Duration::from_secs(15);
-/// Later attempts finish their own objects before they hand over, because the number of attempts is limited.
+/// Attempts after this number finish their own objects before they hand over, because the number of attempts
+/// is limited.
 const EAGER_ATTEMPTS: u32 = 4;
-/// Further failures are only named, so that the record stays small.
+/// Maximum number of recorded reasons. Further failures are only named, so that the record stays small.
 const REASONS_MAX: usize = 10;
 const REASON_CHARS_MAX: usize = 500;
 const FAILED: &str = "failed";
@@ -66,7 +67,7 @@ struct Recovery<'a> {
     run: &'a mut Run,
     choice: RecoveryChoice,
     reader: Reader,
-    /// With the reasons.
+    /// Objects that failed, with the reasons.
     failed: BTreeMap<Subject, String>,
     /// The objects that this attempt has finished with. None is tried twice.
     done: BTreeSet<Subject>,

@@ -33,13 +33,14 @@ use crate::{
 };
 
 pub(super) struct Creation {
-    /// Without those that an earlier attempt has committed.
+    /// The commands, excluding those that an earlier attempt has committed.
     pub commands: Vec<Command>,
-    /// Its state has them applied.
+    /// A call whose state has the commands applied.
     pub trial: Call,
 }
 
-/// A lack of addresses, or a port that is taken, must not keep data from its owner.
+/// Whether a record may be skipped: a lack of addresses, or a port that is taken, must not keep data from its
+/// owner.
 fn is_optional(record: &SavedRecord) -> bool {
     match &record.spec {
         SavedSpec::Project(_) | SavedSpec::Vm { .. } => false,

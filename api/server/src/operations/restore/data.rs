@@ -38,9 +38,9 @@ use crate::{
     v1::Problem,
 };
 
-/// An interruption repeats at most this much work.
+/// Interval at which the cursor is saved. An interruption repeats at most this much work.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(10);
-/// Outlasts the failover of a replica's server.
+/// Time allowed for a head to appear. It outlasts the failover of a replica's server.
 const HEAD_WITHIN: Duration = Duration::from_secs(600);
 /// A fill fails when this many heads in a row have not advanced its cursor.
 const HEADS_MAX: u32 = 5;

@@ -178,7 +178,7 @@ fn may_be_here(trial: &Call, selection: &Selection) -> Result<(), Problem> {
         .remedy("Repeat the restore with --node and a server where the data may be: scpctl node list"))
 }
 
-/// None: the backups lack it.
+/// Returns `None` if the backups lack the service.
 fn of_service(
     trial: &Call,
     subject: Subject,

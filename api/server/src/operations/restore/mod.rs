@@ -222,7 +222,7 @@ async fn steps(run: &mut Run, request: &Request) -> Result<Subject, Problem> {
         }
     }
     let data_bytes = loaded.data_bytes();
-    // Ends restic.
+    // Dropping this stops restic.
     drop(loaded);
     changed.extend(run.call.made(run.record())?.created.iter().copied());
     verify::all(run, request, changed, data_bytes).await?;

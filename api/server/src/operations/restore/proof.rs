@@ -19,7 +19,7 @@ use crate::{
     v1::Problem,
 };
 
-/// The search for due proofs reads the whole catalog.
+/// Poll interval. The search for due proofs reads the entire catalog.
 const INTERVAL: Duration = Duration::from_secs(300);
 
 /// While this node leads, it starts one proof at a time. The proof acts as this server's root.
@@ -44,7 +44,8 @@ async fn start_next(server: &Server) -> Result<(), Problem> {
     workflow::perform(&mut call, work, &request, Prefer::RespondAsync).await.map(drop)
 }
 
-/// No proof competes with a restore for room. One that has ended without a result, as by a cancellation, waits for a day.
+/// Selects the next proof. No proof competes with a restore for capacity. A proof that has ended without a
+/// result, as by a cancellation, waits for a day.
 fn next(state: &State, now: Timestamp) -> Option<Request> {
     if state.backups.targets.is_empty() || state.operations.running.values().any(|it| it.work.recreates()) {
         return None;

@@ -21,13 +21,14 @@ use crate::{
     v1::{Problem, ServiceState},
 };
 
-/// Covers the build of a runtime, and the file system check of a guest.
+/// Time allowed for a service to work. It covers the build of a runtime, and the file system check of a
+/// guest.
 const WORKS_WITHIN: Duration = Duration::from_secs(15 * 60);
 /// A database answers once a replica has copied it. The wait allows for this rate.
 const RESYNC_BYTES_PER_S: u64 = 1 << 20;
 /// A VM that no server has taken for this long has no room.
 const PLACED_WITHIN: Duration = Duration::from_secs(120);
-/// Failed starts of an application in a row.
+/// Maximum number of consecutive failed starts of an application.
 const FAILURES_MAX: u32 = 3;
 const SSH_PORT: u16 = 22;
 
@@ -109,7 +110,7 @@ async fn await_service(
     }))
 }
 
-/// None: the service works. Outside a proof also: it is not meant to run.
+/// Returns `None` if the service works or, outside a proof, is not meant to run.
 async fn obstacle(run: &Run, purpose: &Purpose, subject: Subject) -> Option<Obstacle> {
     let (state, cluster, is_proof) = (&*run.call.state, run.call.cluster(), *purpose == Purpose::Proof);
     if state.saved_object(subject).is_none() {

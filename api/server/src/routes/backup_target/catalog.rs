@@ -44,7 +44,7 @@ pub(crate) fn projects(call: &Call, wanted: Option<&str>) -> Result<BTreeMap<Pro
     Ok(all)
 }
 
-/// The caller has limited the query to permitted projects.
+/// Finds a restore point. The caller has limited the query to permitted projects.
 pub(crate) fn restore_point<'a>(
     call: &'a Call,
     query: &RestoreQuery<'_>,

@@ -160,7 +160,7 @@ fn audited(call: &Call, project: ProjectId, volumes: &[VolumeInBackup]) -> BTree
     volumes.iter().map(subject_of).map(or_project).collect()
 }
 
-/// Prefers the repository's worker, which has restic's cache.
+/// Opens the files on a node. Prefers the repository's worker, which has restic's cache.
 async fn open(call: &Call, request: FilesRequest) -> Result<ByteStream, Problem> {
     let (key, now) = (&request.repository, call.cluster().now());
     let worker = call.state.backup_worker(key, now);

@@ -29,7 +29,7 @@ use crate::{
     view::backup_targets as view,
 };
 
-/// The progress of a node that takes longer is omitted.
+/// Timeout for a node's progress report, after which it is omitted.
 const PROGRESS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) fn find(call: &Call, text: &str) -> Result<Name, Problem> {

@@ -28,7 +28,7 @@ use crate::{
 };
 
 const POLL_WITHIN: Duration = Duration::from_secs(6);
-/// A NAS may lock an account after a few failed logins.
+/// Maximum number of login attempts, because a NAS may lock an account after a few failed ones.
 const LOGINS_MAX: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(super) async fn set_up(mut call: Call, name: Name, body: v1::BackupTargetSet
     call.ok(&result)
 }
 
-/// The identity of a new target is empty until its test.
+/// Builds a target from a request. The identity of a new target is empty until its test.
 async fn draft(
     call: &Call,
     body: &v1::BackupTargetSet,
@@ -184,7 +184,7 @@ fn country(call: &Call, text: Option<&str>, location: &TargetLocation) -> Result
     Ok(country)
 }
 
-/// A node that can use the location, and its findings. None: a test is still running.
+/// Returns a node that can use the location, and its findings, or `None` while a test is still running.
 async fn test(
     call: &Call,
     id: RequestId,

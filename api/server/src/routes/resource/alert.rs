@@ -56,7 +56,7 @@ impl Made for Alert {
     }
 }
 
-/// Sends a warning on trial, from the node that is asked.
+/// Send a test warning from the node that receives the request.
 #[utoipa::path(post, path = "/v1/alerts/{name}/test", tag = "resources",
     params(("name", description = "id or name")),
     responses(

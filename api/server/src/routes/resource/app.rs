@@ -65,7 +65,7 @@ impl Served for App {
         change_persistence(look, &mut app.template, body, invalid);
         let is_converted = self.template.persistence.is_none() && app.template.persistence.is_some();
         let scale = if is_converted { Scale { min: 1, max: 1 } } else { self.scale };
-        // One bound alone takes the other along.
+        // If only one bound is given, the other follows it where necessary.
         let min = body.min_instances.unwrap_or(scale.min.min(body.max_instances.unwrap_or(u8::MAX)));
         app.scale = Scale { min, max: body.max_instances.unwrap_or(scale.max.max(min)) };
         app.power = body
@@ -191,7 +191,8 @@ fn change_template(look: &Look<'_>, template: &mut Template, body: &v1::AppChang
     }
 }
 
-/// A city with servers of release 0.3 cannot store one, and has only that release's versions.
+/// Returns a runtime's default root. A city with servers of release 0.3 cannot store one, and has only that
+/// release's versions.
 fn default_root(state: &State, runtime: Runtime) -> Option<Name> {
     let recipe = state.default_recipe(Software::Language(runtime));
     recipe.filter(|_| state.level >= Level::FOURTH).map(Recipe::name)

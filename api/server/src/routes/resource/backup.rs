@@ -24,7 +24,7 @@ use crate::{
 };
 
 const KEEP: u16 = 7;
-/// Few work at night; on Sundays fewer still.
+/// Default minute of the day for backups. Few people work at night, and fewer still on Sundays.
 const NIGHT_MINUTE: u16 = 2 * 60;
 
 fn every(every: v1::BackupEvery) -> Every {
@@ -82,7 +82,8 @@ impl Served for BackupSchedule {
         Some(Spec::BackupSchedule(Self { every, at_minute, keep, ..self.clone() }))
     }
 
-    /// Backups also protect a project from its own members, so less of them needs the role that creates schedules.
+    /// Checks the permission for a change. Backups also protect a project from its own members, so reducing
+    /// them needs the role that creates schedules.
     fn may_become(&self, call: &Call, after: Option<&Self>) -> Result<(), Problem> {
         let reach = |it: &Self| u32::from(it.keep) * u32::from(it.every.minutes());
         if after
@@ -119,13 +120,13 @@ fn volume_backups(
     }
 }
 
-/// Opens the folder first: a schedule that is there can be carried out. Folders of servers are the city's affair.
+/// Opens the folder first, so that every existing schedule can run. The servers' folders belong to the city.
 pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCreate>) -> Answer {
     let mut invalid = Invalid::default();
     let project = call.project_for(Action::ResourceManage, body.project.as_deref());
     let project = invalid.take("project", project.map_err(Unusable::from)).map(|it| it.id);
     call.may(Action::CityResourceManage, Scope::City)?;
-    // Who chooses folder and passphrase can read what is saved.
+    // Anyone who chooses the folder and passphrase can read the backups.
     project.map_or(Ok(()), |project| call.may(Action::ResourceManage, Scope::Project(project)))?;
     let id = invalid.id(body.id.as_deref(), ResourceId(call.made_id()));
     let name = invalid.name("name", &body.name);
@@ -136,7 +137,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         "all_disks",
         "needs a volume; a project's schedule has them all",
     );
-    // Before anything is written there.
+    // Validate before anything is written to the folder.
     invalid.check(body.folder.starts_with('/'), "folder", "is the whole path, from / on");
     if let Some(passphrase) = &body.passphrase {
         invalid.take("passphrase", v1::password_is_acceptable(passphrase));
@@ -161,7 +162,7 @@ pub(super) async fn create(mut call: Call, Body(body): Body<v1::BackupScheduleCr
         repository: Default::default(),
         key: String::new(),
         wrapped_key: None,
-        // The first ones are made at once.
+        // The first backups are made immediately.
         asked_at: Some(call.state.time.max(call.cluster().now())),
         run: None,
         volumes: Default::default(),
@@ -188,7 +189,7 @@ fn barred(state: &State, project: ProjectId, schedule: &BackupSchedule) -> Vec<(
     barred.collect()
 }
 
-/// Makes backups now, whenever the next ones are due.
+/// Make backups now, regardless of when the next ones are due.
 #[utoipa::path(post, path = "/v1/backup-schedules/{name}/run", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -214,7 +215,7 @@ pub(crate) async fn run_backups(
     shown_again::<BackupSchedule>(&call, key)
 }
 
-/// The backups that there are, as the folder has them.
+/// List the backups in the schedule's folder.
 #[utoipa::path(get, path = "/v1/backup-schedules/{name}/backups", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -268,8 +269,9 @@ pub(crate) async fn restore_scheduled_backup(
     )
 }
 
-/// Several projects may have backups in one folder. Those of a project that this city does not know, because it was deleted or
-/// belonged to a lost city, are for administrators: only they may read every project's data.
+/// Whether the caller may read a backup. Several projects may have backups in one folder. Those of a project
+/// that this city does not know, because it was deleted or belonged to a lost city, are for administrators,
+/// who alone may read every project's data.
 fn is_readable(call: &Call, project: Option<ProjectId>, saved: &SavedVolume) -> bool {
     match call.state.tenancy.projects.contains_key(&saved.project) {
         true => Some(saved.project) == project,

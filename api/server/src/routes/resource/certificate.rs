@@ -76,7 +76,8 @@ pub(super) async fn inspected(
     invalid.finish().map(|()| valid(issued))
 }
 
-/// A host's certificate from files, or else by ACME. The one before serves until ACME has issued another.
+/// Builds a host's new certificate from files, or else by ACME. The previous one serves until ACME has issued
+/// another.
 pub(super) async fn replacement(
     call: &Call,
     host: &str,

@@ -71,7 +71,7 @@ pub(crate) async fn set_console_certificate(
     shown(&call)
 }
 
-/// Remove it: all clients get a certificate of the city's CA again.
+/// Remove the console's certificate. All clients get a certificate of the city's CA again.
 #[utoipa::path(delete, path = "/v1/console-certificate", tag = "access",
     responses(
         (status = 204),

@@ -83,7 +83,7 @@ fn installed(state: &State, engine: Engine) -> Result<Engine, String> {
     ))
 }
 
-/// Whether it takes writes, and everything that was asked for is so.
+/// Whether the database accepts writes and has applied its entire spec.
 fn is_ready(resource: &Resource, database: &Database, status: &DatabaseStatus) -> bool {
     let serves =
         |member: &Member| member.phase == MemberPhase::Serving && member.health.write_error.is_none();
@@ -108,7 +108,7 @@ fn outside(look: &Look<'_>, asked: &v1::DatabasePublic, invalid: &mut Invalid) -
     Some(Outside { external, address: None, from: ranges(allow, "public.allow", invalid)? })
 }
 
-/// What runs there, with its version where the primary is.
+/// The engine's product name, with the version on the primary's node.
 fn product(state: &State, database: &Database, status: &DatabaseStatus) -> String {
     let (engine, recipe) = (database.engine, database.recipe());
     let primary =
@@ -118,7 +118,7 @@ fn product(state: &State, database: &Database, status: &DatabaseStatus) -> Strin
     format!("{} {}", engine.product(), installed.unwrap_or(recipe.version))
 }
 
-/// Why there is no further member, unless one can be placed at any moment.
+/// Why no further member exists; `None` if one can be placed at any moment.
 fn obstacle(state: &State, id: ResourceId, database: &Database, status: &DatabaseStatus) -> Option<String> {
     if status.members.len() >= usize::from(database.members) {
         return None;
@@ -129,7 +129,7 @@ fn obstacle(state: &State, id: ResourceId, database: &Database, status: &Databas
         let obstacle = feasibility::obstacle_of_member(state, id, database, status, node, room)?;
         Some(format!("{} {obstacle}", node.profile.name))
     });
-    // Where nothing stands in the way a member will be in a moment.
+    // If any node has no obstacle, a member will be placed there shortly.
     let obstacles = obstacles.collect::<Option<Vec<_>>>()?;
     Some(match obstacles.is_empty() {
         true => "the city has no further server".into(),
@@ -268,7 +268,7 @@ impl Made for Database {
             None => None,
             Some(public) => Some(outside(look, public, invalid)?),
         };
-        // What is wrong with the name is told already.
+        // An invalid name has already been reported.
         let name = Name::new(body.name.as_str()).ok()?;
         let from = match body.from.as_deref() {
             None => None,
@@ -326,7 +326,8 @@ impl Made for Database {
     }
 }
 
-/// A connection to the primary, in the engine's own protocol: WebSocket, binary both ways. It waits while one is chosen.
+/// A connection to the primary in the engine's own protocol, as a bidirectional binary WebSocket. It waits
+/// while a primary is being chosen.
 #[utoipa::path(get, path = "/v1/databases/{name}/connect", tag = "resources",
     params(("name", description = "id or name"), v1::DatabaseConnectQuery),
     responses(
@@ -349,7 +350,7 @@ pub(crate) async fn connect(
     Ok(console::relayed(&call, connection, admitted))
 }
 
-/// The certificate, in PEM, of the authority that clients have to trust to be sure whom they speak with.
+/// The CA certificate, in PEM, that clients must trust to authenticate the database.
 #[utoipa::path(get, path = "/v1/databases/{name}/ca", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -377,7 +378,7 @@ pub(crate) async fn log(
         invalid.number("bytes", query.bytes, v1::CONSOLE_LOG_BYTES_DEFAULT, 1..=v1::CONSOLE_LOG_BYTES_MAX);
     invalid.finish()?;
     let database = call.find_resource(Kind::Database, &name, query.project.as_deref())?;
-    // It may tell what is in the database.
+    // The log may reveal the database's contents.
     call.may(Action::ResourceManage, scope(database.project))?;
     let primary = call.state.storage.databases.get(&database.id).and_then(|status| status.primary);
     let node = match query.node.as_deref() {
@@ -394,7 +395,7 @@ pub(crate) async fn log(
     Ok(console::text(&call, bytes.into()))
 }
 
-/// Has another member take writes. Clients wait for a moment, and their sessions move.
+/// Make another member the primary. Clients wait for a moment, and their sessions move.
 #[utoipa::path(post, path = "/v1/databases/{name}/switchover", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(

@@ -10,7 +10,7 @@ use crate::{
     view::{Names, verdicts},
 };
 
-/// Where its copies are, and why there are no more: one line a node.
+/// Where a volume's replicas are, and why there are no more: one line per node.
 #[utoipa::path(get, path = "/v1/volumes/{name}/explain", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -24,7 +24,7 @@ pub(crate) async fn explain_volume(
     explain(&call, call.find_resource(Kind::Volume, &name, query.project.as_deref())?.key())
 }
 
-/// Where its members are, and why there are no more: one line a node.
+/// Where a database's members are, and why there are no more: one line per node.
 #[utoipa::path(get, path = "/v1/databases/{name}/explain", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(
@@ -38,7 +38,7 @@ pub(crate) async fn explain_database(
     explain(&call, call.find_resource(Kind::Database, &name, query.project.as_deref())?.key())
 }
 
-/// Where its instances are, and why there are no more: one line a node.
+/// Where an application's instances are, and why there are no more: one line per node.
 #[utoipa::path(get, path = "/v1/apps/{name}/explain", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(

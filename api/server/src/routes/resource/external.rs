@@ -106,7 +106,7 @@ fn forward_shown(state: &State, forward: &PortForward) -> v1::PortForward {
     }
 }
 
-/// `tcp:443`: one port, of a protocol that has such.
+/// Parses a single port of a protocol that has ports, such as `tcp:443`.
 fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
     match spec::protocol(text)? {
         Protocol::Tcp { first, last } if first == last => Ok((ForwardProtocol::Tcp, first)),
@@ -120,7 +120,7 @@ fn one_port(text: &str) -> Result<(ForwardProtocol, u16), String> {
     }
 }
 
-/// What an address forwards after a change.
+/// The forwards of a floating IP after a change.
 fn forwards(
     before: &FloatingIp,
     look: &Look<'_>,

@@ -22,7 +22,7 @@ use crate::{
     v1,
 };
 
-/// A range that may have bits behind its prefix, such as `10.0.0.5/24`.
+/// Parses a range that may have host bits set, such as `10.0.0.5/24`.
 pub fn loose_range(text: &str) -> Option<IpRange> {
     match text.split_once('/') {
         Some((address, prefix)) => IpRange::around(address.parse().ok()?, prefix.parse().ok()?).ok(),

@@ -102,7 +102,7 @@ pub(crate) async fn iscsi_credentials(
     call.may(Action::ResourceManage, scope(export.project))?;
     let volume = IscsiExport::of(&export.spec).expect("it was looked up among the exports").volume;
     call.look(Access::Content, Subject::Resource(ResourceKey { kind: Kind::Volume, id: volume })).await?;
-    // This node if it can: it is known to have applied the export's creation.
+    // Prefer this node, which is known to have applied the export's creation.
     let me = call.cluster().node();
     let able = call.state.nodes_up().filter(|node| node.app_support.serves_iscsi);
     let node = able.map(|node| node.id).min_by_key(|node| *node != me).unwrap_or(me);

@@ -83,10 +83,10 @@ pub trait Served: Of + Clone + Send + Sync {
         async {}
     }
 
-    /// What it is to be after the change.
+    /// The spec after the change.
     fn changed(&self, look: &Look<'_>, body: &Self::Change, invalid: &mut Invalid) -> Option<Spec>;
 
-    /// The same, for a kind whose change depends on the resource's id.
+    /// Applies a change, for a kind whose change depends on the resource's ID.
     fn changed_by_id(
         &self,
         _id: ResourceId,
@@ -107,20 +107,21 @@ pub trait Served: Of + Clone + Send + Sync {
         Ok(())
     }
 
-    /// What a change needs beyond the right to manage this kind. `after` is `None` for a deletion.
+    /// Checks the permissions that a change needs beyond the right to manage this kind. `after` is `None` for
+    /// a deletion.
     fn may_become(&self, _call: &Call, _after: Option<&Self>) -> Result<(), Problem> {
         Ok(())
     }
 }
 
-/// A kind that is made of what a request says, and of nothing else.
+/// A kind that is created from the request alone.
 pub trait Made: Served {
     fn head(body: &Self::Create) -> NewResource<'_>;
 
-    /// What is asked for; what is not valid is said to `invalid`, and none is answered.
+    /// The requested spec. Invalid fields are added to `invalid`, and `None` is returned.
     fn asked(look: &Look<'_>, body: &Self::Create, invalid: &mut Invalid) -> Option<Spec>;
 
-    /// What creating it needs beyond the right to manage this kind.
+    /// Checks the permissions that creation needs beyond the right to manage this kind.
     fn may_be_made(&self, _call: &Call) -> Result<(), Problem> {
         Ok(())
     }
@@ -145,7 +146,7 @@ impl Look<'_> {
     }
 }
 
-/// All of them, and their place in the OpenAPI document.
+/// The routes of all resource kinds, with their OpenAPI descriptions.
 pub(super) fn all() -> OpenApiRouter<Server> {
     use scp_model::network::spec::{
         ExternalNetwork, Network, Port, Router as SpecRouter, SecurityGroup, Subnet,
@@ -265,10 +266,10 @@ fn routes_of<T: Made>() -> Router<Server> {
         .route(&format!("{path}/{{name}}"), patch(change::<T>).get(show::<T>).delete(delete::<T>))
 }
 
-/// What is needed to see, and to change, a kind.
+/// The permissions needed to see and to change a kind.
 pub(super) fn actions(kind: Kind) -> (Action, Action) {
     match (kind, kind.about().is_of_city) {
-        // Links of hooks are secrets, and warnings name what tenants have.
+        // Webhook URLs are secrets, and warnings name tenants' resources.
         (Kind::Alert, _) => (Action::AlertManage, Action::AlertManage),
         (Kind::Treaty, _) => (Action::CityResourceRead, Action::TreatyManage),
         (_, true) => (Action::CityResourceRead, Action::CityResourceManage),
@@ -420,7 +421,7 @@ async fn delete<T: Served>(
 }
 
 impl Call {
-    /// A resource, among what the asker may see.
+    /// Finds a resource among those that the caller may see.
     pub fn find_resource(&self, kind: Kind, text: &str, project: Option<&str>) -> Result<&Resource, Problem> {
         let (read, _) = actions(kind);
         // Clients send their context's project with every name; what belongs to the city is in no project.
@@ -460,7 +461,7 @@ impl Call {
     }
 }
 
-/// A floating address by itself: that is what people remember of it.
+/// Finds a floating IP by its address, which is what people remember of it.
 fn floating_at<'a>(state: &'a State, text: &str) -> Option<(&'a Resource, &'a FloatingIp)> {
     let address: Ipv4Addr = text.parse().ok()?;
     state.each::<FloatingIp>().find(|(_, floating)| floating.address == Some(address))

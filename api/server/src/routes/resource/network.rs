@@ -15,7 +15,8 @@ use crate::{
     v1::{self, NewResource, Problem},
 };
 
-/// A bridged network and its pools are a grant: they let a project use addresses of a LAN that is not its own.
+/// Checks the permission to create a bridged network or its pools, which let a project use addresses of a LAN
+/// that is not its own.
 fn may_grant(call: &Call, external: Option<ResourceId>) -> Result<(), Problem> {
     let may = external.map_or(Ok(()), |_| call.may(Action::CityResourceManage, Scope::City));
     may.map_err(|problem| {

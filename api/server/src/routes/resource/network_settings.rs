@@ -19,7 +19,7 @@ pub(super) fn address(text: &str) -> Result<IpAddr, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not an address"))
 }
 
-/// `02:00:00:00:00:01`, also with dashes.
+/// Parses a MAC address such as `02:00:00:00:00:01`, also with dashes.
 pub(super) fn mac(text: &str) -> Result<Mac, String> {
     let bytes = text
         .trim()

@@ -18,7 +18,7 @@ use crate::v1::{
 
 const JSON: &str = "application/json";
 
-/// Adds the schema with all that it refers to; its name.
+/// Adds the schema and all that it refers to, and returns its name.
 fn schema<S: ToSchema>(document: &mut OpenApi, name: String) -> String {
     let mut parts = Vec::new();
     S::schemas(&mut parts);
@@ -42,7 +42,7 @@ fn of_schema(name: &str) -> utoipa::openapi::Content {
     ContentBuilder::new().schema(Some(Ref::from_schema_name(name))).build()
 }
 
-/// What goes with the bodies of all kinds.
+/// Adds the labels field, which the bodies of all kinds have.
 fn add_labels(document: &mut OpenApi, name: &str) {
     let schema = document.components.get_or_insert_default().schemas.get_mut(name);
     if let (Some(RefOr::T(Schema::Object(body))), RefOr::T(Schema::Object(labels))) =
@@ -52,7 +52,7 @@ fn add_labels(document: &mut OpenApi, name: &str) {
     }
 }
 
-/// As `v1::List` is written.
+/// The schema of a page, as `v1::List` is serialised.
 fn page_of(item: &str) -> RefOr<Schema> {
     let next = ObjectBuilder::new().schema_type(Type::String);
     let next = next.description(Some("Give it as `page_token` to get the next page; absent on the last."));

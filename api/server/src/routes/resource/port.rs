@@ -28,7 +28,7 @@ fn everybody() -> [IpRange; 2] {
     IpFamily::BOTH.map(IpFamily::everything)
 }
 
-/// One rule as people write it is two where it speaks of everybody: one of each family.
+/// A rule for all sources becomes two rules, one for each address family.
 pub(crate) fn rules(
     look: &Look<'_>,
     field: &str,
@@ -40,7 +40,7 @@ pub(crate) fn rules(
         let protocol = invalid.take(field, spec::protocol(&rule.allow));
         let sources = match rule.from.as_deref().map(str::trim) {
             None | Some("" | "any" | "anywhere") => everybody().map(Source::Range).to_vec(),
-            // What has a colon, a point or a slash and no letters beyond f is meant as addresses.
+            // Text with a colon, a dot or a slash, and no letters beyond f, is meant as an address.
             Some(text) if text.contains(['/', ':']) || text.parse::<IpAddr>().is_ok() => {
                 vec![Source::Range(invalid.take(field, text.parse::<IpRange>())?)]
             }

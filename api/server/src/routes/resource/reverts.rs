@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::{Code, call::Call, v1::Problem};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Below the ten seconds after which a client repeats its request.
+/// Maximum wait, which is below the ten seconds after which a client retries its request.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// Waits until the reverts are complete. Long ones are answered once they cannot be cancelled: a guest that is started then waits

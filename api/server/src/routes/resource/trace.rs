@@ -62,7 +62,7 @@ pub(crate) async fn show(call: Call, Params(query): Params<v1::NetworkTraceQuery
     ))
 }
 
-/// The request in its own words.
+/// The trace request as the user wrote it.
 struct Traced<'a> {
     from: &'a str,
     to: &'a str,
@@ -78,7 +78,7 @@ fn not_forwarded(floating: &Resource, packet: &str) -> v1::NetworkTrace {
     v1::NetworkTrace { is_allowed: false, why, rule: None, security_group: None, node: None }
 }
 
-/// An address that a VM of the project has is that VM.
+/// Resolves an endpoint. An address that belongs to a VM of the project stands for that VM.
 fn end(look: &Look<'_>, text: &str) -> Result<End, Unusable> {
     let Ok(address) = text.trim().parse::<IpAddr>() else { return look.find_vm(text.trim()).map(End::Vm) };
     Ok(owner(look, address).unwrap_or(End::Outside(address)))

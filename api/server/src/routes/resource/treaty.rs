@@ -21,7 +21,8 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// Enough for a person with a program that shows everything, and too few to copy a city by.
+/// Rate limit of a treaty's requests: enough for a person using a program that shows everything, and too low
+/// to copy a city.
 const QUESTIONS_A_MINUTE: u32 = 600;
 
 fn asked(question: v1::Question) -> Question {
@@ -74,7 +75,8 @@ impl Served for Treaty {
     }
 }
 
-/// A treaty for another city to accept: a text, signed by this one. Nothing is kept here before it comes back.
+/// Create a treaty offer for another city: a document signed by this one. Nothing is stored here until it
+/// comes back.
 #[utoipa::path(post, path = "/v1/treaties/offer", tag = "resources", request_body = v1::TreatyOffer,
     responses(
         (status = 200, body = v1::TreatyOffered),
@@ -106,7 +108,7 @@ pub(crate) async fn offer(call: Call, Body(body): Body<v1::TreatyOffer>) -> Answ
     call.ok(&v1::TreatyOffered { document })
 }
 
-/// One line that people can read.
+/// Validates the controller: one readable line.
 pub(crate) fn controller(text: &str) -> Result<String, String> {
     const CHARACTERS_MAX: usize = scp_model::outside::CONTROLLER_CHARACTERS_MAX;
     let text = crate::input::text::plain(text).replace('\n', " ");
@@ -120,8 +122,8 @@ pub(crate) fn controller(text: &str) -> Result<String, String> {
     }
 }
 
-/// Keeps a treaty that the other city signed. Where this city has not signed yet, it does, and the answer's document goes
-/// back to the other one.
+/// Stores a treaty that the other city signed. This city signs it too if it has not yet, and the response's
+/// document must then go back to the other city.
 pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -> Answer {
     call.may(Action::TreatyManage, Scope::City)?;
     let mut invalid = Invalid::default();
@@ -135,7 +137,7 @@ pub(super) async fn accept(mut call: Call, Body(body): Body<v1::TreatyAccept>) -
     call.created(&shown_as::<Treaty>(&call.state, call.made(made)?))
 }
 
-/// A new treaty with the same city takes the place of the old one. A suspension stays.
+/// Stores a treaty, replacing any earlier one with the same city. A suspension stays in force.
 async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<ResourceKey, Problem> {
     let SignedTreaty { name, treaty } = signed;
     is_not_outdated(call, &name, &treaty)?;
@@ -151,9 +153,11 @@ async fn keep(call: &mut Call, id: ResourceId, signed: SignedTreaty) -> Result<R
     Ok(ResourceKey { kind: Kind::Treaty, id })
 }
 
-/// A file stays valid after its treaty was replaced or left, so treaties are ordered by the time of their offers.
+/// Rejects an outdated treaty. A file stays valid after its treaty was replaced or left, so treaties are
+/// ordered by the time of their offers.
 fn is_not_outdated(call: &Call, city: &Name, treaty: &Treaty) -> Result<(), Problem> {
-    /// The clocks of two cities differ by less. An offer from the future would outdate all that follow it.
+    /// Tolerated skew between the clocks of two cities. An offer from the future would outdate all that
+    /// follow it.
     const AHEAD_MS_MAX: u64 = 3_600_000;
     let time = |text: &str| text.parse::<v1::Time>().ok().map(|time| time.0);
     let offered = |treaty: &Treaty| time(&offered_at(&treaty.document)?);

@@ -156,7 +156,8 @@ const fn format_name(format: ReplicaFormat) -> &'static str {
     }
 }
 
-/// A server's kernel mounts a share, and a crafted file system can attack a kernel.
+/// Checks the permission to use foreign data as a share. A server's kernel mounts it, and a crafted file
+/// system can attack a kernel.
 pub(crate) fn may_mount_foreign(call: &Call) -> Result<(), Problem> {
     call.may(Action::CityResourceManage, Scope::City).map_err(|problem| {
         problem.remedy("Ask an operator: a share's contents come from an image or a backup only with an operator's consent.")
@@ -225,7 +226,7 @@ impl Made for Volume {
     }
 }
 
-/// A volume's bytes as they are now, from the first to the last. Its guest goes on.
+/// Download a volume's current contents. Its guest keeps running.
 #[utoipa::path(get, path = "/v1/volumes/{name}/content", tag = "resources",
     params(("name", description = "id or name"), v1::VolumeContentQuery),
     responses(

@@ -22,7 +22,8 @@ use crate::{Server, call::Call, v1::Problem};
 
 const TAR_BLOCK_BYTES: u64 = 512;
 static TAR_END: [u8; 1024] = [0; 1024];
-/// Snapshots are listed before the files that they need, in case a backup is running. The config marks a repository's end.
+/// File kinds in export order. Snapshots are listed before the files that they need, in case a backup is
+/// running. The config marks a repository's end.
 const KINDS: [FileKind; 5] =
     [FileKind::Snapshot, FileKind::Index, FileKind::Pack, FileKind::Key, FileKind::Config];
 
@@ -35,7 +36,7 @@ pub(super) struct Export {
 }
 
 impl Export {
-    /// None: one of the repositories had no snapshot by then.
+    /// Returns `None` if one of the repositories had no snapshot by then.
     pub(super) async fn find(
         call: &Call,
         city: &str,

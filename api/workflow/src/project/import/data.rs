@@ -15,7 +15,7 @@ use crate::{
     wait,
 };
 
-/// Starts the name of an image that carries a volume's data. 16 hex digits follow.
+/// Name prefix of an image that carries a volume's data. 16 hex digits follow.
 pub const TEMPORARY_PREFIX: &str = "import-";
 
 fn is_temporary(it: &v1::Reference) -> bool {
@@ -24,7 +24,7 @@ fn is_temporary(it: &v1::Reference) -> bool {
         .is_some_and(|rest| rest.len() == 16 && u64::from_str_radix(rest, 16).is_ok())
 }
 
-/// Ignores the images that other projects share. `project` is an id.
+/// Finds the project's own image, ignoring those that other projects share. `project` is an ID.
 pub async fn own_image(client: &Client, project: &str, name: &str) -> Result<Option<v1::Image>> {
     Ok(found(client.get_image(name, Some(project)).await)?.filter(|it| it.project.id == project))
 }
@@ -57,7 +57,7 @@ impl Import<'_> {
         .await
     }
 
-    /// It begins as an image. An encrypted volume copies the data, and the image is deleted.
+    /// The volume starts from an image. An encrypted volume copies the data, and the image is deleted.
     pub(super) async fn volume(&self, source: &Resource<v1::Volume>) -> Result<()> {
         let client = self.client;
         let mut made = match self.progress_of(source).await? {
@@ -173,7 +173,8 @@ impl Import<'_> {
         self.finish(source.into(), &made.id).await
     }
 
-    /// Applications get their new passwords with their bindings. Other clients need a person.
+    /// Notes the users that have new passwords. Applications get theirs with their bindings, but other
+    /// clients must be updated by hand.
     fn note_passwords(&self, source: &Resource<v1::Database>) {
         let (name, project) = (&source.name, &self.project.name);
         let bindings = || self.source.apps.iter().flat_map(|app| &app.spec.databases);

@@ -37,9 +37,9 @@ use super::description::{self, Description, Item};
 use crate::{Error, Exit, Host, Result, problem::found};
 
 pub const LABEL: &str = "scp-import";
-/// Ends the label's value until the object is complete.
+/// Suffix of the label's value until the object is complete.
 pub const INCOMPLETE: &str = "-incomplete";
-/// The part of an operation's report that its notes leave.
+/// Maximum size of the result: the part of an operation's report that its notes leave free.
 const RESULT_BYTES_MAX: usize = 40 << 10;
 
 /// Imports an export into an existing project, which has the export's images already. The result has `differences`.
@@ -50,16 +50,16 @@ pub struct ProjectImport {
     /// The export's `project.json`.
     #[schema(value_type = Object)]
     pub description: Description,
-    /// As in the export's `secrets.json`.
+    /// The applications' variables, as in the export's `secrets.json`.
     #[schema(value_type = Object)]
     pub app_variables: BTreeMap<String, BTreeMap<String, String>>,
     /// Identifies the export in the label `scp-import`.
     pub mark: String,
     /// The ids of the images that hold disks, by their paths in the export.
     pub disks: BTreeMap<String, String>,
-    /// The same for uploaded packages, dumps and archives of shares.
+    /// The IDs of uploaded packages, dumps and archives of shares, by their paths in the export.
     pub files: BTreeMap<String, String>,
-    /// By name. Default: the exported size.
+    /// Share sizes by name. Default: the exported size.
     pub share_sizes_mib: BTreeMap<String, u64>,
     /// VMs, volumes and ports get their exported ids where those are free. A guest finds its disks and orders its NICs by them.
     pub keep_ids: bool,
@@ -140,7 +140,7 @@ struct Import<'a> {
     host: &'a dyn Host,
     client: &'a Client,
     source: &'a Description,
-    /// In this city.
+    /// The destination project in this city.
     project: v1::Project,
     mark: &'a str,
     notes: Mutex<Vec<String>>,
@@ -153,7 +153,7 @@ enum Progress<T> {
     Complete,
 }
 
-/// What objects of all kinds have.
+/// The fields common to objects of all kinds.
 struct Head<'a> {
     collection: &'static str,
     id: &'a str,
@@ -194,7 +194,8 @@ impl<'a> Import<'a> {
         Ok(Self { request, files, host, client, source, project, mark, notes: Mutex::default() })
     }
 
-    /// Ports come before databases and shares, which would take their addresses. Data comes before what uses it.
+    /// Imports all objects. Ports come before databases and shares, which would take their addresses. Data
+    /// comes before what uses it.
     async fn all(&self) -> Result<()> {
         let source = self.source;
         if self.adds_to_earlier_import().await? {
@@ -237,7 +238,7 @@ impl<'a> Import<'a> {
         Ok(all.any(|(id, labels)| is_marked(labels, self.mark) && !self.host.has_created(id)))
     }
 
-    /// A user of the same name may be another person here.
+    /// Handles the exported roles. A user of the same name may be another person in this city.
     async fn roles(&self) -> Result<()> {
         let project = &self.project.name;
         let present =
@@ -264,13 +265,13 @@ impl<'a> Import<'a> {
         self.notes.lock().unwrap_or_else(PoisonError::into_inner).push(text);
     }
 
-    /// For a difference that a later attempt would not find again, because it skips the complete object.
+    /// Reports a difference that a later attempt would not find again, because it skips the complete object.
     fn warn(&self, text: String) {
         self.host.say(format!("warning: {text}"));
         self.note(text);
     }
 
-    /// For a detail that this city may lack: a refusal is named, and the import goes on.
+    /// Attempts a detail that this city may lack. A refusal is reported, and the import continues.
     fn attempt<T>(&self, what: &str, answer: std::result::Result<T, impl Into<Error>>) -> Result<Option<T>> {
         match answer.map_err(Into::into) {
             Err(error)
@@ -308,7 +309,7 @@ impl<'a> Import<'a> {
         BTreeMap::from([(LABEL.into(), format!("{}{INCOMPLETE}", self.mark))])
     }
 
-    /// With `id` if that is free, and otherwise with a new one.
+    /// Creates an object with `id` if that is free, and otherwise with a new id.
     async fn create_with_id<T, F: Future<Output = std::result::Result<T, ClientError>>>(
         &self,
         id: Option<&str>,
@@ -323,7 +324,7 @@ impl<'a> Import<'a> {
         Ok(create(uuid::Uuid::now_v7().to_string()).await?)
     }
 
-    /// `request` is what only its kind has, and the wanted id.
+    /// Creates an object. `request` has the fields specific to its kind, and the wanted ID.
     async fn create<T: ResourceKind>(
         &self,
         source: &Resource<T>,
@@ -342,7 +343,7 @@ impl<'a> Import<'a> {
         Ok(self.client.get_resource(&made.id, None).await?)
     }
 
-    /// Creates it if it is missing. None: it is complete.
+    /// Creates the object if it is missing. Returns `None` if it is already complete.
     async fn begin<T: ResourceKind>(
         &self,
         source: &Resource<T>,
@@ -355,7 +356,7 @@ impl<'a> Import<'a> {
         }
     }
 
-    /// For a kind that is complete when it is created.
+    /// Ensures a resource of a kind that is complete as soon as it is created.
     async fn ensure<T: ResourceKind>(&self, source: &Resource<T>, request: &T::Create) -> Result<()> {
         let ensured = async {
             let Some(made) = self.begin(source, request).await? else { return Ok(()) };
@@ -364,7 +365,7 @@ impl<'a> Import<'a> {
         ensured.await.map_err(within(T::WORD, &source.name))
     }
 
-    /// Gives the object `id` what all kinds have, and marks it as complete.
+    /// Sets the attributes common to all kinds on the object `id`, and marks it as complete.
     async fn finish(&self, source: Head<'_>, id: &str) -> Result<()> {
         let (client, kind) = (self.client, source.collection.trim_end_matches('s').replace('-', "_"));
         if let Some(class) = self.source.data_classes.get(source.id) {
@@ -389,7 +390,7 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// The network of that name, or none for the project's own.
+    /// Returns the network's name, or `None` for the project's own.
     fn network_of(&self, network: Option<&v1::Reference>) -> Option<String> {
         network.filter(|it| self.source.has_network(it)).map(|it| it.name.clone())
     }

@@ -5,7 +5,7 @@ use scp_client::v1::{self, Resource};
 use super::{Import, Progress, within};
 use crate::Result;
 
-/// As a request has it.
+/// The rules without their ids, as a request has them.
 fn without_ids(rules: &[v1::GroupRule]) -> Vec<v1::GroupRule> {
     rules.iter().map(|rule| v1::GroupRule { id: None, ..rule.clone() }).collect()
 }
@@ -58,7 +58,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// A rule can name any group, so all of them exist first.
+    /// Imports a group's rules. A rule can name any group, so all groups are created first.
     pub(super) async fn rules(&self, source: &Resource<v1::SecurityGroup>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
         let (wanted, present) = (without_ids(&source.spec.all_rules), without_ids(&made.spec.all_rules));

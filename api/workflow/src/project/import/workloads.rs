@@ -12,7 +12,7 @@ use crate::{
     wait::{self, rollout},
 };
 
-/// Without the last one, which is the name below the city's domain.
+/// All routes except the last, which is the name below the city's domain.
 pub(super) fn own_routes(routes: &[String]) -> &[String] {
     routes.split_last().map_or(routes, |(_, own)| own)
 }
@@ -130,7 +130,8 @@ impl Import<'_> {
         keypairs.map(|it| it.name.clone())
     }
 
-    /// Without user data: cloud-init may take the VM for a new instance, and would run it on a disk that is in use.
+    /// Builds the request without user data: cloud-init may take the VM for a new instance, and would run it
+    /// on a disk that is in use.
     async fn vm_request(&self, source: &v1::Vm, disks: &[&Resource<v1::Volume>]) -> Result<v1::VmCreate> {
         let (it, size) = (&source.hardware, |it: &v1::Resources| (it.vcpus, it.memory_mib));
         let cd = it.cdrom.as_ref().and_then(|cd| self.source.images.iter().find(|it| it.id == cd.id));
@@ -206,7 +207,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// An application is complete once it works, so that a repeated import restarts a failed one.
+    /// Rolls an application out. It counts as complete only once it works, so that a repeated import restarts
+    /// a failed one.
     pub(super) async fn roll_out(&self, source: &Resource<v1::App>) -> Result<()> {
         let Progress::Incomplete(made) = self.progress_of(source).await? else { return Ok(()) };
         let made = rollout::follow(made, self.host).await?;
@@ -264,7 +266,7 @@ impl Import<'_> {
         })
     }
 
-    /// Its address belongs to the other city, so it gets a new one.
+    /// The address belongs to the other city, so the floating IP gets a new one.
     async fn floating_ip(&self, source: &Resource<v1::FloatingIp>) -> Result<()> {
         let (it, client) = (&source.spec, self.client);
         let external =

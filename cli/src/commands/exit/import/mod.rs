@@ -111,7 +111,7 @@ struct Import<'a> {
     client: &'a Client,
     export: &'a Verified,
     source: &'a Description,
-    /// In this city.
+    /// The destination project in this city.
     project: v1::Project,
     mark: &'a str,
     is_other_city: bool,

@@ -21,7 +21,7 @@ fn rules_request(rules: &v1::DataRules) -> v1::DataRulesSet {
     v1::DataRulesSet { classes: rules.classes.clone(), policy, move_data: false }
 }
 
-/// With the exported quota and policy.
+/// Creates the project with the exported quota and policy.
 async fn create(args: &Args, source: &Description, name: &str, app: &App) -> Result<v1::Project> {
     let (client, quota) = (app.client().await?, &source.project.quota);
     let department = match &args.department {
@@ -109,7 +109,7 @@ impl<'a> Import<'a> {
         Ok(import)
     }
 
-    /// Data does not lose its protection unnoticed.
+    /// Checks the residency policy, so that data does not lose its protection unnoticed.
     async fn check_policy(&self, country: &str, differences: &mut Vec<String>) -> Result<()> {
         let here = rules_request(&self.client.get_data_rules(&self.project.id).await?.rules);
         let (name, there) = (&self.project.name, rules_request(&self.source.data_rules));

@@ -22,11 +22,13 @@ use crate::{
     files,
 };
 
-/// A request and a command of the log have at most 1 MiB, and sealing enlarges the parameters.
+/// Maximum size of the request. A request and a command of the log have at most 1 MiB, and sealing enlarges
+/// the parameters.
 const REQUEST_BYTES_MAX: usize = 512 << 10;
-/// A project has at most 100 unused files, among them those of an interrupted upload.
+/// Maximum number of files to upload. A project may have at most 100 unused files, including those of an
+/// interrupted upload.
 const FILES_MAX: usize = 50;
-/// The city deletes an unused file after an hour.
+/// How long an uploaded file is assumed to exist. The city deletes an unused file after an hour.
 const FILES_KEPT: Duration = Duration::from_secs(55 * 60);
 
 #[async_trait]
@@ -45,7 +47,7 @@ impl Files for Import<'_> {
 }
 
 impl Import<'_> {
-    /// Reuses the image of an earlier import.
+    /// Uploads a disk, or reuses the image of an earlier import.
     async fn upload_disk(
         &self,
         item: Item<'_>,
@@ -85,7 +87,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// None: the city cannot run this import as an operation.
+    /// Returns `None` if the city cannot run this import as an operation.
     pub(super) async fn on_servers(&self, plan: &ProjectImport) -> Result<Option<Imported>> {
         let decline = |why: &str| {
             self.app.out.talk(format!("This runs on this machine, and ends with scpctl: {why}."));

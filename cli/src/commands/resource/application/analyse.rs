@@ -77,7 +77,7 @@ pub fn run(args: &Args, app: &App) -> Result<()> {
     Ok(())
 }
 
-/// A package that cannot be read does not stop the others.
+/// Analyses all packages of a folder. One that cannot be read does not stop the others.
 fn survey(args: &Args, members: &[Member], app: &App) -> Result<Survey> {
     if args.dump.is_some() {
         return Err(CliError::usage("a folder of packages takes no dump")

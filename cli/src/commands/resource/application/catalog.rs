@@ -28,7 +28,7 @@ use crate::{
     terminal,
 };
 
-/// Of the files that are left out for one reason, so many are named.
+/// Maximum number of omitted files that are named per reason.
 const NAMED_MAX: usize = 5;
 
 #[derive(Debug, clap::Args)]
@@ -183,7 +183,8 @@ pub async fn list(app: &App) -> Result<()> {
     silent.map_or(Ok(()), Err)
 }
 
-/// The city checks this too, but only for another city's entry, and only after its databases and shares exist.
+/// Checks the package's digest. The city checks it too, but only for another city's entry, and only after its
+/// databases and shares exist.
 fn check_digest(package: &Path, digest: &str) -> Result<()> {
     let unreadable = |error: io::Error| CliError::file(package, &error);
     let (mut file, mut hash) = (BufReader::new(File::open(package).map_err(unreadable)?), Sha256::new());

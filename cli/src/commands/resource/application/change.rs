@@ -219,7 +219,7 @@ fn directory(path: &str) -> &str {
     inside.unwrap_or(path).trim_start_matches("./").trim_end_matches('/')
 }
 
-/// All mounts, with this one.
+/// Returns all mounts of the application, including the new one.
 async fn mounted(args: &Mount, app: &App) -> Result<Vec<AppMount>> {
     let (found, path) = (find(&args.name, app).await?, directory(&args.path).to_owned());
     let (owner, mut mounts) = (owner(&found), found.spec.mounts.clone());

@@ -120,7 +120,7 @@ async fn changes(found: &Application, app: &App) -> Result<Vec<FileChange>> {
         .map_err(|error| CliError::failed(format!("the list of changes is damaged: {error}")))
 }
 
-/// Another share at a path would hide what a persistent application has written there.
+/// Fails if another share at the path would hide what a persistent application has written there.
 pub async fn check_nothing_is_hidden(found: &Application, path: &str, app: &App) -> Result<()> {
     if found.spec.persistent_share.is_none() || found.spec.release.is_none() {
         return Ok(());

@@ -30,12 +30,12 @@ pub struct Pipe<'a> {
     output: ConsoleOutput,
     /// The output that has not been passed on.
     pending: Vec<u8>,
-    /// Precedes the script's error messages. It is random, so no file contains it.
+    /// Marker that precedes the script's error messages. It is random, so no file contains it.
     end: String,
 }
 
 impl<'a> Pipe<'a> {
-    /// `owner` is the application's id.
+    /// Starts a task with the script. `owner` is the application's ID.
     pub async fn open(app: &'a App, client: &'a Client, owner: &'a str, script: &str) -> Result<Self> {
         let end = format!("scp-pipe-end-{}", uuid::Uuid::now_v7().simple());
         // Unread input holds the output up, and input for a task that has ended closes the terminal. A failed script
@@ -49,7 +49,7 @@ impl<'a> Pipe<'a> {
             .run_task(owner, None, &v1::AppTaskCreate { command, terminal: true, service: None })
             .await?
             .number;
-        // It is refused until the node has started the sandbox.
+        // The connection is refused until the node has started the sandbox.
         let attach = || async move {
             match client.task_terminal(owner, None, number).await {
                 Err(error) if error.code() == "forbidden" || error.code() == "data_forbidden" => Err(error),
@@ -61,7 +61,7 @@ impl<'a> Pipe<'a> {
         };
         let attached = wait::until(app, "the application", "scpctl status", attach).await;
         if attached.is_err() {
-            // It would wait for a server, and then for a terminal.
+            // Otherwise the task would wait for a server, and then for a terminal.
             let _ = client.cancel_task(owner, None, number).await;
         }
         let Console { input, output } = attached?.map_err(|task| failure(&task, &[]))?;
@@ -133,7 +133,7 @@ fn failure(task: &v1::AppTask, messages: &[u8]) -> CliError {
     lines.fold(CliError::failed("the files were not transferred completely"), CliError::because)
 }
 
-/// Passes the output on up to a word. False: it has ended without that word.
+/// Forwards the output up to a marker word. Returns false if it ended without that word.
 async fn copy_until(
     output: &mut ConsoleOutput,
     pending: &mut Vec<u8>,

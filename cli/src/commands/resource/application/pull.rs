@@ -13,7 +13,7 @@ use crate::{
     terminal,
 };
 
-/// It is stored with the application's variables.
+/// Limited because the CA is stored with the application's variables.
 const CA_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, clap::Args)]
@@ -105,7 +105,7 @@ impl Options {
         let Some(image) = &self.image else { return Ok(None) };
         let write = || {
             let dir = tempfile::tempdir()?;
-            // Its name is the application's default.
+            // The directory's name becomes the application's default name.
             let package = dir.path().join(&image.name);
             fs::create_dir(&package)?;
             fs::write(package.join(REFERENCE_FILE), format!("{}\n", image.text)).map(|()| (dir, package))

@@ -34,7 +34,7 @@ use crate::{
     quantity,
 };
 
-/// A smaller upload is over before a bar could be read.
+/// Smallest upload that gets a progress bar. A smaller one ends before the bar could be read.
 const BAR_FROM_BYTES: u64 = 32 << 20;
 
 #[derive(Debug, clap::Args)]
@@ -189,7 +189,7 @@ impl Args {
         }
     }
 
-    /// The flags about a database are for the first one.
+    /// Returns the databases to bind. The flags about a database apply to the first one.
     fn databases(
         &self,
         settings: &Settings,

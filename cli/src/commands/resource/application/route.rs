@@ -69,7 +69,7 @@ pub async fn run(command: &Command, app: &App) -> Result<()> {
 #[derive(serde::Serialize)]
 struct Route<'a> {
     route: &'a str,
-    /// None: it has the city's.
+    /// `None` if the route uses the city's certificate.
     certificate: Option<&'a scp_client::v1::Certificate>,
 }
 

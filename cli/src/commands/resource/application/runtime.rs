@@ -25,7 +25,7 @@ use crate::{
     wait,
 };
 
-/// Builds take minutes each, and applications restart one at a time.
+/// Time limit of an update. Builds take minutes each, and applications restart one at a time.
 const UPDATE_S: u64 = 2 * 3600;
 
 #[derive(Debug, clap::Subcommand)]
@@ -93,7 +93,7 @@ pub async fn run(command: &RuntimeCommand, app: &App) -> Result<()> {
         RuntimeCommand::List => {}
         RuntimeCommand::Update => update(app).await?,
         RuntimeCommand::Add { name, file, image, build, end_of_life } => {
-            // Before minutes of work: the city must answer.
+            // Check that the city responds before starting minutes of work.
             app.client().await?.app_settings().await?;
             let temporary = push::temporary_file()?;
             let archive = match (file, image) {

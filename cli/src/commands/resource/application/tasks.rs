@@ -29,7 +29,7 @@ const POLL: Duration = Duration::from_millis(300);
 /// After its terminal has closed, a task's exit code is reported within this time.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
 const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
-/// What shells report for a program that Ctrl-C has ended.
+/// The exit code that shells report for a program that Ctrl-C has ended.
 const INTERRUPTED: u8 = 130;
 
 #[derive(Debug, clap::Subcommand)]
@@ -145,7 +145,7 @@ async fn cron(command: &Cron, app: &App) -> Result<()> {
     app.out.data(&found.spec.cron, |jobs| table(headers, jobs.iter().map(row)))
 }
 
-/// One word is a script. Several are a program and its arguments.
+/// A single argument is a script. Several are a program and its arguments.
 fn script(words: &[String]) -> String {
     match words {
         [] => SHELL.into(),
@@ -154,7 +154,8 @@ fn script(words: &[String]) -> String {
     }
 }
 
-/// The connection carries only bytes, so the task sets its terminal's size and type itself.
+/// Wraps a script so that it sets its terminal's size and type itself, because the connection carries only
+/// bytes.
 fn with_terminal(script: &str) -> String {
     let Ok(size) = rustix::termios::tcgetwinsize(std::io::stdin()) else { return script.into() };
     format!("stty rows {} cols {} 2>/dev/null; export TERM=xterm; {script}", size.ws_row, size.ws_col)
@@ -183,7 +184,7 @@ async fn run_task(args: &Run, app: &App) -> Result<()> {
             return Err(CliError { status: Some(INTERRUPTED), ..error });
         }
     };
-    // Nobody can connect to it again.
+    // Nothing can connect to the task's terminal again.
     if terminal && !matches!(ended, Ok(Some(_))) {
         client.cancel_task(&owner.id, None, number).await?;
     }
@@ -211,12 +212,12 @@ struct Running<'a> {
     number: u64,
     client: &'a Client,
     app: &'a App,
-    /// The last request got no answer, and the user has been told why.
+    /// The last request got no response, and the user has been told why.
     is_unavailable: AtomicBool,
 }
 
 impl Running<'_> {
-    /// Its state once it `is_there` or has ended; none at the deadline.
+    /// Waits until the task `is_there` or has ended; `None` at the deadline.
     async fn until(&self, within: Duration, is_there: impl Fn(&AppTask) -> bool) -> Result<Option<AppTask>> {
         let deadline = Instant::now() + within;
         loop {
@@ -258,7 +259,7 @@ impl Running<'_> {
         .remedy(format!("see why: scpctl app explain {}", self.owner.name)))
     }
 
-    /// Prints its log until it has ended.
+    /// Prints the task's log until the task has ended.
     async fn stream(&self) -> Result<AppTask> {
         let task = self.placed().await?;
         let Some(epoch) = task.epoch else { return Ok(task) };
@@ -292,12 +293,12 @@ impl Running<'_> {
         Ok(())
     }
 
-    /// Returns none if the user has left a task that still runs.
+    /// Attaches to the task. Returns `None` if the user has left it while it still runs.
     async fn attach(&self) -> Result<Option<AppTask>> {
         self.placed().await?;
         let deadline = Instant::now() + Duration::from_secs(self.app.global.timeout);
         let terminal = loop {
-            // It is refused until the node has started the sandbox.
+            // The connection is refused until the node has started the sandbox.
             let error = match self.client.task_terminal(&self.owner.id, None, self.number).await {
                 Ok(terminal) => break terminal,
                 Err(error) => CliError::from(error),

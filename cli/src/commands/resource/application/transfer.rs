@@ -35,7 +35,7 @@ use crate::{
     files, quantity,
 };
 
-/// A node that sends nothing for so long has hung.
+/// A node that sends nothing for this long counts as hung.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// What the receiving application has of its own.
@@ -92,14 +92,14 @@ pub struct Blueprint {
     pub package: NamedTempFile,
     pub program: v1::AppProgram,
     pub runtime_version: Option<String>,
-    /// Further Debian packages.
+    /// Additional Debian packages.
     pub packages: Vec<String>,
     pub serving: Option<v1::AppServing>,
     pub databases: Vec<v1::CatalogDatabase>,
     pub shared: Vec<String>,
-    /// For a new application.
+    /// Applies only to a new application.
     pub is_persistent: bool,
-    /// For a new application.
+    /// Applies only to a new application.
     pub staff_only: Option<v1::StaffOnly>,
     pub variables: Vec<String>,
     pub cron: BTreeMap<String, v1::CronJob>,

@@ -99,7 +99,7 @@ fn assignment(text: &str) -> Result<(String, Option<String>), &'static str> {
 }
 
 impl Changed {
-    /// Which database, and what it is to be.
+    /// The database's name, and the requested change.
     pub fn order(&self) -> (&str, DatabaseChange) {
         let mut change = DatabaseChange::default();
         let name = match self {

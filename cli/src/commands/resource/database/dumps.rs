@@ -57,7 +57,7 @@ pub struct Export {
     direct: bool,
 }
 
-/// A dump from the command line. Standard input is kept in the temporary file.
+/// Opens a dump named on the command line. Standard input is saved in the temporary file.
 pub fn open(path: &Path) -> Result<(Dump, Option<NamedTempFile>)> {
     let (file, spooled) = files::whole(path)?;
     File::open(&file).map_err(|error| CliError::file(path, &error))?;
@@ -104,7 +104,7 @@ pub async fn import(args: &Import, app: &App) -> Result<()> {
     app.out.raw(outcome.printed.as_bytes())
 }
 
-/// The file appears only when it is complete.
+/// Exports a dump. The file appears only when it is complete.
 pub async fn export(args: &Export, app: &App) -> Result<()> {
     let file = &args.file;
     if std::fs::metadata(file).is_ok_and(|existing| !existing.is_file()) {

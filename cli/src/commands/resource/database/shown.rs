@@ -134,7 +134,7 @@ fn set_aside(all: &[DatabaseAside], name: &str) -> String {
     }
 }
 
-/// A database with what its members are busy with.
+/// A database with its members' current activity.
 #[derive(serde::Serialize)]
 struct Busy {
     #[serde(flatten)]
@@ -145,7 +145,7 @@ struct Busy {
 pub(super) async fn show_busy(name: &str, app: &App) -> Result<()> {
     let (client, project) = (app.client().await?, app.within(name));
     let database = client.get_resource::<Database>(name, project.as_deref()).await?;
-    // Servers of an older release do not know it.
+    // Servers of an older release lack this route.
     let activity = client.database_activity(&database.id, &OneQuery::default()).await.unwrap_or_default();
     app.out.data(&Busy { database, activity }, |busy| {
         let member =

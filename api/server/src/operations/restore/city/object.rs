@@ -44,7 +44,7 @@ impl Reader {
         self.0.insert(open).1.open(entry).await
     }
 
-    /// After `NoRoom` another try is cheap.
+    /// After `NoRoom`, a retry is cheap.
     pub(super) async fn restore(
         &mut self,
         run: &mut Run,

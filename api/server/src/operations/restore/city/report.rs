@@ -22,12 +22,13 @@ use crate::{
 
 /// The wait for the services ends when none has come up for this long.
 const SILENT_MAX: Duration = Duration::from_secs(600);
-/// The rest of an operation's error is for its other fields and for JSON's escapes.
+/// Maximum size of the reason. The rest of an operation's error is for its other fields and for JSON's
+/// escapes.
 const REASON_BYTES_MAX: usize = 6 << 10;
 /// Once there are this many notes, a success gets none, which leaves room for the warnings.
 const NOTES_MAX: usize = 60;
 
-/// For example `share files of project shop`.
+/// A subject's display name, for example `share files of project shop`.
 pub(super) fn title(state: &State, subject: Subject) -> String {
     let own = state.saved_object(subject).map(|it| format!("{} {}", it.kind.word(), it.name));
     let project = state.project_of(subject).map(|it| format!(" of {}", state.title(Subject::Project(it))));
@@ -132,7 +133,8 @@ pub(super) async fn conclude(
     Err(Problem::new(Code::Failed, detail).reason(reason.trim_end()).remedy(remedy))
 }
 
-/// Names what no recovery restores. One that had nothing to do repeats the notes of its predecessor, which nobody may have seen.
+/// Lists the objects that no recovery restores. A recovery that had nothing to do repeats the notes of its
+/// predecessor, which nobody may have seen.
 fn note_the_rest(run: &Run) {
     let (state, is_silent) = (&run.call.state, run.live.borrow().report.notes.is_empty());
     let earlier =
@@ -165,7 +167,7 @@ fn note_the_rest(run: &Run) {
     }
 }
 
-/// None: it is not meant to be running.
+/// Returns `None` if the subject is not meant to be running.
 fn service(state: &State, subject: Subject, now: Timestamp) -> Option<(Subject, Service)> {
     let service = match subject {
         Subject::Vm(id) => plan::vm(state, state.compute.vms.get(&id)?, now),

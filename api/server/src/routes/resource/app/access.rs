@@ -25,9 +25,10 @@ use crate::{
 
 const LINES: u64 = 200;
 const LINES_MAX: u64 = 5_000;
-/// A request for only the last so many milliseconds is not audited: `--follow` makes one every second.
+/// A request for at most this many recent milliseconds is not audited, because `--follow` makes one every
+/// second.
 const FOLLOWING_MS: u64 = 60_000;
-/// A node that takes longer is listed as unreachable, so that `--follow` goes on while a server dies.
+/// Timeout after which a node is listed as unreachable, so that `--follow` continues while a server fails.
 const LOG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 fn managed(call: &Call, kind: Kind, name: &str, project: Option<&str>) -> Result<ResourceKey, Problem> {

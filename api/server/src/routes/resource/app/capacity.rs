@@ -24,9 +24,9 @@ use crate::{
     v1::{self, CapacityQuery, Problem},
 };
 
-/// The members of a database that a push creates.
+/// Number of members of a database that a push creates.
 const MEMBERS: usize = 3;
-/// A commit needs the primary and one replica.
+/// Minimum number of members. A commit needs the primary and one replica.
 const MEMBERS_MIN: usize = 2;
 const NODES_NAMED_MAX: usize = 5;
 

@@ -26,7 +26,7 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// A signed entry has a program, some names and a certificate.
+/// Maximum size of a signed entry, which has a program, some names and a certificate.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 
 fn permitted<'a>(

@@ -90,7 +90,7 @@ pub(crate) async fn deploy_package(
     application(&call, project, &body.name)
 }
 
-/// Returns the push with its package, if the city has room for it.
+/// Returns the push with its package, if the city has capacity for it.
 async fn plan(
     call: &Call,
     staged: &Staged,
@@ -137,7 +137,7 @@ fn application(call: &Call, project: ProjectId, name: &str) -> Answer {
     call.one(Subject::Resource(app.key()), &shown_as::<App>(&call.state, app))
 }
 
-/// It follows from the request, so a repeat finds its package, and thereby its project.
+/// The id is derived from the request, so a retry finds its package, and thereby its project.
 fn package_id(call: &Call) -> ImageId {
     ImageId(derived(call.made_id(), &[b"package"]))
 }

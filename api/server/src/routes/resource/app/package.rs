@@ -25,8 +25,8 @@ fn view(archive: &Image) -> v1::Package {
     v1::Package { id: archive.id.to_string(), size_bytes, digest }
 }
 
-/// Upload a package: a tar archive without a top folder, compressed with zstd, with its Content-Length. The client makes the
-/// id, and a repeat with the same id is answered with the package that is there.
+/// Upload a package: a tar archive without a top folder, compressed with zstd, with its Content-Length. The
+/// client chooses the ID, and a repeat with the same ID returns the existing package.
 #[utoipa::path(put, path = "/v1/packages/{id}", tag = "resources",
     params(("id", description = "a new UUID"), v1::PackageUpload),
     request_body(content = Vec<u8>, content_type = "application/octet-stream"),

@@ -38,7 +38,8 @@ use crate::{
 
 pub(crate) const KIND: &str = "app_rollback";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Outlasts the failover of a server. A revert also gets a second for each MiB of the share.
+/// Base timeout, which outlasts the failover of a server. A revert also gets a second for each MiB of the
+/// share.
 const WAIT_S: u64 = 600;
 
 #[derive(Serialize, Deserialize)]

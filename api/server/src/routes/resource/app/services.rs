@@ -14,7 +14,7 @@ use scp_state::apps::AppRecord;
 
 use crate::{call::Call, invalid::Invalid, v1, view};
 
-/// An application is still shown promptly while its server fails.
+/// Timeout for the services' facts, so that an application is still shown promptly while its server fails.
 const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// After a new program: services keep their memory limits, and the variables of removed services are deleted.
@@ -44,7 +44,7 @@ pub(super) fn resize(template: &mut Template, body: &v1::AppChange, invalid: &mu
     }
 }
 
-/// Empty if the instance's node does not answer.
+/// Fetches the facts of the services. Empty if the instance's node does not respond.
 pub(super) async fn facts(call: &Call, app: AppRecord<'_>) -> Vec<ServiceFact> {
     let Some((epoch, instance)) = view::instance_of_services(app) else { return Vec::new() };
     if !call.state.nodes.get(&instance.node).is_some_and(|node| node.is_up()) {

@@ -68,7 +68,7 @@ fn town_domains(call: &Call, given: &str) -> Result<Vec<String>, Problem> {
     invalid.finish().map(|()| domains)
 }
 
-/// Change them: what is given, and nothing else.
+/// Change the settings of applications. Absent fields keep their values.
 #[utoipa::path(patch, path = "/v1/app-settings", tag = "resources", request_body = v1::AppSettingsChange,
     responses(
         (status = 200, body = v1::AppSettings),
@@ -184,7 +184,7 @@ fn set_mail(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &
     }
 }
 
-/// Registries and added runtimes.
+/// Applies the changes to registries and added runtimes.
 fn set_sources(settings: &mut AppSettings, body: &v1::AppSettingsChange, invalid: &mut Invalid) {
     for (manager, text) in &body.registries {
         let registry = match manager.as_str() {

@@ -39,7 +39,8 @@ const FILE_NAME_BYTES_MAX: usize = 255;
 const ARCHIVE_NAME: &str = "staged-package";
 /// The scheduler deletes an unused archive after this time.
 const KEPT_MS: u64 = 3_600_000;
-/// A user's next archive in a project replaces their oldest, so nobody is locked out by their own attempts.
+/// Maximum number of archives per user and project. A further one replaces the oldest, so users are not
+/// locked out by their own attempts.
 const OF_ONE_USER_MAX: usize = 2;
 const READ_BYTES: usize = 256 << 10;
 
@@ -114,7 +115,8 @@ fn is_staged(image: &Image) -> bool {
     image.is_archive && image.name.as_str() == ARCHIVE_NAME
 }
 
-/// Another user's archive does not exist for the caller. Below level 4 only its encryption tells the user.
+/// Another user's archive does not exist for the caller. Below level 4, only its encryption identifies the
+/// user.
 fn stored<'a>(call: &'a Call, id: &str) -> Option<&'a Image> {
     let found = call.state.compute.images.get(&id.parse::<ImageId>().ok()?).filter(|it| is_staged(it))?;
     let is_own = match found.uploaded_by {

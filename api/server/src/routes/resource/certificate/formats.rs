@@ -8,9 +8,10 @@ use tokio::sync::Semaphore;
 
 use crate::v1::CertificateFiles;
 
-/// A leaf, a key and a long chain.
+/// Maximum number of files: enough for a leaf, a key and a long chain.
 const FILES_MAX: usize = 8;
-/// A PFX file states how long its key derivation takes, so a server opens one at a time.
+/// Limits a server to one conversion at a time, because a PFX file dictates how long its key derivation
+/// takes.
 static CONVERSIONS: Semaphore = Semaphore::const_new(1);
 
 pub(super) async fn as_pem(files: CertificateFiles) -> Result<InspectCertificate, String> {
@@ -59,7 +60,7 @@ fn convert(files: CertificateFiles) -> Result<InspectCertificate, String> {
     }
 }
 
-/// A SEQUENCE with a long or indefinite length, which starts with the version 3.
+/// Whether the bytes are a PFX file: a SEQUENCE with a long or indefinite length that starts with version 3.
 fn is_pfx(bytes: &[u8]) -> bool {
     let [0x30, length @ 0x80..=0x84, rest @ ..] = bytes else { return false };
     rest.get(usize::from(length - 0x80)..).is_some_and(|it| it.starts_with(&[2, 1, 3]))

@@ -15,10 +15,10 @@ use crate::{
     view::node_reference,
 };
 
-/// A member that hangs keeps nobody from seeing the others.
+/// Timeout, so that a hung member does not hide the others.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
-/// Connections, disks, and how far replicas are behind, now.
+/// A database's current connections, disk usage and replication lag.
 #[utoipa::path(get, path = "/v1/databases/{name}/activity", tag = "resources",
     params(("name", description = "id or name"), v1::OneQuery),
     responses(

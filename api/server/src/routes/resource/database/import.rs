@@ -7,7 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, split};
 
 use crate::{Code, call::Call, v1::Problem};
 
-/// Enough for a login and for the queries with which an import inspects its database.
+/// Bytes that an import may receive: enough for a login and for the queries with which it inspects its
+/// database.
 const ALLOWANCE_BYTES: usize = 64 << 10;
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -31,7 +32,8 @@ pub(crate) fn check_password(call: &Call, login: &DatabaseLogin) -> Result<(), P
     }
 }
 
-/// The client only claims that it imports, so a connection that returns much more than it was sent is recorded as an export.
+/// Watches a connection that the client only claims to be an import. If it returns much more than it was
+/// sent, it is recorded as an export.
 pub(crate) fn watched(call: Call, subject: Subject, database: Box<dyn Duplex>) -> Box<dyn Duplex> {
     let (outer, inner) = duplex(BUFFER_BYTES);
     tokio::spawn(async move {

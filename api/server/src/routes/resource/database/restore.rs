@@ -10,8 +10,9 @@ use scp_state::State;
 use super::Look;
 use crate::v1;
 
-/// The state learns every five minutes how far the archive is, and the archive runs every minute. For a moment within this margin
-/// the new database's primary decides, which also knows the archive's gaps.
+/// Margin for the lag of the archive's end in the state, which is updated every five minutes while the
+/// archive runs every minute. For a time within this margin the new database's primary decides, which also
+/// knows the archive's gaps.
 const UNTIL_LAGS_MS: u64 = 7 * 60 * 1000;
 
 /// The database whose backups are meant, and which of them.
@@ -72,7 +73,8 @@ pub(super) fn source<'a>(
     }
 }
 
-/// The databases inside one, with the main one first: clients take the first if none has the resource's own name.
+/// Lists the inner databases, with the main one first, because clients take the first if none has the
+/// resource's own name.
 pub(super) fn inner_databases(state: &State, resource: &Resource, database: &Database) -> Vec<String> {
     let main = state.main_schema(resource.id);
     let mut names: Vec<&Name> = database.schemas.iter().collect();

@@ -75,7 +75,7 @@ fn parse(setting: &Setting, text: &str, memory_mib: u64) -> Result<String, Strin
     value.ok_or_else(|| format!("takes {}", setting.values.describe(memory_mib)))
 }
 
-/// Settings that were valid may be too large for less memory.
+/// Checks the settings against the memory, because valid ones may be too large after a reduction.
 pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
     let memory_mib = database.resources.memory_mib;
     for setting in settings::all(database.engine) {
@@ -89,7 +89,7 @@ pub(super) fn check_memory(database: &Database, invalid: &mut Invalid) {
     }
 }
 
-/// `source`: the database that is restored.
+/// Validates the locale. `source` is the database that is being restored.
 pub(super) fn locale(text: Option<&str>, source: Option<&Database>) -> Result<Option<String>, String> {
     let unknown =
         || format!("is unknown. Write pt-PT or pt, with one of: {}", locale::languages().join(", "));

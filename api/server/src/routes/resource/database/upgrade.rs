@@ -22,7 +22,8 @@ use crate::{
     v1::{self, Problem},
 };
 
-/// The version to store for a new database. None: the city cannot store one yet, and has only that of release 0.3.
+/// The version to store for a new database. `None` if the city cannot store one yet, and has only that of
+/// release 0.3.
 pub(super) fn version(state: &State, engine: Engine, stated: Option<&str>) -> Result<Option<String>, String> {
     let software = Software::Engine(engine);
     let recipe = match stated {

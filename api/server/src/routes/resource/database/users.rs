@@ -13,21 +13,22 @@ use sha1::{Digest as _, Sha1};
 use crate::{invalid::Invalid, v1};
 
 const PASSWORD_CHARACTERS_MIN: usize = 12;
-/// As PostgreSQL has it.
+/// The same iteration count as PostgreSQL's.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(4096).expect("it is not 0");
 
-/// In the form in which the engine keeps it. `beside`: a verifier that is to be valid at the same time.
+/// Computes a verifier in the engine's stored format. `beside` is a verifier that is to be valid at the same
+/// time.
 pub(super) fn verifier(engine: Engine, password: &str, beside: Option<&str>) -> Result<String, String> {
     if password.chars().count() < PASSWORD_CHARACTERS_MIN {
         return Err(format!("at least {PASSWORD_CHARACTERS_MIN} characters are needed"));
     }
     Ok(match engine {
         Engine::Postgres => {
-            // A client is told one salt, before anybody knows which password it has.
+            // A client gets one salt, before it is known which password the client has.
             let salt = beside.and_then(|it| BASE64.decode(it.split(['$', ':']).nth(2)?.as_bytes()).ok());
             scram(password, &salt.unwrap_or_else(|| rand::random::<[u8; 16]>().into()))
         }
-        // All its clients know this form. It is short work to try words, so passwords are random.
+        // All MySQL clients support this form. It is fast to brute-force, so passwords are random.
         Engine::Mysql => format!("*{}", HEXUPPER.encode(&Sha1::digest(Sha1::digest(password)))),
     })
 }
@@ -37,7 +38,7 @@ pub(super) fn accepts(engine: Engine, stored: &str, password: &str) -> bool {
     verifiers(stored).any(|known| verifier(engine, password, Some(known)).is_ok_and(|it| it == known))
 }
 
-/// By RFC 5802. The function of `postgres-protocol` takes no salt.
+/// Computes a SCRAM verifier (RFC 5802). The function in `postgres-protocol` takes no salt.
 fn scram(password: &str, salt: &[u8]) -> String {
     let (password, mut salted) = (stringprep::saslprep(password).unwrap_or(password.into()), [0; 32]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ROUNDS, salt, password.as_bytes(), &mut salted);
@@ -47,7 +48,7 @@ fn scram(password: &str, salt: &[u8]) -> String {
     format!("SCRAM-SHA-256${ROUNDS}:{salt}${stored}:{server}")
 }
 
-/// Those who have two passwords.
+/// The users who have two passwords.
 pub(super) fn rotating(database: &Database) -> Vec<String> {
     let users = database.users.iter().filter(|(_, stored)| verifiers(stored).count() > 1);
     users.map(|(user, _)| user.to_string()).collect()
@@ -91,7 +92,7 @@ fn rotate(database: &mut Database, user: &v1::DatabaseUser) -> Result<(), String
     let new = verifier(engine, &user.password, Some(stored))?;
     let present: Vec<&str> = verifiers(stored).collect();
     match present[..] {
-        // The same request again.
+        // This is a retry of the same request.
         [first, ..] if first == new => {}
         [only] => *stored = format!("{new} {only}"),
         _ => {

@@ -200,7 +200,7 @@ impl Service for NodeService {
                     .apps
                     .as_ref()
                     .ok_or_else(|| not_found("this server runs no applications"))?;
-                apps.terminal(instance).await.map(relay).map_err(not_found)
+                apps.terminal(instance).await.map(relay_terminal).map_err(not_found)
             }
             Opening::Connection { vm, port } => {
                 parts.engines.connections.open(vm, port).await.map(relay).map_err(not_found)
@@ -442,6 +442,27 @@ fn relay(
     Box::new(move |mut duplex| {
         Box::pin(async move {
             let _ = tokio::io::copy_bidirectional(&mut local, &mut duplex).await;
+        })
+    })
+}
+
+/// The same, but the end of the peer's input closes both directions. A task takes only that as a hangup, and a silent one
+/// would otherwise outlive its user.
+fn relay_terminal(local: tokio::net::UnixStream) -> StreamHandler {
+    use tokio::io::{AsyncWriteExt, copy};
+    Box::new(move |duplex| {
+        Box::pin(async move {
+            let Duplex { mut reader, mut writer } = duplex;
+            let (mut screen, mut keyboard) = local.into_split();
+            let output = async {
+                if copy(&mut screen, &mut writer).await.is_ok() && writer.shutdown().await.is_ok() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            tokio::select! {
+                _ = copy(&mut reader, &mut keyboard) => {}
+                () = output => {}
+            }
         })
     })
 }

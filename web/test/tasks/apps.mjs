@@ -57,6 +57,11 @@ async function transferFiles(admin) {
   await admin.page.keyboard.press("Escape");
   assert.ok(plan.buffer.equals(await downloaded(admin, () => admin.submit("Download", {}, admin.row("plan.bin")))));
   await admin.inspect("apps-files-open");
+  // A task that outlived its page would block a rollback with data and a server's maintenance.
+  await admin.press("Parent directory");
+  await admin.row("uploads/").waitFor();
+  await admin.page.reload();
+  await shows("app show shop", (it) => it.tasks.every(({ phase }) => phase !== "running"));
 }
 
 async function addCronJob(admin) {

@@ -21,7 +21,7 @@ pub(crate) fn phase(node: &Node) -> v1::NodePhase {
     }
 }
 
-pub(crate) fn role(agreement: &Agreement, node: scp_model::NodeId) -> v1::NodeRole {
+pub(crate) fn role(agreement: &Agreement, node: NodeId) -> v1::NodeRole {
     if agreement.leader == Some(node) {
         v1::NodeRole::Leader
     } else if agreement.voters.contains(&node) {

@@ -44,3 +44,14 @@ push_mailer() {
 built() { page "$1" https://mailer.apps.internal/built.html; }
 mail_to() { page accepted "https://mailer.apps.internal/?to=$1"; }
 relayed() { soon grep -- "$1" relay.log; }
+
+# plant_markers: puts the word MARKER wherever tenants store text, and a token of one project into the file limited.
+plant_markers() {
+    printf '#!/bin/sh\necho MARKER\n' >marker.sh && guest_disk marker.raw && scpctl image add marker.raw && scpctl flavor create marker --vcpus 1 --memory 64M --disk 16M &&
+        scpctl vm create marked --image marker --flavor marker --disk ephemeral --user-data marker.sh --stopped && scpctl vm label marked pin=MARKER &&
+        scpctl app cron add mailer marker --schedule @yearly -- echo MARKER && scpctl app env mailer --set PIN=MARKER &&
+        scpctl context show --ca >ca.pem && scpctl token create limited --user admin --role member >limited || return
+    # Without systemd, the bundle reads the log in the data directory.
+    { cat "$HOME/scpd.log" && echo "2026-01-01T00:00:00Z  WARN scp_node: failed error=https://ana:MARKER@hooks.example/MARKER $(cat limited)"; } >/var/lib/scp/scpd.log
+} >/dev/null
+unpack_bundle() { rm -rf bundle && mkdir bundle && tar -xf "$1" -C bundle --strip-components 1; }

@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_drain_waits_for_an_election_that_its_server_can_win() {
-        let node = Some(NodeId::from_u128(1));
+        let node = Some(NodeId(1));
         let overdue_switchover = DatabaseStatus { former: node, ..DatabaseStatus::default() };
         assert_eq!(writer(&overdue_switchover, |_| true), node);
         assert_eq!(writer(&overdue_switchover, |_| false), None);

@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { request } from "node:https";
 import { tmpdir } from "node:os";
 import { basename, extname, join } from "node:path";
+import { gzipSync } from "node:zlib";
 import { bundle } from "./build.mjs";
 
 let node;
@@ -35,7 +36,8 @@ async function serve(incoming, outgoing) {
   if (incoming.url.split("?")[0] === "/") return page(incoming, outgoing);
   if (/^\/assets\/[\w.-]+$/.test(incoming.url)) {
     const body = await readFile(join(directory, incoming.url));
-    return outgoing.writeHead(200, { "content-type": TYPES[extname(incoming.url)] }).end(body);
+    const headers = { "content-type": TYPES[extname(incoming.url)], "content-encoding": "gzip" };
+    return outgoing.writeHead(200, headers).end(gzipSync(body));
   }
   const call = forward(incoming).on("error", () => outgoing.destroy());
   call.on("response", (response) => response.pipe(outgoing.writeHead(response.statusCode, response.headers)));

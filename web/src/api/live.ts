@@ -56,18 +56,21 @@ export function follow(): () => void {
       refresh();
     }, SETTLE_MS);
   };
+  const listen = () => {
+    const isClosed = !stream || stream.readyState === EventSource.CLOSED;
+    if (!isClosed || document.hidden || !city.get()?.answers) return;
+    stream = new EventSource("/v1/events/watch?consistency=stale");
+    for (const name of ["event", "resync"]) stream.addEventListener(name, soon);
+  };
   const tick = () => {
     if (document.hidden) return stream?.close();
-    const isClosed = !stream || stream.readyState === EventSource.CLOSED;
-    if (isClosed && city.get()?.answers) {
-      stream = new EventSource("/v1/events/watch?consistency=stale");
-      for (const name of ["event", "resync"]) stream.addEventListener(name, soon);
-    }
+    listen();
     soon();
   };
   const timer = setInterval(tick, POLL_MS);
   document.addEventListener("visibilitychange", tick);
-  tick();
+  // A new page loads its data anyway.
+  listen();
   return () => {
     clearInterval(timer);
     clearTimeout(settling);

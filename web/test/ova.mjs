@@ -45,7 +45,7 @@ async function importFrom(admin, run, choose) {
     assert.rejects(admin.submit("Import", values), /data disk.vmdk: the file does not match its checksum/),
   );
   await admin.inspect("vms-import-form");
-  await admin.page.keyboard.press("Escape");
+  await admin.dialog.getByRole("button", { name: "Cancel" }).click();
   const uploads = [];
   admin.page.on("request", (it) => it.method() === "PUT" && uploads.push(new URL(it.url()).searchParams.get("name")));
   run("mv intact 'data disk.vmdk' && touch boot.vmdk");

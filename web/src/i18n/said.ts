@@ -25,9 +25,9 @@ function withCommands(text: string, kind?: "english"): Part[] {
 
 const localTime = (text: string) => (TIME.test(text) && !Number.isNaN(Date.parse(text)) ? dateTime(text) : text);
 
-/** Only after "at": a time in a command has to stay as it is. */
+/** Only after "at" and "as of": a time in a command has to stay as it is. */
 const withLocalTimes = (part: Part): Part =>
-  part.kind === "code" ? part : { ...part, text: part.text.replace(/(?<= at )\S+Z\b/g, localTime) };
+  part.kind === "code" ? part : { ...part, text: part.text.replace(/(?<= at | as of )\S+Z\b/g, localTime) };
 
 function parameter(name: string, value: string): Part[] {
   if (TIME.test(value) && !Number.isNaN(Date.parse(value))) return [{ text: dateTime(value) }];

@@ -149,6 +149,7 @@ const PLURALS: Record<string, Label> = {
   load_balancer: "Load balancers",
   certificate: "Certificates",
   server_group: "Server groups",
+  iscsi_export: "iSCSI exports",
 };
 
 export function plural(kind: string): string {

@@ -126,7 +126,11 @@ function dumpFields(staged: Staged) {
       when: (it: Values) => hasDatabase(it) && !it.dump,
       hint,
     },
-    dump: { ...fileField(t("Database dump")), optional: true, hint } satisfies Field,
+    dump: {
+      ...fileField(t("Database dump")),
+      optional: true,
+      hint: dumps.length > 0 ? t("A file that you choose here is used instead of the dump in the archive.") : hint,
+    } satisfies Field,
   };
 }
 

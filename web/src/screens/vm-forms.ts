@@ -57,7 +57,8 @@ export const imageField = (kinds: "disks" | "disks and installers" = "disks"): F
     path: () => "/v1/images",
     choice(it: Api["Image"], values) {
       if (it.visibility !== "public" && it.project.id !== values.project) return false;
-      if (!it.is_iso) return { value: it.name, text: it.name };
+      // The project's own images include its snapshots, which make a poor default.
+      if (!it.is_iso) return { value: it.name, text: it.name, rank: it.visibility === "public" ? -1 : 0 };
       const text = t("{name} (install on a blank disk)", { name: it.name });
       return kinds !== "disks" && { value: ISO + it.name, text, rank: 1 };
     },

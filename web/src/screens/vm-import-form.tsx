@@ -12,6 +12,7 @@ import {
   nameField,
   objectField,
   orNone,
+  section,
   selectField,
   thenOpen,
   thenShow,
@@ -206,13 +207,17 @@ export const importVm = (source: Export, project: string, flavors: Api["Flavor"]
       fields: {
         name: nameField(vm.name),
         flavor: flavorField(vm, flavors),
-        ...cardFields(vm, project),
-        ...reachFields(),
         stopped: checkboxField(t("Do not start it yet")),
-        new_mac: advanced(checkboxField(t("New MAC addresses"), t("For a copy that runs beside the original."))),
-        boot_disk: disks.length > 1 && advanced(selectField(t("Boot disk"), disks)),
-        ...hardware,
-        tpm: { ...hardware.tpm, hint: undefined },
+        ...section(t("Network"), {
+          ...cardFields(vm, project),
+          ...reachFields(),
+          new_mac: advanced(checkboxField(t("New MAC addresses"), t("For a copy that runs beside the original."))),
+        }),
+        ...section(t("Hardware"), {
+          boot_disk: disks.length > 1 && advanced(selectField(t("Boot disk"), disks)),
+          ...hardware,
+          tpm: { ...hardware.tpm, hint: undefined },
+        }),
       },
       command: (it) =>
         fitsAllowOption(it.allow) && [

@@ -15,7 +15,9 @@ type Operation = Api["Operation"];
 
 /** By a part of the operation's kind; the first match counts. */
 const KINDS: [RegExp, Label][] = [
-  [/push/, "Deployment"],
+  // The rollout follows this operation, and can still fail.
+  [/push/, "Preparation of a release"],
+  [/proof/, "Test restore"],
   [/import|pull/, "Import of data"],
   [/export/, "Export of data"],
   [/restore|recovery|revert|rollback/, "Recovery of data"],

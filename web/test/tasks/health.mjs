@@ -39,7 +39,7 @@ async function replaceRecoveryCode(admin) {
 
 /** The last two steps, as an administrator whose second factor does not affect the other tasks. */
 async function finishSteps(admin) {
-  await admin.logIn("admin", PASSWORD);
+  await admin.logIn("administrator", PASSWORD);
   await admin.main.getByRole("link", { name: "Set up alerts" }).click();
   await admin.submit("Add an alert address", { Name: "office", "Mail address or webhook URL": "it@town.example" });
   await admin.go("#/");
@@ -58,13 +58,13 @@ async function finishSteps(admin) {
 }
 
 async function finishChecklist(_, browser) {
-  await shell(`echo '${PASSWORD}' | scpctl user create admin --city admin --password-file -`);
+  await shell(`echo '${PASSWORD}' | scpctl user create administrator --city admin --password-file -`);
   try {
     await shell("scpctl backup target run nas");
     await awaitRun();
     await visit(browser, "second-administrator", "finished the checklist", finishSteps);
   } finally {
-    await shell("scpctl alert delete office || true; scpctl user delete admin");
+    await shell("scpctl alert delete office || true; scpctl user delete administrator");
   }
 }
 

@@ -518,4 +518,9 @@ export const texts = {
     "Το {name} επαναφέρθηκε όπως ήταν στις {time}.",
   ],
   Container: ["Contentor", "Contenedor", "Κοντέινερ"],
+  "A file that you choose here is used instead of the dump in the archive.": [
+    "Um ficheiro escolhido aqui é usado em vez do dump do arquivo.",
+    "Un fichero elegido aquí se usa en lugar del volcado incluido en el archivo.",
+    "Ένα αρχείο που επιλέγετε εδώ χρησιμοποιείται αντί για το dump του πακέτου.",
+  ],
 } satisfies Texts;

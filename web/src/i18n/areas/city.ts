@@ -578,4 +578,5 @@ export const texts = {
     "Posiciones de los bloques sustituidos",
     "Θέσεις των μπλοκ που μηδενίστηκαν",
   ],
+  "iSCSI exports": ["Exportações iSCSI", "Exportaciones iSCSI", "Εξαγωγές iSCSI"],
 } satisfies Texts;

@@ -35,7 +35,7 @@ export const texts = {
     "No se pueden cargar algunos resultados.",
     "Ορισμένα αποτελέσματα δεν φορτώνονται.",
   ],
-  Deployment: ["Implementação", "Despliegue", "Ανάπτυξη"],
+  "Preparation of a release": ["Preparação de uma versão", "Preparación de una versión", "Προετοιμασία έκδοσης"],
   "Import of data": ["Importação de dados", "Importación de datos", "Εισαγωγή δεδομένων"],
   "Export of data": ["Exportação de dados", "Exportación de datos", "Εξαγωγή δεδομένων"],
   "Recovery of data": ["Recuperação de dados", "Recuperación de datos", "Ανάκτηση δεδομένων"],
@@ -103,4 +103,5 @@ export const texts = {
     "Su solicitud se ha aceptado.",
     "Το αίτημά σας έγινε δεκτό.",
   ],
+  "Test restore": ["Restauro de teste", "Restauración de prueba", "Δοκιμαστική επαναφορά"],
 } satisfies Texts;

@@ -23,13 +23,7 @@ const subnetActions = (subnet: Subnet) => [
       dhcp: switchField("DHCP", subnet.settings?.dhcp ?? true),
     },
     command: (it) =>
-      on(
-        "subnet set",
-        subnet,
-        `--dns=${splitList(it.dns)}`,
-        `--pools=${splitList(it.pools)}`,
-        `--dhcp=${!!it.dhcp}`,
-      ),
+      on("subnet set", subnet, `--dns=${splitList(it.dns)}`, `--pools=${splitList(it.pools)}`, `--dhcp=${!!it.dhcp}`),
     run: (it) =>
       send("PATCH", `/v1/subnets/${subnet.id}`, {
         settings: { dns_servers: splitList(it.dns), pools: splitList(it.pools), dhcp: !!it.dhcp },

@@ -111,13 +111,7 @@ function addressPairs(network: Network) {
       },
       pairs: { label: t("Address"), optional: true },
     },
-    command: (it) => [
-      "port",
-      "set",
-      it.port,
-      `--address-pairs=${splitList(it.pairs).join(",")}`,
-      inProject(project),
-    ],
+    command: (it) => ["port", "set", it.port, `--address-pairs=${splitList(it.pairs).join(",")}`, inProject(project)],
     run: (it) =>
       send("PATCH", url(`/v1/ports/${encodeURIComponent(it.port)}`, { project }), {
         settings: { address_pairs: splitList(it.pairs) },

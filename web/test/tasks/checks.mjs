@@ -38,11 +38,10 @@ export const tasks = [
   { name: "longer-plots", run: longerPlots },
   { name: "lost-answer", run: repeatAfterLostAnswer },
   { name: "treaty", run: sweep.signTreaty },
-  // The figure includes the API's responses, so it is defined for the objects of this stage.
-  { name: "first-load", run: measureFirstLoad },
   ...sweeps,
   { name: "as-reader", stage: "sweep", needs: OBJECTS, run: as("reader", asReader) },
   { name: "as-neighbour", stage: "sweep", needs: OBJECTS, run: as("neighbour", asNeighbour) },
   { name: "login-with-code", stage: "sweep", needs: [...OBJECTS, "treaty"], run: as("reader", secondFactor) },
+  { name: "first-load", stage: "sweep", run: measureFirstLoad },
   { name: "long-list", stage: "sweep", needs: ["add-people"], run: measureLongList },
 ].map((task) => ({ stage: "basics", isCheck: true, ...task }));
